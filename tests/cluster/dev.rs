@@ -50,6 +50,16 @@ fn start(folder: &Path) -> (Dev, Vec<Value>) {
         let ports: Value = serde_json::from_slice(&fs::read(&ports).ok()?).ok()?;
         ports["nodes"].as_array().cloned()
     });
+    // A port that connections are given could be taken before its node starts, or while it is down.
+    let ephemeral = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap();
+    let lowest: u16 = ephemeral
+        .split_whitespace()
+        .next()
+        .unwrap()
+        .parse()
+        .unwrap();
+    let link = fs::read_to_string(folder.join("data/node-1/link-port")).unwrap();
+    assert!(link.parse::<u16>().unwrap() < lowest.max(20_000), "{link}");
     (dev, nodes)
 }
 

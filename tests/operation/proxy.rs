@@ -1,12 +1,8 @@
 //! Behind a balancer: haproxy passes TLS through and says with PROXY protocol v2 who it is for. And browsers' way in.
 
-use std::{
-    fs,
-    net::{SocketAddr, TcpListener},
-    path::Path,
-    process::Command,
-};
+use std::{fs, net::SocketAddr, path::Path, process::Command};
 
+use umbel_testbed::free_addresses;
 use umbel_tests::{Authority, Node, Outcome, Running, Served, eventually, outcome, python};
 
 const DOORS: &str = r#"
@@ -29,7 +25,7 @@ const CLIENT: &str = "127.0.0.77";
 #[test]
 fn behind_haproxy_the_address_of_a_device_is_its_own() {
     let node = Served::start(DOORS, |folder| Authority::create(folder).issue("lamp"));
-    let port = free_port();
+    let [port] = free_addresses().unwrap().map(|at| at.port());
     let file = node.folder().join("haproxy.cfg");
     let settings = format!(
         "defaults\n mode tcp\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n\
@@ -82,12 +78,6 @@ fn behind_haproxy_the_address_of_a_device_is_its_own() {
     assert_ne!(outcome(&mut direct, "").code, Some(0));
 }
 
-/// haproxy cannot say which port it was given: one that was free a moment ago.
-fn free_port() -> u16 {
-    let free = TcpListener::bind("127.0.0.1:0").unwrap();
-    free.local_addr().unwrap().port()
-}
-
 const CLEAR: &str = r#"
 [[listener]]
 name = "mqtt"
@@ -100,7 +90,7 @@ proxy_protocol = true
 /// haproxy with the configuration that we ship, in front of these nodes; where devices and where plain clients come in.
 fn shipped(nodes: &[&Served]) -> (Running, u16, SocketAddr) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/deploy/haproxy/haproxy.cfg");
-    let (mqtts, mqtt) = (free_port(), free_port());
+    let [mqtts, mqtt] = free_addresses().unwrap().map(|at| at.port());
     let mut haproxy = Command::new("haproxy");
     haproxy.arg("-db").arg("-f").arg(file);
     haproxy.env("UMBEL_MQTTS_BIND", format!("127.0.0.1:{mqtts}"));

@@ -5,14 +5,12 @@
 
 use std::{
     fs,
-    net::{Ipv4Addr, SocketAddr, TcpListener},
-    ops::Range,
+    net::SocketAddr,
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use clap::{Args, ValueEnum};
-use rand::Rng as _;
 use serde::Serialize;
 use tokio::process::Command;
 use umbel_testbed::alone;
@@ -192,26 +190,4 @@ fn rabbitmq(
     let mut helper = Command::new("epmd");
     helper.args(["-address", "127.0.0.1", "-port", &names.to_string()]);
     Ok(helper)
-}
-
-/// Ports below those that the system gives to outgoing connections: one of them could take a port before its broker does.
-const PORTS: Range<u16> = 20_000..32_000;
-/// How many are tried.
-const TRIES: usize = 1000;
-
-/// Addresses of this machine on which nobody listens, each another one.
-pub(super) fn free_addresses() -> Result<[SocketAddr; 3]> {
-    // All are held until the last is known.
-    let mut held = Vec::new();
-    for _ in 0..TRIES {
-        let port = rand::rng().random_range(PORTS);
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        if let Ok(listener) = TcpListener::bind(address) {
-            held.push((listener, address));
-        }
-        if let [(_, first), (_, second), (_, third)] = held.as_slice() {
-            return Ok([*first, *second, *third]);
-        }
-    }
-    bail!("no free ports from {} to {}", PORTS.start, PORTS.end)
 }

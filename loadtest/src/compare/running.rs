@@ -17,9 +17,9 @@ use tokio::{
     process::{Child, Command},
     time::{sleep, timeout},
 };
-use umbel_testbed::{Usage, usage};
+use umbel_testbed::{Usage, free_addresses, usage};
 
-use super::brokers::{Peer, free_addresses};
+use super::brokers::Peer;
 
 /// How long a broker may take to open its port, on a machine that does other things too, and to end.
 const START_PATIENCE: Duration = Duration::from_mins(2);
@@ -40,7 +40,7 @@ impl Broker {
     /// Starts a broker and waits until it takes connections.
     pub(super) async fn start(peer: Peer, program: &Path) -> Result<Self> {
         let folder = tempfile::tempdir()?;
-        let addresses = free_addresses()?;
+        let addresses = free_addresses::<3>()?;
         let [address, ..] = addresses;
         // It runs in its folder, where it may leave what it likes.
         let program = &std::path::absolute(program)?;

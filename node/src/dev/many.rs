@@ -8,7 +8,8 @@ use std::{
     collections::BTreeSet,
     fs::{self, File},
     io,
-    net::{SocketAddr, TcpListener},
+    net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
+    ops::Range,
     path::{Path, PathBuf},
     process::Stdio,
     time::Duration,
@@ -37,6 +38,9 @@ use crate::{
 const STEP: u16 = 100;
 /// The link of the first node.
 const LINK_PORT: u16 = 7400;
+/// Links with `--any-port`. Their ports are chosen before nodes start and kept while they are down, so they lie below the
+/// ephemeral ones, which any connection of the machine may take meanwhile.
+const ANY_LINK_PORT: Range<u16> = 10_000..20_000;
 /// How long a node may take to answer for the first time.
 const START_WITHIN: Duration = Duration::from_mins(1);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -82,7 +86,8 @@ impl Member {
 pub(super) async fn start(args: &DevArgs, files: &Files) -> Result<Vec<Member>> {
     let folder = super::home(&args.data)?;
     let count = usize::from(args.nodes);
-    let sites = (0..count).map(|n| Site::prepare(&folder, n, args.any_port));
+    let mut free = args.any_port.then(free_link_ports);
+    let sites = (0..count).map(|n| Site::prepare(&folder, n, free.as_mut()));
     let sites = sites.collect::<Result<Vec<_>>>()?;
     let seeds: Vec<_> = sites.iter().map(|site| site.link.to_string()).collect();
     // All that belong to the cluster go first: a majority of them is needed before anybody else is let in.
@@ -188,6 +193,16 @@ pub(super) async fn end(members: Vec<Member>) {
     }
 }
 
+/// Ports that are free for both the link and gossip, from a random one on.
+fn free_link_ports() -> impl Iterator<Item = u16> {
+    let first = rand::random_range(ANY_LINK_PORT);
+    let ports = (first..ANY_LINK_PORT.end).chain(ANY_LINK_PORT.start..first);
+    ports.filter(|port| {
+        let address = (Ipv4Addr::LOCALHOST, *port);
+        TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
+    })
+}
+
 /// Where a node lives.
 struct Site {
     n: u16,
@@ -197,7 +212,7 @@ struct Site {
 
 impl Site {
     /// The `n`th node's folder and link address. The port stays over restarts: the others know it.
-    fn prepare(folder: &Path, n: usize, any_port: bool) -> Result<Self> {
+    fn prepare(folder: &Path, n: usize, free: Option<impl Iterator<Item = u16>>) -> Result<Self> {
         let folder = folder.join(format!("node-{}", n + 1));
         let shown = || folder.display().to_string();
         fs::create_dir_all(&folder).with_context(shown)?;
@@ -205,10 +220,10 @@ impl Site {
         let note = folder.join("link-port");
         let kept = fs::read_to_string(&note).ok();
         let kept = kept.and_then(|text| text.trim().parse::<u16>().ok());
-        let port = match kept {
-            Some(port) => port,
-            None if any_port => TcpListener::bind("127.0.0.1:0")?.local_addr()?.port(),
-            None => LINK_PORT + n * STEP,
+        let port = match (kept, free) {
+            (Some(port), _) => port,
+            (None, Some(mut free)) => free.next().context("no free port for the link")?,
+            (None, None) => LINK_PORT + n * STEP,
         };
         fs::write(&note, port.to_string()).with_context(shown)?;
         let link = SocketAddr::from(([127, 0, 0, 1], port));
