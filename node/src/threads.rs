@@ -12,8 +12,10 @@ use tokio::runtime::Builder;
 const WORKERS: &str = "TOKIO_WORKER_THREADS";
 /// How long work may collect, in milliseconds.
 const COLLECT: &str = "UMBEL_COLLECT_MS";
-/// Other nodes take one for gone that says nothing for longer than a second.
+/// Requests between nodes take several turns, and are given up after two seconds.
 const COLLECT_MAX: u64 = 200;
+/// Gossip and Raft want answers within 150 ms.
+const PROMPT_COLLECT_MAX: u64 = 50;
 
 #[expect(
     clippy::disallowed_methods,
@@ -25,10 +27,19 @@ fn rest(pause: Duration) {
 
 /// A runtime with as many threads as there are processors.
 pub fn builder() -> Builder {
+    collecting(COLLECT_MAX)
+}
+
+/// The same for work that other nodes judge this one by.
+pub(crate) fn prompt_builder() -> Builder {
+    collecting(PROMPT_COLLECT_MAX)
+}
+
+fn collecting(max_ms: u64) -> Builder {
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(count()).enable_all();
     if let Some(pause) = number(COLLECT).filter(|pause| *pause > 0) {
-        let pause = Duration::from_millis(pause.min(COLLECT_MAX));
+        let pause = Duration::from_millis(pause.min(max_ms));
         builder.on_thread_park(move || rest(pause));
     }
     builder

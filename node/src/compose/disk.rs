@@ -27,6 +27,8 @@ use crate::{
 /// Rows the scrub reads at a time, and the rest between: about a thousand rows a second, unnoticed beside work.
 const SCRUB_ROWS: usize = 256;
 const SCRUB_EVERY: Duration = Duration::from_millis(250);
+/// After a pass over all shards: a node with few rows, such as a gateway, would read them again and again.
+const SCRUB_REST: Duration = Duration::from_secs(15);
 
 /// What to do while the disk is full.
 #[derive(Clone, Copy)]
@@ -282,9 +284,10 @@ async fn scrub(state: Arc<StateStore>) {
         ticks.tick().await;
         let state = Arc::clone(&state);
         let step = tokio::task::spawn_blocking(move || state.scrub(SCRUB_ROWS)).await;
-        if let Err(panic) = step {
-            tracing::error!(%panic, "scrub stopped");
-            return;
+        match step {
+            Ok(true) => ticks.reset_after(SCRUB_REST),
+            Ok(false) => {},
+            Err(panic) => return tracing::error!(%panic, "scrub stopped"),
         }
     }
 }

@@ -21,7 +21,7 @@ pub(super) struct RaftRuntime(Option<Runtime>);
 impl RaftRuntime {
     /// Starts its threads: as many as there are processors, to a bound.
     pub(super) fn start() -> io::Result<Self> {
-        let runtime = threads::builder()
+        let runtime = threads::prompt_builder()
             .worker_threads(threads::count().min(THREADS_MAX))
             .thread_name("umbel-cluster")
             .build()?;

@@ -13,7 +13,8 @@ use std::{
 
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
-    time::{Instant, MissedTickBehavior, interval_at},
+    sync::Notify,
+    time::{Instant, MissedTickBehavior, interval_at, timeout_at},
 };
 
 use super::{
@@ -99,6 +100,8 @@ pub(super) enum Watch<'a> {
         /// Nobody needs to know soon: then so seldom.
         rest: Duration,
         is_at_rest: &'a (dyn Fn() -> bool + Sync),
+        /// Tells that the rest may be over. Looking for that would wake each node for each of its peers.
+        roused: &'a Notify,
     },
     /// Listens so often whether anything came since.
     Listen { every: Duration },
@@ -257,21 +260,28 @@ impl<'a> Wire<'a> {
         };
         let mut ticks = interval_at(first, every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let mut rested = Duration::ZERO;
+        let mut rests_since = None;
         let mut has_looked = false;
         for id in 0.. {
             ticks.tick().await;
             let has_heard = self.missed.load(Ordering::Relaxed) == 0;
             if let Watch::Ask {
-                rest, is_at_rest, ..
+                since,
+                rest,
+                is_at_rest,
+                roused,
+                ..
             } = watch
             {
-                if is_at_rest() && has_heard && rested + every < rest {
-                    rested += every;
+                let until =
+                    *rests_since.get_or_insert_with(Instant::now) + rest.saturating_sub(every);
+                if is_at_rest() && has_heard && Instant::now() < until {
+                    let _is_over = timeout_at(until, roused.notified()).await;
+                    ticks.reset_at(next_multiple(since, every, Instant::now()));
                     has_looked = false;
                     continue;
                 }
-                rested = Duration::ZERO;
+                rests_since = None;
             }
             if self.missed.fetch_add(1, Ordering::Relaxed) >= missed_max {
                 return;

@@ -47,8 +47,8 @@ const REFUSED: Backoff = Backoff {
 const HELD: Duration = Duration::from_secs(2);
 /// Pings in the time of silence, see [`super::super::Timing`].
 const PINGS: u32 = 4;
-/// Where nobody needs to know soon, and on lanes that do not judge the peer: only so that a connection to a process that hangs
-/// does not stay for ever. The system finds dead machines, and in a large cluster such pings are most of what idle nodes do.
+/// Where nobody needs to know soon, and on lanes that do not judge the peer: only so that a connection to a peer that hangs or is dead
+/// does not stay for ever. In a large cluster such pings are most of what idle nodes do.
 /// The other side has to hear three in the time it waits.
 const SLOW_PING: Duration = Duration::from_secs(45);
 /// The same for a peer of the first release, which waits for ten seconds.
@@ -91,7 +91,9 @@ async fn lead(shared: &Arc<Shared>, peer: &Arc<Remote>) {
                 let refused = matches!(failure, Failure::Refused(_));
                 peer.failed(refused);
                 shared.tell(peer.node, failure, &mut told);
-                if refused { REFUSED } else { TRIES }
+                // Dozens of gateways need not knock as often: a node that is back calls them.
+                let is_urgent = shared.is_watchful.load(Ordering::Relaxed);
+                if refused && is_urgent { REFUSED } else { TRIES }
             },
         };
         let delay = delay(pause, attempt);
@@ -123,7 +125,9 @@ async fn link(
     shared.meters.ups.increment(1);
     info!(peer = %peer.node, boot = welcome.boot.0, version = welcome.version,
         software = welcome.software, "the link is up");
+    peer.set_linked(stream.get_ref().0.peer_addr().ok());
     let end = carry(shared, peer, Lane::Control, stream, welcome).await;
+    peer.set_linked(None);
     others.shutdown().await;
     if let End::Cut(why) = &end {
         info!(peer = %peer.node, reason = why, "the link is taken down");
@@ -214,6 +218,7 @@ async fn carry(
         missed_max: PINGS,
         rest,
         is_at_rest,
+        roused: &peer.roused,
     };
     let wire = Wire::new(&conn.outbox, &shared.meters, limits.body_bytes_max);
     let take = |frame| {

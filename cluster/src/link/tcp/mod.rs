@@ -242,6 +242,10 @@ impl Transport for TcpTransport {
     }
 
     fn watch_closely(&self, is_needed: bool) {
-        self.shared.is_watchful.store(is_needed, Ordering::Relaxed);
+        let was_needed = self.shared.is_watchful.swap(is_needed, Ordering::Relaxed);
+        if is_needed && !was_needed {
+            let book = self.shared.book.read();
+            book.values().for_each(|peer| peer.roused.notify_one());
+        }
     }
 }

@@ -35,8 +35,12 @@ pub(super) struct Remote {
     addresses: Mutex<Vec<String>>,
     /// Where a seed led to it, or where it said it listens. Kept beside the book, which may go on naming where it was.
     found: Mutex<Option<SocketAddr>>,
+    /// Where the link to it leads, while there is one.
+    linked: Mutex<Option<SocketAddr>>,
     /// Something was asked of it since this was last looked at.
     is_asked: AtomicBool,
+    /// It may have to be watched closely again.
+    pub(super) roused: Notify,
     /// How often it has opened its link to this node.
     calls: AtomicU64,
     /// A reason to try again now.
@@ -55,7 +59,9 @@ impl Remote {
             detector: Mutex::new(FailureDetector::new(Instant::now())),
             addresses: Mutex::new(addresses),
             found: Mutex::new(None),
+            linked: Mutex::new(None),
             is_asked: AtomicBool::new(false),
+            roused: Notify::new(),
             calls: AtomicU64::new(0),
             kick: Notify::new(),
             dropped: watch::Sender::new(false),
@@ -80,6 +86,17 @@ impl Remote {
             self.kick.notify_one();
         }
         !is_known
+    }
+
+    /// The link to it leads there now, or nowhere.
+    pub(super) fn set_linked(&self, socket: Option<SocketAddr>) {
+        *self.linked.lock() = socket;
+    }
+
+    /// Whether it is linked at this address by the book, so that no other node can be there. Where it was only found, a
+    /// balancer may lead to others, too.
+    pub(super) fn occupies(&self, socket: SocketAddr) -> bool {
+        *self.linked.lock() == Some(socket) && *self.found.lock() != Some(socket)
     }
 
     /// It is said to be elsewhere.
@@ -116,8 +133,8 @@ impl Remote {
 
     /// The connection of a lane, to ask something.
     pub(super) fn conn(&self, lane: Lane) -> Result<Arc<Conn>, PeerError> {
-        if lane != Lane::Control {
-            self.is_asked.store(true, Ordering::Relaxed);
+        if lane != Lane::Control && !self.is_asked.swap(true, Ordering::Relaxed) {
+            self.roused.notify_one();
         }
         self.lanes
             .get(lane as usize - 1)

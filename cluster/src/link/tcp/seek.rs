@@ -25,7 +25,7 @@ use super::{
     shared::{Phase, Shared},
 };
 
-/// Between two rounds while the same peers are missing. One that is down for a day costs a handshake with each seed in
+/// Between two rounds while the same peers are missing. One that is down for a day costs a handshake with each unknown seed in
 /// that time, and a seed that is asked for the first time answers within a second.
 const ROUNDS: Backoff = Backoff {
     first: Duration::from_secs(1),
@@ -65,6 +65,15 @@ async fn rounds(shared: &Shared, seeds: &[String]) {
             continue;
         }
         for socket in resolve(seeds).await {
+            // Seeds often name all nodes: one that is down would have each shake hands with every other, round after round.
+            if shared
+                .book
+                .read()
+                .values()
+                .any(|peer| peer.occupies(socket))
+            {
+                continue;
+            }
             let asked = timeout(shared.handshake, Box::pin(bearer(shared, socket))).await;
             match asked {
                 Ok(Ok(node)) => found(shared, node, socket),

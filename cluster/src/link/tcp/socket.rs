@@ -16,15 +16,13 @@ use tracing::debug;
 
 /// Bytes that nobody acknowledges for so long break a connection, also one that is not pinged often.
 const UNACKNOWLEDGED: Duration = Duration::from_secs(10);
-/// A connection over which nothing is said is looked after so often.
-const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// No delay for small writes, and an end for dead connections. What the system does not know, it does without.
+///
+/// Quiet connections are found dead by our pings, not by TCP keep-alive: beside `TCP_USER_TIMEOUT` a single probe that is lost
+/// ends a connection, while a ping is sent again.
 pub(super) fn prepare(stream: &TcpStream) {
     let prepared = stream.set_nodelay(true).and_then(|()| {
-        sockopt::set_socket_keepalive(stream, true)?;
-        sockopt::set_tcp_keepidle(stream, KEEPALIVE)?;
-        sockopt::set_tcp_keepintvl(stream, KEEPALIVE)?;
         let millis = u32::try_from(UNACKNOWLEDGED.as_millis()).unwrap_or(u32::MAX);
         sockopt::set_tcp_user_timeout(stream, millis)?;
         Ok(())

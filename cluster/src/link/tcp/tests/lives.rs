@@ -1,6 +1,7 @@
 //! Links over their lives: up, refused, removed, stopped, restarted.
 
 use bytes::Bytes;
+use tokio::net::TcpListener;
 use umbel_storage::{
     PeerError,
     nodes::{Peer, Reach},
@@ -199,6 +200,31 @@ async fn peers_whose_addresses_all_changed_are_found_through_a_seed() {
 }
 
 #[tokio::test]
+async fn a_missing_peer_is_not_sought_at_seeds_where_others_are_linked() {
+    let authority = Authority::new();
+    let b = start(&authority, B, Boot(1)).await;
+    let mut net = Net::default();
+    net.listens(B, b.local_addr());
+    let way = net.way(A, B).await;
+    let stranger = TcpListener::bind("127.0.0.2:0").await.unwrap();
+    let mut seeded = config(&authority, A, Boot(1));
+    seeded.seeds = vec![way.to_string(), stranger.local_addr().unwrap().to_string()];
+    let a = TcpTransport::start(seeded).await.unwrap();
+    let mute = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    tell(&a, &[(B, way), (NodeId(4), mute.local_addr().unwrap())]);
+    reach(&*a, B, Reach::Connected).await;
+    // A round ends with the highest address. One during which the link hiccuped says nothing.
+    for _ in 0..3 {
+        let before = net.connections();
+        drop(stranger.accept().await.unwrap());
+        if net.connections() == before {
+            return;
+        }
+    }
+    panic!("each round shakes hands with the peer that is there");
+}
+
+#[tokio::test]
 async fn a_node_that_moved_says_where_it_listens_to_whoever_it_finds() {
     let authority = Authority::new();
     let closed = start(&authority, NodeId(4), Boot(1)).await;
@@ -226,4 +252,14 @@ async fn who_owns_nothing_finds_a_silent_peer_as_soon_as_it_asks_something_of_it
     let lost = a.request(B, Service::Fleet, Bytes::new(), Duration::from_secs(10));
     sees(&*a, B, |peer| !is_up(peer)).await;
     assert_eq!(lost.await, Err(PeerError::Unknown(B)));
+}
+
+#[tokio::test]
+async fn who_comes_to_own_something_finds_a_silent_peer_unasked() {
+    let (mut world, a, _b) = pair::<OverTcp>(Limits::default(), &Diary::new(true)).await;
+    a.watch_closely(false);
+    tokio::time::sleep(world.timing.silence).await;
+    world.cut(A, B);
+    a.watch_closely(true);
+    sees(&*a, B, |peer| peer.reach != Reach::Connected).await;
 }

@@ -23,6 +23,7 @@ pub(super) struct Net {
     listens: Arc<Mutex<BTreeMap<NodeId, SocketAddr>>>,
     ways: BTreeMap<Way, SocketAddr>,
     proxies: JoinSet<()>,
+    accepted: Arc<Mutex<usize>>,
 }
 
 impl Net {
@@ -39,10 +40,12 @@ impl Net {
         let address = listener.local_addr().unwrap();
         self.ways.insert((from, to), address);
         let (listens, cuts) = (Arc::clone(&self.listens), self.cuts.subscribe());
+        let accepted = Arc::clone(&self.accepted);
         self.proxies.spawn(async move {
             let mut connections = JoinSet::new();
             loop {
                 let (here, _) = listener.accept().await.unwrap();
+                *accepted.lock() += 1;
                 let target = listens.lock().get(&to).copied().unwrap();
                 let Ok(there) = TcpStream::connect(target).await else {
                     continue;
@@ -51,6 +54,11 @@ impl Net {
             }
         });
         address
+    }
+
+    /// How many were made, on all ways.
+    pub(super) fn connections(&self) -> usize {
+        *self.accepted.lock()
     }
 
     pub(super) fn cut(&self, from: NodeId, to: NodeId) {
