@@ -174,6 +174,11 @@ impl Rolls {
         roll
     }
 
+    /// No call closes by itself before this time.
+    pub(crate) fn prolong_all(&self, until: Tick) {
+        self.open.lock().iter().for_each(|roll| roll.prolong(until));
+    }
+
     /// A gateway begins to speak.
     pub(crate) fn begin(&self, life: Life, round: u64, until: Tick) -> Arc<GatewaySweep> {
         let roll = self.open(life, until);

@@ -94,6 +94,13 @@ enum Held {
 }
 
 fn verdict(shard: &Shard, client: &ClientId, epoch: SessionEpoch) -> Result<Held, Refused> {
+    // Nearly all are, and the records of a large fleet do not fit the cache of the store.
+    if shard
+        .find(client)
+        .is_some_and(|slot| slot.is_online_as(epoch))
+    {
+        return Ok(Held::Rightly);
+    }
     let Some(record) = shard.load_device(client)? else {
         return Ok(Held::Wrongly { by_newer: false });
     };

@@ -66,12 +66,22 @@ impl Clients {
         change(entry);
         if entry.is_empty() {
             self.others.remove(client);
+            shrink(&mut self.others);
+            shrink(&mut self.open);
         }
     }
 
     /// The epoch of the open connection.
     fn epoch(&self, client: &ClientId) -> Option<SessionEpoch> {
         self.open.get(client).map(|open| open.0)
+    }
+}
+
+/// Gives back the room of a crowd that has gone: it would be kept, and walked each second.
+fn shrink<V>(map: &mut HashMap<ClientId, V>) {
+    let needed = map.len().max(8);
+    if map.capacity() > needed * 8 {
+        map.shrink_to(needed * 2);
     }
 }
 

@@ -71,7 +71,10 @@ impl Beat {
     /// The last sign of life, if it was not asked for before.
     pub(crate) fn take(&self) -> Option<Tick> {
         let heard = self.heard.load(Ordering::Relaxed);
-        let told = self.told.swap(heard, Ordering::Relaxed);
-        (heard > told).then(|| Tick::from_millis(heard))
+        // One asks at a time, for all connections in a row: a swap would wait for the memory of each before the next is read.
+        (heard > self.told.load(Ordering::Relaxed)).then(|| {
+            self.told.store(heard, Ordering::Relaxed);
+            Tick::from_millis(heard)
+        })
     }
 }

@@ -263,8 +263,9 @@ impl Round {
             return;
         }
         let inner = Arc::clone(&self.inner);
+        let has_failed = self.not_before.contains_key(&shard);
         self.errands.spawn(async move {
-            let is_complete = compare(&inner, shard, with).await;
+            let is_complete = compare(&inner, shard, with, has_failed).await;
             inner.meters.compared(is_complete);
             Done::Compared {
                 shard,
@@ -380,51 +381,67 @@ impl Round {
 }
 
 /// Says what this node holds of a shard, and ends what the owner calls over; true when all was said and taken.
-async fn compare(inner: &Arc<Inner>, shard: ShardId, with: With) -> bool {
-    let number = inner.numbers.fetch_add(1, Ordering::Relaxed);
-    let held = inner.gateway.held(shard);
+async fn compare(inner: &Arc<Inner>, shard: ShardId, with: With, has_failed: bool) -> bool {
+    let round = inner.numbers.fetch_add(1, Ordering::Relaxed);
+    let empty = || Resync {
+        shard,
+        term: with.term,
+        boot: inner.boot,
+        round,
+        is_first: true,
+        is_last: false,
+        connected: Vec::new(),
+        opening: Vec::new(),
+        ended: Vec::new(),
+    };
+    // A new owner refuses while it reads its shard. Lists that all gateways send again and again would keep it from that.
+    if has_failed && !compare_part(inner, with.node, empty()).await {
+        return false;
+    }
+    let mut held = inner.gateway.held(shard);
     let mut connected = held.connected.chunks(PART);
     let mut ended = held.ended.chunks(PART);
-    let mut opening = Some(held.opening);
     let parts = connected.len().max(ended.len()).max(1);
     for index in 0..parts {
         let part = Resync {
-            shard,
-            term: with.term,
-            boot: inner.boot,
-            round: number,
             is_first: index == 0,
             is_last: index + 1 == parts,
             connected: connected.next().unwrap_or_default().to_vec(),
-            opening: opening.take().unwrap_or_default(),
+            opening: std::mem::take(&mut held.opening),
             ended: ended.next().unwrap_or_default().to_vec(),
+            ..empty()
         };
-        let ends = part.ended.clone();
-        let verb = Verb::Resync(Box::new(part));
-        let answer = if with.node == inner.me {
-            fleet::serve(&inner.fleet, inner.me, verb).await
-        } else {
-            match inner.peers.ask(with.node, &verb, PART_WITHIN).await {
-                Ok(answer) => answer,
-                Err(why) => {
-                    debug!(%shard, error = %why, "the owner could not be asked");
-                    return false;
-                },
-            }
-        };
-        let Answer::Resynced(resynced) = answer else {
-            debug!(%shard, ?answer, "the owner took no comparison");
-            return false;
-        };
-        settle(inner, shard, &ends, &resynced.recorded);
-        for over in resynced.over {
-            end(inner, shard, &over);
-        }
-        if resynced.is_incomplete {
+        if !compare_part(inner, with.node, part).await {
             return false;
         }
     }
     true
+}
+
+/// Says one part to an owner; true when it was taken.
+async fn compare_part(inner: &Arc<Inner>, owner: NodeId, part: Resync) -> bool {
+    let (shard, ends) = (part.shard, part.ended.clone());
+    let verb = Verb::Resync(Box::new(part));
+    let answer = if owner == inner.me {
+        fleet::serve(&inner.fleet, inner.me, verb).await
+    } else {
+        match inner.peers.ask(owner, &verb, PART_WITHIN).await {
+            Ok(answer) => answer,
+            Err(why) => {
+                debug!(%shard, error = %why, "the owner could not be asked");
+                return false;
+            },
+        }
+    };
+    let Answer::Resynced(resynced) = answer else {
+        debug!(%shard, ?answer, "the owner took no comparison");
+        return false;
+    };
+    settle(inner, shard, &ends, &resynced.recorded);
+    for over in &resynced.over {
+        end(inner, shard, over);
+    }
+    !resynced.is_incomplete
 }
 
 /// Ends a connection that its owner calls over.

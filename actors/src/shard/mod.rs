@@ -7,10 +7,10 @@ pub(crate) mod dispatch;
 pub(crate) mod gateways;
 pub(crate) mod slot;
 pub(crate) mod supervisor;
+mod table;
 
 use std::{
     collections::{BTreeMap, HashMap},
-    ops::Bound,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -30,6 +30,7 @@ use umbel_core::{
 use self::{
     common::Common,
     slot::{Mode, Slot},
+    table::SlotTable,
 };
 use crate::{
     bookkeeping::{
@@ -50,8 +51,7 @@ use crate::{
 pub(crate) struct Shard {
     pub(crate) id: ShardId,
     pub(crate) common: Arc<Common>,
-    /// Ordered, so that lists page by id without sorting. About 40 bytes per entry beside the slot.
-    pub(crate) table: RwLock<BTreeMap<ClientId, Arc<Slot>>>,
+    pub(crate) table: RwLock<SlotTable>,
     /// Which device an awake actor belongs to.
     pub(crate) registry: Mutex<HashMap<ActorId, Arc<Slot>>>,
     pub(crate) troubles: Mutex<Troubles>,
@@ -200,23 +200,34 @@ impl Shard {
         if let Some(slot) = self.find(id) {
             return slot;
         }
-        let mut table = self.table.write();
-        Arc::clone(
-            table
-                .entry(id.clone())
-                .or_insert_with(|| Slot::new(id.clone())),
-        )
+        Arc::clone(self.table.write().get_or_insert(id))
     }
 
     /// Up to `limit` records after an id, in id order.
     pub(crate) fn slots_after(&self, after: Option<&ClientId>, limit: usize) -> Vec<Arc<Slot>> {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let table = self.table.read();
-        table
-            .range((from, Bound::Unbounded))
-            .take(limit)
-            .map(|(_, slot)| Arc::clone(slot))
-            .collect()
+        table.after(after).take(limit).map(Arc::clone).collect()
+    }
+
+    /// The clients of one life of a gateway among the next `limit` after an id, and the last id looked at if there may be more.
+    /// Each gateway has this done, so the clients of the others must cost next to nothing.
+    pub(crate) fn clients_of(
+        &self,
+        life: u32,
+        after: Option<&ClientId>,
+        limit: usize,
+    ) -> (Vec<ClientId>, Option<ClientId>) {
+        let table = self.table.read();
+        let mut clients = Vec::new();
+        for (looked, slot) in (1..).zip(table.after(after)) {
+            if slot.life() == life {
+                clients.push(slot.id().clone());
+            }
+            if looked == limit {
+                return (clients, Some(slot.id().clone()));
+            }
+        }
+        (clients, None)
     }
 
     /// What is stored of the shard.
@@ -298,6 +309,9 @@ impl Shard {
         for slot in before {
             self.forget_if_bare(&slot);
         }
+        // No gateway could answer while the shard was read, which takes seconds if it is large.
+        self.rolls
+            .prolong_all(self.common.clock.tick() + self.common.config.resync_within);
         let now = self.common.clock.shared().millis();
         self.taken_up.store(now, Ordering::Release);
         self.has_served.store(true, Ordering::Release);

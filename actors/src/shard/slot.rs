@@ -17,8 +17,8 @@ use std::{
 use parking_lot::Mutex;
 use ractor::{ActorId, ActorRef};
 use umbel_core::{
-    device::{DeviceRecord, Kind, Presence},
-    ids::ClientId,
+    device::{DeviceRecord, Kind, Link, Presence},
+    ids::{ClientId, SessionEpoch},
     time::Tick,
 };
 
@@ -120,6 +120,8 @@ pub(crate) struct Slot {
     id: ClientId,
     pub(crate) gate: Mutex<Gate>,
     last_seen: AtomicU64,
+    /// Epoch of the connection over which it is online; 0 without one.
+    online_epoch: AtomicU64,
     /// Number of the gateway's life that holds its connection.
     life: AtomicU32,
     /// Seconds that it may be silent; 0 unless nothing but its heartbeats says that it is there.
@@ -149,6 +151,7 @@ impl Slot {
             id,
             gate: Mutex::new(gate),
             last_seen: AtomicU64::new(0),
+            online_epoch: AtomicU64::new(0),
             life: AtomicU32::new(NO_LIFE),
             silence_max: AtomicU16::new(0),
             presence: AtomicU8::new(0),
@@ -217,6 +220,11 @@ impl Slot {
         self.life.load(Ordering::Acquire)
     }
 
+    /// Whether it is surely online over this very connection. If not, only its record says what it is.
+    pub(crate) fn is_online_as(&self, epoch: SessionEpoch) -> bool {
+        epoch.0 != 0 && self.online_epoch.load(Ordering::Acquire) == epoch.0 && !self.is_in_doubt()
+    }
+
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.has(IN_DOUBT)
     }
@@ -239,6 +247,11 @@ impl Slot {
     pub(crate) fn adopt(&self, record: &DeviceRecord, life: u32) -> Option<Standing> {
         let before = self.standing();
         self.life.store(life, Ordering::Release);
+        let session = record.session.as_ref();
+        let online = session
+            .filter(|session| session.link == Link::Up && record.presence == Presence::Online);
+        let epoch = online.map_or(0, |session| session.epoch.0);
+        self.online_epoch.store(epoch, Ordering::Release);
         let mut flags = STORED;
         if record.kind == Kind::Device {
             flags |= DEVICE;
@@ -253,6 +266,7 @@ impl Slot {
     pub(crate) fn clear(&self) -> Option<Standing> {
         let before = self.standing();
         self.life.store(NO_LIFE, Ordering::Release);
+        self.online_epoch.store(0, Ordering::Release);
         self.silence_max.store(0, Ordering::Release);
         self.presence.store(0, Ordering::Release);
         self.flags.store(0, Ordering::Release);

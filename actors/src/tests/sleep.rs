@@ -178,7 +178,9 @@ fn a_sleeping_device_costs_at_most_256_bytes_with_its_id() {
     // A leaf of the map has room for 11 pairs and is two thirds full after random inserts.
     let pair = size_of::<umbel_core::ids::ClientId>() + size_of::<Arc<Slot>>();
     let entry = (11 * pair + 16 + 16) / 7;
-    let total = slot + id + entry;
+    // The hash set is half full at worst.
+    let hashed = 2 * (size_of::<Arc<Slot>>() + 1);
+    let total = slot + id + entry + hashed;
     assert!(
         total <= 256,
         "slot {slot} + id {id} + entry {entry} = {total}"

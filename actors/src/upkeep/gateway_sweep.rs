@@ -43,19 +43,19 @@ fn walk(shard: &Arc<Shard>, roll: &Arc<GatewaySweep>, budget: &mut usize) {
     }
     let number = shard.common.lives.number(roll.life);
     let mut cursor = roll.cursor();
-    let slots = shard.slots_after(cursor.as_ref(), LOOKS_MAX);
-    let is_last = slots.len() < LOOKS_MAX;
-    for slot in slots {
-        if slot.life() == number && !roll.has_answered(slot.id()) {
-            if *budget == 0 || !doubt(shard, roll, slot.id()) {
+    let (clients, next) = shard.clients_of(number, cursor.as_ref(), LOOKS_MAX);
+    for client in clients {
+        if !roll.has_answered(&client) {
+            if *budget == 0 || !doubt(shard, roll, &client) {
                 roll.came_to(cursor, false);
                 return;
             }
             *budget -= 1;
         }
-        cursor = Some(slot.id().clone());
+        cursor = Some(client);
     }
-    roll.came_to(cursor, is_last);
+    let is_last = next.is_none();
+    roll.came_to(next, is_last);
 }
 
 /// Asks a client's actor to look; false when it has to be asked later.

@@ -140,6 +140,7 @@ async fn g7_nobody_who_stayed_flaps_when_an_owner_dies() {
             .count()
     };
     eventually("the gateway says what it holds", || resyncs(&net) >= 4).await;
+    eventually("the owner has heard all of it", || !net.is_calling()).await;
     // Long after the answer was due, and after any grace.
     for _ in 0..3 {
         net.clock.advance(Duration::from_secs(20));

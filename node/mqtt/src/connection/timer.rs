@@ -10,7 +10,11 @@ use std::{
 use tokio::time::{Instant, Sleep, sleep};
 use umbel_core::time::Tick;
 
-/// Wakes the connection at the earlier of its deadlines. A packet moves a number and not the timer: when the timer
+/// A deadline that moved further than this moves the timer, too. Else each heartbeat of a quiet client would be followed by a
+/// second wake-up, for nothing, when its memory has left the processor's caches.
+const MOVED: Duration = Duration::from_secs(1);
+
+/// Wakes the connection at the earlier of its deadlines. Most packets of a busy client move a number and not the timer: when it
 /// fires it looks at the number, and goes on sleeping if the deadline has moved.
 #[derive(Debug)]
 pub(super) struct Timer {
@@ -77,7 +81,7 @@ impl Timer {
             let armed_for = &mut self.armed_for;
             let sleep = match &mut self.sleep {
                 Some(sleep) => {
-                    if deadline < *armed_for {
+                    if deadline < *armed_for || deadline > *armed_for + MOVED {
                         *armed_for = deadline;
                         sleep.as_mut().reset(Instant::now() + (deadline - now));
                     }

@@ -24,6 +24,8 @@ type Stripe = BTreeMap<ClientId, Arc<Mailbox>>;
 pub(crate) struct Mailboxes {
     stripes: Box<[Mutex<Stripe>]>,
     count: AtomicUsize,
+    /// How many of them are windows.
+    windows: AtomicUsize,
 }
 
 impl Default for Mailboxes {
@@ -32,6 +34,7 @@ impl Default for Mailboxes {
         Self {
             stripes,
             count: AtomicUsize::new(0),
+            windows: AtomicUsize::new(0),
         }
     }
 }
@@ -39,7 +42,7 @@ impl Default for Mailboxes {
 /// One stripe, locked: whoever decides which session a client has holds this.
 pub(crate) struct Locked<'a> {
     stripe: MutexGuard<'a, Stripe>,
-    count: &'a AtomicUsize,
+    table: &'a Mailboxes,
 }
 
 impl Mailboxes {
@@ -57,7 +60,7 @@ impl Mailboxes {
     pub(crate) fn lock(&self, client: &ClientId) -> Locked<'_> {
         Locked {
             stripe: self.stripe(client).lock(),
-            count: &self.count,
+            table: self,
         }
     }
 
@@ -84,6 +87,17 @@ impl Mailboxes {
         }
     }
 
+    /// Looks at every window of a durable session. Costs nothing where there is none, however many clients there are.
+    pub(crate) fn for_each_window(&self, mut visit: impl FnMut(&Arc<Mailbox>)) {
+        if self.windows.load(Ordering::Acquire) > 0 {
+            self.for_each(|mailbox| {
+                if mailbox.is_window() {
+                    visit(mailbox);
+                }
+            });
+        }
+    }
+
     fn stripe(&self, client: &ClientId) -> &Mutex<Stripe> {
         let index = usize::from(ShardId::of(client.as_str(), STRIPES).0);
         self.stripes.get(index).unwrap_or_else(|| {
@@ -100,21 +114,20 @@ impl Locked<'_> {
 
     /// Puts a session in the place of the one before.
     pub(crate) fn insert(&mut self, mailbox: Arc<Mailbox>) {
-        if self
-            .stripe
-            .insert(mailbox.client().clone(), mailbox)
-            .is_none()
-        {
-            self.count.fetch_add(1, Ordering::Relaxed);
-        }
+        let Mailboxes { count, windows, .. } = self.table;
+        windows.fetch_add(mailbox.is_window().into(), Ordering::AcqRel);
+        match self.stripe.insert(mailbox.client().clone(), mailbox) {
+            Some(before) => windows.fetch_sub(before.is_window().into(), Ordering::AcqRel),
+            None => count.fetch_add(1, Ordering::Relaxed),
+        };
     }
 
     /// Removes the session of a client.
     pub(crate) fn remove(&mut self, client: &ClientId) -> Option<Arc<Mailbox>> {
-        let removed = self.stripe.remove(client);
-        if removed.is_some() {
-            self.count.fetch_sub(1, Ordering::Relaxed);
-        }
-        removed
+        let removed = self.stripe.remove(client)?;
+        let Mailboxes { count, windows, .. } = self.table;
+        count.fetch_sub(1, Ordering::Relaxed);
+        windows.fetch_sub(removed.is_window().into(), Ordering::AcqRel);
+        Some(removed)
     }
 }

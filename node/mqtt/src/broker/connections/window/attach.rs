@@ -270,9 +270,9 @@ impl Connections {
     /// Windows whose home is elsewhere by now attach there.
     pub(crate) fn attach_moved(self: &Arc<Self>) {
         let mut moved = Vec::new();
-        self.connected.for_each(|window| {
+        self.connected.for_each_window(|window| {
             let epoch = window.epoch();
-            if window.is_window() && !self.is_where_it_was(window, epoch) {
+            if !self.is_where_it_was(window, epoch) {
                 moved.push((Arc::clone(window), epoch));
             }
         });
@@ -297,7 +297,7 @@ impl Connections {
     /// Compares the windows of this node with their homes on others.
     pub(crate) fn compare_windows(self: &Arc<Self>) {
         let mut held: BTreeMap<NodeId, Vec<(Arc<Mailbox>, Held)>> = BTreeMap::new();
-        self.connected.for_each(|window| {
+        self.connected.for_each_window(|window| {
             let state = window.lock();
             let open = |link: &&Link| link.way == Way::Open && link.home.is_none();
             if let Some(link) = state.link.as_deref().filter(open) {

@@ -1,0 +1,84 @@
+//! What owners and gateways have to do otherwise when a shard has a hundred thousand clients.
+
+use umbel_core::ids::NodeId;
+
+use super::{
+    super::{client, hello},
+    net::{Net, shard},
+};
+use crate::{
+    bookkeeping::incarnations::Life,
+    remote::{Answer, Resync, Verb},
+};
+
+const GATEWAY: Life = Life {
+    node: NodeId(1),
+    boot: 1,
+};
+
+#[tokio::test]
+async fn g7_the_time_that_a_shard_takes_to_read_is_not_taken_from_gateways_to_answer() {
+    let net = Net::new(2).await;
+    let shard = net.router(2).local().numbered(shard("d")).expect("a shard");
+    let (term, within) = (
+        shard.term().expect("served"),
+        shard.common.config.resync_within,
+    );
+    let now = || shard.common.clock.tick();
+    let before = shard.begin_recovery(term);
+    shard.rolls.open(GATEWAY, now() + within);
+    net.clock.advance(within * 2);
+    shard.end_recovery(term, before);
+    assert!(shard.rolls.due(now()).is_empty());
+    assert_eq!(shard.rolls.due(now() + within).len(), 1);
+}
+
+#[tokio::test]
+async fn connections_that_are_as_recorded_are_confirmed_without_the_store() {
+    let net = Net::new(2).await;
+    let older = net.connect(1, "d", hello(None)).await.expect("admitted");
+    let epoch = net.connect(1, "d", hello(None)).await.expect("admitted");
+    let owner = net.router(2);
+    let term = owner.local().numbered(shard("d")).expect("a shard").term();
+    let holds = |epoch| {
+        let part = Resync {
+            shard: shard("d"),
+            term: term.expect("served"),
+            boot: GATEWAY.boot,
+            round: u64::MAX,
+            is_first: true,
+            is_last: true,
+            connected: vec![(client("d"), epoch)],
+            opening: Vec::new(),
+            ended: Vec::new(),
+        };
+        owner.serve(GATEWAY.node, Verb::Resync(Box::new(part)))
+    };
+    assert!(matches!(holds(older).await, Answer::Resynced(said) if said.over.len() == 1));
+    net.ledger.set_damaged(shard("d"), true);
+    assert!(matches!(holds(epoch).await, Answer::Resynced(said) if said.over.is_empty()));
+}
+
+#[tokio::test]
+async fn a_walk_in_pages_meets_each_client_of_one_gateway_once() {
+    let net = Net::new(3).await;
+    let ids = (0..)
+        .map(|n| format!("d{n:03}"))
+        .filter(|id| shard(id) == shard("d"));
+    let ids: Vec<_> = ids.take(12).collect();
+    for (id, node) in ids.iter().zip([1, 2].into_iter().cycle()) {
+        net.connect(node, id, hello(None)).await.expect("admitted");
+    }
+    let shard = net.router(3).local().numbered(shard("d")).expect("a shard");
+    let expected: Vec<_> = ids.iter().step_by(2).map(|id| client(id)).collect();
+    let life = shard.find(&expected[0]).expect("known").life();
+    for limit in [1, 5, 12, 13] {
+        let (mut met, mut next) = shard.clients_of(life, None, limit);
+        while let Some(after) = next {
+            let page = shard.clients_of(life, Some(&after), limit);
+            met.extend(page.0);
+            next = page.1;
+        }
+        assert_eq!(met, expected, "{limit} at a time");
+    }
+}
