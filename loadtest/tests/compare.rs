@@ -50,7 +50,7 @@ fn every_installed_broker_does_the_work_and_nothing_is_left_of_it() {
     assert!(output.status.success(), "{said}");
     assert!(!said.contains("could not do it"), "{said}");
     let rows = values[0]["rows"].as_array().unwrap();
-    assert_eq!(rows.len(), 4, "{values:#}");
+    assert_eq!(rows.len(), 6, "{values:#}");
     let rate = rows
         .iter()
         .find(|row| row["measure"] == "publishes a second");

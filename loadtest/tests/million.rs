@@ -23,7 +23,7 @@ fn ten_thousand_devices_outlive_a_gateway_and_an_owner_and_only_the_silent_are_o
     let program = env!("CARGO_BIN_EXE_umbel-loadtest");
     let output = Command::new(program)
         .args(["million", "--scale", "0.01", "--shards", "8"])
-        .args(["--hold", "2s", "--heartbeat", "6s"])
+        .args(["--hold", "2s", "--heartbeat", "5s"])
         .arg("--folder")
         .arg(&data)
         .arg("--json")

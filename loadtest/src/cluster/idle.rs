@@ -23,6 +23,9 @@ pub(crate) struct IdleArgs {
     /// Nodes.
     #[arg(long, default_value_t = 3)]
     nodes: usize,
+    /// Further nodes, which keep no shards.
+    #[arg(long, default_value_t = 0)]
+    gateways: usize,
     /// Rest after the cluster is whole, so that its beginning is not measured.
     #[arg(long, default_value_t = 15)]
     rest_seconds: u64,
@@ -55,7 +58,7 @@ pub(super) async fn run(args: IdleArgs) -> Result<()> {
             umbel: &args.common.umbel,
             folder: &folder.part(&format!("shards-{shards}"))?,
             nodes: args.nodes,
-            gateways: 0,
+            gateways: args.gateways,
             shards,
         })
         .await?;
@@ -84,20 +87,16 @@ async fn measure(nodes: &Nodes, shards: u16, span: Duration) -> Result<Idle> {
 }
 
 fn print(idle: &Idle) {
-    let nodes: Vec<String> = idle
-        .nodes
-        .iter()
-        .map(|node| {
-            format!(
-                "{:.1} % of a core {:.0} MiB",
-                node.cpu_percent_of_a_core, node.resident_mib
-            )
-        })
-        .collect();
+    let cpu = || idle.nodes.iter().map(|node| node.cpu_percent_of_a_core);
+    let resident = || idle.nodes.iter().map(|node| node.resident_mib);
     println!(
-        "{:>4} shards, {:.0} s: {}",
+        "{:>4} shards, {} nodes, {:.0} s: together {:.1} % of a core and {:.0} MiB; one node at most {:.1} % and {:.0} MiB",
         idle.shards,
+        idle.nodes.len(),
         idle.seconds,
-        nodes.join(" | ")
+        cpu().sum::<f64>(),
+        resident().sum::<f64>(),
+        cpu().fold(0.0, f64::max),
+        resident().fold(0.0, f64::max),
     );
 }

@@ -52,17 +52,25 @@ impl Plan<'_> {
             "roles = [\"gateway\"]\n"
         };
         let launcher = Launcher::new(self.umbel, &folder, &(config.config() + roles))?;
-        if n < self.nodes || !crowd::is_one(self.gateways) {
+        if !crowd::is_one(self.gateways) {
             return Ok(launcher);
         }
-        let variables = crowd::NODE.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        Ok(launcher.environment(variables.to_vec()))
+        let variables = if n < self.nodes {
+            crowd::OWNER
+        } else {
+            crowd::GATEWAY
+        };
+        let variables = variables
+            .iter()
+            .map(|&(name, value)| (name.to_owned(), value.to_owned()));
+        Ok(launcher.environment(variables.collect()))
     }
 }
 
 /// A cluster that runs; its processes are killed when it is dropped.
 pub(crate) struct Nodes {
     nodes: Vec<Process>,
+    shards: u16,
 }
 
 impl Nodes {
@@ -71,7 +79,10 @@ impl Nodes {
         let all = plan.nodes + plan.gateways;
         let links = (0..all).map(|_| link_address(None));
         let links: Vec<String> = links.collect::<Result<_>>()?;
-        let mut this = Self { nodes: Vec::new() };
+        let mut this = Self {
+            nodes: Vec::new(),
+            shards: plan.shards,
+        };
         for n in 0..plan.nodes {
             let launcher = plan.launcher(n, &links)?;
             match this.nodes.first().zip(links.first()) {
@@ -111,6 +122,9 @@ impl Nodes {
         }
         for gateway in self.nodes.iter_mut().skip(plan.nodes) {
             ensure!(gateway.listens()?, "a gateway has ended");
+            if crowd::is_one(plan.gateways) {
+                crowd::renice(gateway.id(), crowd::GATEWAY_NICE)?;
+            }
             yield_now().await;
         }
         Ok(())
@@ -209,6 +223,22 @@ impl Nodes {
         Ok(None)
     }
 
+    /// Waits until the first `owners` nodes have read the devices of all shards; false if that did not come in time.
+    pub(crate) async fn serve_all(&self, owners: usize, within: Duration) -> Result<bool> {
+        let began = Instant::now();
+        while began.elapsed() < within {
+            let mut served = 0.0;
+            for n in 0..owners {
+                served += self.gauge(n, "umbel_fleet_shards_served").await?;
+            }
+            if served >= f64::from(self.shards) {
+                return Ok(true);
+            }
+            sleep(2 * LOOK_EVERY).await;
+        }
+        Ok(false)
+    }
+
     /// The processes.
     pub(crate) fn pids(&self) -> Vec<u32> {
         self.nodes.iter().map(Process::id).collect()
@@ -262,7 +292,10 @@ impl Nodes {
         if n >= self.nodes.len() {
             bail!("no such node");
         }
-        self.nodes.remove(n).kill()
+        let mut node = self.nodes.remove(n);
+        // Closing its sockets is its own work: in a crowd it would take ten seconds to die.
+        crowd::renice(node.id(), 0)?;
+        node.kill()
     }
 
     /// Kills every node.

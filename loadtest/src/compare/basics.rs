@@ -1,4 +1,4 @@
-//! What every broker is asked for first: memory of idle connections, CPU of connecting, CPU of QoS 1 publishes without a
+//! What every broker is asked for first: memory of idle connections, CPU of connecting and leaving, CPU of QoS 1 publishes without a
 //! subscriber, each sent as soon as the one before is acknowledged.
 
 use std::{
@@ -48,7 +48,7 @@ pub(super) struct Basics {
     #[arg(long)]
     rate: Option<u32>,
     /// Rest before memory is read, so that what connecting needed is given back.
-    #[arg(long, default_value_t = 45)]
+    #[arg(long, default_value_t = 15)]
     rest_seconds: u64,
 }
 
@@ -107,6 +107,9 @@ impl Basics {
         let rested = broker.usage()?;
         drop(idle);
         sleep(Duration::from_secs(3)).await;
+        let left = broker.usage()?;
+        sleep(Duration::from_secs(self.rest_seconds)).await;
+        let kept = broker.usage()?.resident.saturating_sub(fresh.resident) as f64;
 
         let publishers = connect_all(&target, Wave::Publishers, self.publishers).await?;
         let (before, after, took) = self.publish_all(publishers, broker).await?;
@@ -119,6 +122,11 @@ impl Basics {
                 "CPU a connect, µs",
                 spent(fresh, connected).as_micros() as f64 / connections,
             ),
+            (
+                "CPU a disconnect, all at once, µs",
+                spent(rested, left).as_micros() as f64 / connections,
+            ),
+            ("memory kept after it, bytes", kept / connections),
             (
                 "CPU a million QoS 1 publishes, s",
                 spent(before, after).as_secs_f64() / published * 1e6,

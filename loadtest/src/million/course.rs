@@ -1,19 +1,19 @@
 //! What is done to the cluster while its devices are measured, one phase after the other.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
 use super::{
     PHASE_MAX,
-    plan::{ONE_IN, OWNERS, Plan},
+    plan::{BEATS_PER_KEEP_ALIVE, ONE_IN, OWNERS, Plan},
     presence::Presence,
 };
 use crate::{
     assignment::Cue,
     cluster::nodes::Nodes,
     limits,
-    measure::Count,
+    measure::{Count, Latency},
     run::{Director, Second, Stage},
     shape::Span,
 };
@@ -28,6 +28,8 @@ pub(super) const CHANGE: &str = "change";
 const CONNECTIONS: &str = "umbel_mqtt_connections";
 /// Part of the lost connections after which the rest is on its way, too.
 const MOST: f64 = 0.95;
+/// Heartbeats that take longer say that the machine is behind.
+const PROMPT_MS: f64 = 500.0;
 
 pub(super) struct Course {
     nodes: Nodes,
@@ -48,6 +50,8 @@ pub(super) struct Seen {
     pub(super) are_back: bool,
     /// Until no shard belonged to the owner that was killed.
     pub(super) owned_after: Option<Duration>,
+    /// Until their next owners had read their devices, and took requests for them.
+    pub(super) served_after: Option<Duration>,
     /// Silent devices that were called offline by an event, and everybody else who was, at any time.
     pub(super) offline: u64,
     pub(super) falsely_offline: u64,
@@ -87,13 +91,15 @@ impl Course {
         seen.held_bytes = self.taken()?;
 
         self.lose_gateway(&mut director, seen).await?;
+        self.settle(&mut director).await?;
         self.lose_owner(&director, seen).await?;
+        self.settle(&mut director).await?;
         let before = presence.offline()?;
 
         let chosen = self.devices / u64::from(ONE_IN);
         director.phase(SILENCE).await?;
         director.cue(Cue::Silence).await?;
-        let within = self.heartbeat * 5 / 2 + PHASE_MAX;
+        let within = self.heartbeat * BEATS_PER_KEEP_ALIVE * 2 + PHASE_MAX;
         director
             .until(within, |second| {
                 second.count(Count::DeclaredOffline) >= chosen
@@ -108,6 +114,17 @@ impl Course {
             .await?;
         // Also those of the phases since the silence began, and silent ones that were called offline before they were silent.
         seen.falsely_offline = presence.offline()?.others + before.silent;
+        Ok(())
+    }
+
+    /// Waits until heartbeats are answered promptly again: what a fault leads to belongs to its own phase.
+    async fn settle(&self, director: &mut Director) -> Result<()> {
+        let from = director.latest()?.elapsed_seconds + self.heartbeat.as_secs_f64() / 3.0;
+        let is_prompt = |second: &Second| {
+            let ping = second.latencies.get(&Latency::Ping);
+            second.elapsed_seconds >= from && ping.is_some_and(|ping| ping.p99_ms < PROMPT_MS)
+        };
+        director.until(self.heartbeat * 4, is_prompt).await?;
         Ok(())
     }
 
@@ -132,7 +149,10 @@ impl Course {
         let number = self.nodes.number(lost).await?;
         director.phase(OWNER).await?;
         self.nodes.kill(lost)?;
+        let killed = Instant::now();
         seen.owned_after = self.nodes.owned_without(number, PHASE_MAX).await?;
+        let is_served = self.nodes.serve_all(OWNERS - 1, PHASE_MAX).await?;
+        seen.served_after = is_served.then(|| killed.elapsed());
         Ok(())
     }
 }

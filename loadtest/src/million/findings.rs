@@ -126,11 +126,12 @@ impl Figures<'_> {
             Finding::promise(
                 "shards of a killed owner have another",
                 format!("within {} s", OWNED_WITHIN.as_secs()),
-                after.map_or_else(
-                    || "never".to_owned(),
-                    |after| format!("after {:.1} s", after.as_secs_f64()),
-                ),
+                when(after),
                 after.is_some_and(|after| after <= OWNED_WITHIN),
+            ),
+            Finding::figure(
+                "their devices are served again",
+                when(self.seen.served_after),
             ),
             Finding::promise("connections lost by it", "0", lost.to_string(), lost == 0),
         ]
@@ -190,7 +191,15 @@ impl Figures<'_> {
         let (seconds, server) = hold.unwrap_or_default();
         let (before, after) = (self.seen.idle_bytes, self.seen.held_bytes);
         let devices = self.devices as f64;
+        let connecting = self.report.server_connecting.unwrap_or_default();
         vec![
+            Finding::figure(
+                "all nodes while devices connect",
+                format!(
+                    "{:.0} µs a device, heartbeats included",
+                    connecting.cpu_seconds * 1e6 / devices
+                ),
+            ),
             Finding::figure(
                 "memory of the whole machine",
                 format!(
@@ -210,6 +219,13 @@ impl Figures<'_> {
             ),
         ]
     }
+}
+
+fn when(after: Option<Duration>) -> String {
+    after.map_or_else(
+        || "never".to_owned(),
+        |after| format!("after {:.1} s", after.as_secs_f64()),
+    )
 }
 
 /// Middle, tail and end of a distribution.

@@ -27,6 +27,17 @@ impl Settings {
         Ok(this)
     }
 
+    /// Network namespaces that are made meanwhile get a hash table of their own for so many TCP sockets.
+    pub(super) fn for_namespaces(sockets: u64) -> Result<Self> {
+        let mut this = Self(Vec::new());
+        this.set(&Setting {
+            name: "net.ipv4.tcp_child_ehash_entries",
+            needed: sockets,
+            is_vital: true,
+        })?;
+        Ok(this)
+    }
+
     fn set(
         &mut self,
         Setting {
@@ -73,10 +84,14 @@ fn path(name: &str) -> String {
     format!("{FOLDER}/{}", name.replace('.', "/"))
 }
 
+/// A setting that is one number.
+pub(super) fn number(name: &str) -> Option<i64> {
+    fs::read_to_string(path(name)).ok()?.trim().parse().ok()
+}
+
 fn needed(connections: u64) -> [Setting; 3] {
     // Connections are only tracked where a firewall or the like asks for it.
-    let tracked = fs::read_to_string(path("net.netfilter.nf_conntrack_count"));
-    let tracked: u64 = tracked.map_or(0, |text| text.trim().parse().unwrap_or_default());
+    let tracked = number("net.netfilter.nf_conntrack_count").map_or(0, i64::unsigned_abs);
     [
         Setting {
             name: "fs.file-max",

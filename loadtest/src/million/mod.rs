@@ -6,6 +6,7 @@
 mod course;
 mod findings;
 mod kernel;
+mod namespace;
 mod plan;
 mod presence;
 
@@ -17,6 +18,7 @@ use clap::Args;
 use self::{
     course::{Course, Seen},
     kernel::Settings,
+    namespace::Namespace,
     plan::Plan,
 };
 use crate::{
@@ -39,7 +41,7 @@ pub(crate) struct MillionArgs {
     /// How long all devices are held.
     #[arg(long, default_value = "10m")]
     hold: Span,
-    /// Time between two heartbeats (PINGREQ) of a device; its keep-alive, too.
+    /// Time between two heartbeats (PINGREQ) of a device; its keep-alive is twice that.
     #[arg(long, default_value = "30s")]
     heartbeat: Span,
     /// Connections opened each second, if the cluster is as fast.
@@ -68,6 +70,7 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
     let free = limits::available_memory()?;
     eprintln!("{}", plan.check(free, plan::free_disk(&place)?)?);
     let _settings = Settings::raise(u64::from(plan.devices))?;
+    let _namespace = Namespace::enter_for(u64::from(plan.devices));
 
     let nodes = Nodes::start(&nodes::Plan {
         umbel: &umbel,

@@ -15,6 +15,8 @@ pub(super) const OWNERS: usize = 3;
 const MILLION: f64 = 1_000_000.0;
 /// One device in so many falls silent, and one in so many has to follow a change.
 pub(super) const ONE_IN: u32 = 100;
+/// The keep-alive of a device, in heartbeats: it is offline when three are missing.
+pub(super) const BEATS_PER_KEEP_ALIVE: u32 = 2;
 /// Beginning of every device id.
 pub(super) const PREFIX: &str = "device-";
 /// Connections that a node takes at the most (`mqtt.max_connections`).
@@ -28,7 +30,7 @@ const SPARE: u64 = 50;
 /// More would have no addresses of their own.
 const NODES_MAX: usize = 64;
 /// Connects under way at once: enough to fill the batches of all shards, and few enough that none waits for long.
-const CONNECTING_MAX: u32 = 1024;
+const CONNECTING_MAX: u32 = 2048;
 
 /// Memory of a node without connections.
 const NODE_BYTES: u64 = 50 << 20;
@@ -113,9 +115,10 @@ impl Plan {
 
     /// What the devices do. Silence and change wait for their cue.
     pub(super) fn shape(self, connect_rate: f64, hold: Span, heartbeat: Span) -> Result<Shape> {
+        let keep_alive = Span::of(heartbeat.duration() * BEATS_PER_KEEP_ALIVE);
         let part = 1.0 / f64::from(ONE_IN);
         // Longer than all phases together may take.
-        let duration = hold.duration() + heartbeat.duration() * 3 + super::PHASE_MAX * 5;
+        let duration = hold.duration() + keep_alive.duration() * 3 + super::PHASE_MAX * 5;
         let never = Span::of(duration * 2);
         let shape = Shape {
             about: "A million devices, or a part of it, while nodes of their cluster die."
@@ -124,9 +127,10 @@ impl Plan {
             connect_rate,
             connecting_max: Some(CONNECTING_MAX),
             duration: Span::of(duration),
-            keep_alive: heartbeat,
+            keep_alive,
             heartbeat: Heartbeat {
                 every: heartbeat,
+                while_connecting: Some(keep_alive),
                 ..Heartbeat::default()
             },
             silence: Some(Silence {

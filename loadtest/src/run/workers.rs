@@ -37,6 +37,8 @@ impl Workers {
         for worker in 0..assignment.workers {
             let mut process = Command::new(&program)
                 .arg("worker")
+                // Each connection that is lost is an error: thousands of backtraces would take the processor.
+                .env("RUST_LIB_BACKTRACE", "0")
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
                 // Ctrl-C is for this program, which asks the workers for their last figures.

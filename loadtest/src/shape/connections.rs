@@ -13,6 +13,22 @@ pub(crate) struct Heartbeat {
     pub(crate) every: Span,
     /// What is sent.
     pub(crate) by: Beat,
+    /// Time between two PINGREQ until the measurement begins, if it is another.
+    pub(crate) while_connecting: Option<Span>,
+}
+
+impl Heartbeat {
+    pub(super) fn check(&self, keep_alive: Span) -> Result<()> {
+        let connecting = self.while_connecting.unwrap_or(self.every);
+        for (key, beat) in [("every", self.every), ("while_connecting", connecting)] {
+            ensure!(beat >= Span::seconds(1), "heartbeat.{key}: at least 1s");
+            ensure!(
+                keep_alive == Span::default() || beat <= keep_alive,
+                "heartbeat.{key} ({beat}) is longer than keep_alive ({keep_alive}): the server would close the connections"
+            );
+        }
+        Ok(())
+    }
 }
 
 impl Default for Heartbeat {
@@ -20,6 +36,7 @@ impl Default for Heartbeat {
         Self {
             every: Span::seconds(30),
             by: Beat::Ping,
+            while_connecting: None,
         }
     }
 }

@@ -146,13 +146,7 @@ impl Shape {
             "keep_alive: MQTT allows at most 65535s"
         );
         ensure!(self.drain <= Span::seconds(600), "drain: at most 10m");
-        let beat = self.heartbeat.every;
-        ensure!(beat >= Span::seconds(1), "heartbeat.every: at least 1s");
-        ensure!(
-            self.keep_alive == Span::default() || beat <= self.keep_alive,
-            "heartbeat.every ({beat}) is longer than keep_alive ({}): the server would close the connections",
-            self.keep_alive
-        );
+        self.heartbeat.check(self.keep_alive)?;
         ensure!(
             (self.heartbeat.by == Beat::Http) == self.http.is_some(),
             "heartbeat.by = \"http\" and [http] go together: devices speak HTTP or MQTT"

@@ -30,6 +30,8 @@ use crate::{
 const IN_FLIGHT_MAX: usize = 16;
 /// The same for the checker, which speaks to the whole fleet.
 const CHECKER_IN_FLIGHT_MAX: usize = 100;
+/// A worker that is behind catches up by so much, then reads answers. Else it would send more in each turn than it reads.
+const CATCH_UP_MAX: Micros = SECOND / 2;
 /// How often a slow reader reads.
 const SLOW_EVERY: Micros = SECOND;
 
@@ -143,7 +145,7 @@ impl Clients {
             pending: Pending::new(count),
             stats: Stats::new(),
             activities,
-            ping_every: beat.every.micros(),
+            ping_every: beat.while_connecting.unwrap_or(beat.every).micros(),
             is_finishing: false,
             connected: 0,
             pace: Pace::new(connecting_max),
@@ -164,10 +166,11 @@ impl Clients {
         self.wheel.next()
     }
 
-    /// Does what has come due.
-    pub(super) fn turn(&mut self, now: Micros) {
+    /// Does what has come due; true if more has.
+    pub(super) fn turn(&mut self, now: Micros) -> bool {
+        let until = now.min(self.wheel.done() + CATCH_UP_MAX);
         let mut clients = std::mem::take(&mut self.looked_at);
-        self.wheel.turn(now, &mut clients);
+        self.wheel.turn(until, &mut clients);
         for client in clients.drain(..) {
             self.attend(client);
         }
@@ -176,6 +179,7 @@ impl Clients {
             self.of(client).at = now;
             self.attend(client);
         }
+        until < now
     }
 
     /// A socket has something to say.
@@ -197,10 +201,18 @@ impl Clients {
         for activity in &mut self.activities {
             activity.begin(at, &self.assignment);
         }
-        if self.assignment.shape.heartbeat.by != Beat::Ping {
-            self.ping_every = NEVER;
-        }
+        let beat = &self.assignment.shape.heartbeat;
+        self.ping_every = if beat.by == Beat::Ping {
+            beat.every.micros()
+        } else {
+            NEVER
+        };
+        let hastens = beat.while_connecting.is_some();
         for client in 0..self.table.len() as u32 {
+            let due = &mut self.table[client as usize].ping_due;
+            if hastens && (at..NEVER).contains(due) {
+                *due = at + (*due - at) % self.ping_every;
+            }
             self.file(client);
         }
     }

@@ -89,6 +89,9 @@ pub(crate) fn run() -> Result<()> {
     epoll::add(&epoll, stdin(), data, epoll::EventFlags::IN)?;
     let resident = resident()?;
     let is_crowded = crowd::is_one(assignment.workers as usize);
+    if is_crowded {
+        crowd::renice(std::process::id(), crowd::WORKER_NICE)?;
+    }
     let clients = Clients::new(epoll, assignment)?;
     Worker {
         clients,
@@ -97,11 +100,7 @@ pub(crate) fn run() -> Result<()> {
         sample_due: now() + SECOND,
         drained_by: None,
         resident,
-        collects: if is_crowded {
-            crowd::WORKER
-        } else {
-            Duration::ZERO
-        },
+        is_crowded,
     }
     .play()
 }
@@ -115,8 +114,8 @@ struct Worker {
     drained_by: Option<Micros>,
     /// Memory before there were clients.
     resident: u64,
-    /// How long answers collect before they are looked at.
-    collects: Duration,
+    /// See [`crowd`].
+    is_crowded: bool,
 }
 
 #[expect(
@@ -135,31 +134,43 @@ impl Worker {
     fn play(mut self) -> Result<()> {
         loop {
             let now = now();
-            self.clients.turn(now);
+            let is_behind = self.clients.turn(now);
             if now >= self.sample_due {
-                self.sample_due += SAMPLE_EVERY;
+                self.sample_due += if self.is_crowded {
+                    SECOND
+                } else {
+                    SAMPLE_EVERY
+                };
                 self.tell(false)?;
             }
             if self.orders.is_closed || self.is_drained(now) {
                 self.clients.conclude();
                 return self.tell(true);
             }
-            self.wait()?;
+            self.wait(is_behind)?;
             self.obey()?;
         }
     }
 
-    fn wait(&mut self) -> Result<()> {
+    fn wait(&mut self, is_behind: bool) -> Result<()> {
+        if is_behind {
+            return self.poll(Duration::ZERO);
+        }
+        if self.is_crowded {
+            // Those who have just dialled are connected already.
+            self.poll(Duration::ZERO)?;
+            // However soon something is due: of 20,000 devices one always is.
+            rest(crowd::WORKER);
+            return self.poll(Duration::ZERO);
+        }
         let mut until = self.clients.next_turn().min(self.sample_due);
         if self.drained_by.is_some() {
             until = until.min(now() + SETTLED_EVERY);
         }
-        let pause = Duration::from_micros(until.saturating_sub(now()));
-        let collects = pause.min(self.collects);
-        if !collects.is_zero() {
-            rest(collects);
-        }
-        let timeout = pause.saturating_sub(collects);
+        self.poll(Duration::from_micros(until.saturating_sub(now())))
+    }
+
+    fn poll(&mut self, timeout: Duration) -> Result<()> {
         let timeout = Timespec::try_from(timeout).context("a pause of a second at most")?;
         self.events.clear();
         match epoll::wait(

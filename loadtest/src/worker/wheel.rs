@@ -66,6 +66,11 @@ impl Wheel {
         self.done = self.done.max(target);
     }
 
+    /// How far it has turned.
+    pub(super) const fn done(&self) -> Micros {
+        self.done * TICK
+    }
+
     /// When the next client wants to be looked at; at the latest after one turn.
     pub(super) fn next(&self) -> Micros {
         let ticks = self.done + 1..self.done + SLOTS;

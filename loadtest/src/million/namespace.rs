@@ -1,0 +1,80 @@
+//! A network namespace for the run, where the kernel's hash table of TCP connections is too small.
+//!
+//! That table is sized at boot, and each packet walks one of its chains. Since Linux 6.1 a namespace can have its own.
+
+use std::{
+    fs::File,
+    io::Read as _,
+    os::fd::AsFd as _,
+    process::{Command, Stdio},
+};
+
+use anyhow::{Context as _, Result};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
+use super::kernel::{self, Settings};
+
+/// Until this is dropped, this thread and the processes that it starts have a loopback of their own.
+pub(super) struct Namespace {
+    before: File,
+}
+
+impl Namespace {
+    /// Enters one if so many connections gain by it and that is allowed; says so.
+    pub(super) fn enter_for(connections: u64) -> Option<Self> {
+        let sockets = connections * 2;
+        // Below zero where the table is shared with the machine.
+        let entries = kernel::number("net.ipv4.tcp_ehash_entries")?.unsigned_abs();
+        if entries >= sockets {
+            return None;
+        }
+        let entered = Self::enter((sockets * 2).next_power_of_two());
+        match &entered {
+            Ok(_) => eprintln!("kernel: nodes and devices are in a network namespace of their own"),
+            Err(error) => eprintln!(
+                "kernel: {sockets} sockets share {entries} hash chains, which slows each packet ({error:#})"
+            ),
+        }
+        entered.ok()
+    }
+
+    fn enter(entries: u64) -> Result<Self> {
+        let before = File::open("/proc/thread-self/ns/net")?;
+        move_to(&create(entries)?)?;
+        Ok(Self { before })
+    }
+}
+
+impl Drop for Namespace {
+    fn drop(&mut self) {
+        if let Err(error) = move_to(&self.before) {
+            eprintln!("kernel: the network namespace could not be left: {error}");
+        }
+    }
+}
+
+/// A namespace without a name: it ends with the last who uses it.
+fn create(entries: u64) -> Result<File> {
+    let _settings = Settings::for_namespaces(entries)?;
+    let mut maker = Command::new("unshare")
+        .args(["--net", "sh", "-c", "ip link set lo up && echo && cat"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .context("unshare")?;
+    let is_up = maker
+        .stdout
+        .as_mut()
+        .context("output of unshare")?
+        .read_exact(&mut [0]);
+    let namespace = is_up.and_then(|()| File::open(format!("/proc/{}/ns/net", maker.id())));
+    maker.wait()?;
+    namespace.context("`unshare --net` and `ip link` have to work")
+}
+
+fn move_to(namespace: &File) -> Result<()> {
+    Ok(move_into_link_name_space(
+        namespace.as_fd(),
+        Some(LinkNameSpaceType::Network),
+    )?)
+}
