@@ -73,12 +73,12 @@ async fn a_walk_in_pages_meets_each_client_of_one_gateway_once() {
     let expected: Vec<_> = ids.iter().step_by(2).map(|id| client(id)).collect();
     let life = shard.find(&expected[0]).expect("known").life();
     for limit in [1, 5, 12, 13] {
-        let (mut met, mut next) = shard.clients_of(life, None, limit);
-        while let Some(after) = next {
+        let (mut found, mut cursor) = shard.clients_of(life, None, limit);
+        while let Some(after) = cursor {
             let page = shard.clients_of(life, Some(&after), limit);
-            met.extend(page.0);
-            next = page.1;
+            found.extend(page.0);
+            cursor = page.1;
         }
-        assert_eq!(met, expected, "{limit} at a time");
+        assert_eq!(found, expected, "{limit} at a time");
     }
 }
