@@ -51,5 +51,5 @@ pub use model::{
     Counts, DeviceView, EditError, EntryPage, Filter, NamedPage, Page, Quarantined, Refused,
     visible,
 };
-pub use router::{FleetRouter, Opened, Pulse, Rounds, Superseded, Timing};
+pub use router::{FleetRouter, Opened, Pulse, Rounds, Superseded, Timing, list_sync::Lists};
 pub use upkeep::recover::Recovered;

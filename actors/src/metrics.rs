@@ -72,6 +72,8 @@ pub const INDEX_BYTES: &str = "umbel_fleet_index_bytes";
 pub const CONFIGURATIONS: &str = "umbel_configurations_devices";
 /// Heartbeats of devices without a connection.
 pub const HEARTBEATS: &str = "umbel_fleet_heartbeats_total";
+/// Changes of enrolment lists that met a bound.
+pub const LISTS_FULL: &str = "umbel_fleet_lists_full_total";
 /// Shards whose devices live on this node.
 pub const SHARDS_SERVED: &str = "umbel_fleet_shards_served";
 
@@ -140,6 +142,7 @@ pub fn describe() {
         HEARTBEATS,
         "Heartbeats of devices without a connection, noted by their owner"
     );
+    describe_counter!(LISTS_FULL, "Changes of enrolment lists that met a bound");
     describe_gauge!(SHARDS_SERVED, "Shards whose devices live here");
 }
 

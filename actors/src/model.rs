@@ -316,7 +316,7 @@ pub struct Counts {
 }
 
 /// How far devices are with their configurations.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigurationProgress {
     /// They say that they run what they should.
     pub following: u64,
@@ -328,6 +328,13 @@ pub struct ConfigurationProgress {
     pub misfits: u64,
     /// Shards whose devices are still looked through: their numbers are from before the last change.
     pub shards_to_look_through: u32,
+    /// Some of the misfits and of those that are left alone.
+    pub stuck: Vec<DeviceId>,
+}
+
+impl ConfigurationProgress {
+    /// Most devices that are named.
+    pub(crate) const STUCK_MAX: usize = 20;
 }
 
 impl std::ops::AddAssign for ConfigurationProgress {
@@ -337,6 +344,9 @@ impl std::ops::AddAssign for ConfigurationProgress {
         self.left_alone += other.left_alone;
         self.misfits += other.misfits;
         self.shards_to_look_through += other.shards_to_look_through;
+        self.stuck.extend(other.stuck);
+        self.stuck.sort_unstable();
+        self.stuck.truncate(Self::STUCK_MAX);
     }
 }
 

@@ -131,14 +131,16 @@ impl<'a> Rows<'a> {
     /// A shadow of a device; one that never existed if there is none.
     pub(crate) fn shadow(self, client: &ClientId, kind: &ShadowKind) -> Result<Shadow, Refused> {
         let Some(value) = self.get(Table::Shadow, &shadow_key(client, kind))? else {
-            let restored = self.get(Table::Shadow, record::SHADOWS_WITHOUT_ROW)?;
-            let restored = restored
-                .map(|value| self.decode_shadow(&value))
-                .transpose()?;
-            return Ok(Shadow::unmade(restored.map_or(0, |marker| marker.version)));
+            return Ok(Shadow::unmade(self.skipped_versions()?));
         };
         let stored = self.decode_shadow(&value)?;
         Shadow::from_stored(&stored).map_err(|why| self.unreadable(&why))
+    }
+
+    /// How many versions were left out when the cluster was restored, all times together.
+    pub(crate) fn skipped_versions(self) -> Result<u64, Refused> {
+        let marker = self.get(Table::Shadow, record::SHADOWS_WITHOUT_ROW)?;
+        marker.map_or(Ok(0), |value| Ok(self.decode_shadow(&value)?.version))
     }
 
     /// Whether a device has shadows, or markers of deleted ones.

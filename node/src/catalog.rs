@@ -8,6 +8,7 @@ use umbel_cluster::meta::{CatalogError, CatalogStore, MetaError};
 use umbel_core::{
     catalog::{Catalog, Change, Kind, Name, Outcome, Resource},
     configuration::Terms,
+    device::ShadowFields,
     time::Timestamp,
 };
 use umbel_http::catalog::{Configured, Definitions, Prepared, Refused};
@@ -28,9 +29,14 @@ pub(crate) struct Defined {
     pub(crate) signers: Arc<Signers>,
     /// How configurations reach devices.
     pub(crate) terms: Terms,
+    pub(crate) shadow_fields: ShadowFields,
 }
 
 impl Definitions for Defined {
+    fn shadow_fields(&self) -> ShadowFields {
+        self.shadow_fields.clone()
+    }
+
     fn configured(&self) -> &[Configured] {
         &self.configured
     }

@@ -23,7 +23,7 @@ pub(crate) fn terms(config: &Config) -> Terms {
     }
 }
 
-/// Has the devices of this node follow the configurations of the catalog as long as the handle is there.
+/// Has the devices of this node follow the configurations of the catalog, and their records their shadows, as long as the handle is there.
 pub(crate) fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> AbortOnDropHandle<()> {
     let (catalog, fleet) = (Arc::clone(catalog), fleet.clone());
     let mut heard = catalog.watch();
@@ -37,7 +37,11 @@ pub(crate) fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> AbortOn
                 }
             }
         };
-        tokio::join!(following, fleet.look_after_configurations());
+        tokio::join!(
+            following,
+            fleet.look_after_configurations(),
+            fleet.reindex()
+        );
     }))
 }
 

@@ -160,7 +160,7 @@ mod tests {
                 region: None,
                 groups: [].into(),
                 tags: [("k".to_owned(), "v".to_owned())].into(),
-                free: [].into(),
+                ..Attributes::default()
             },
             revision: 2,
             created_at: AT,

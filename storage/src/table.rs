@@ -34,11 +34,13 @@ pub enum Table {
     /// Who is refused although the certificate is valid, in the meta group: key = kind of row, then its number (see `cluster`).
     /// Since 0.2.
     Revocation = 13,
+    /// Lists that the devices of a site hold: key = kind of row, site, 0, list, 0, id of the entry (see `actors`). Since 0.2.
+    List = 14,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Device,
         Self::Shadow,
         Self::Subscription,
@@ -52,6 +54,7 @@ impl Table {
         Self::Certificate,
         Self::CertificateOf,
         Self::Revocation,
+        Self::List,
     ];
 
     /// The table of a number on disk.

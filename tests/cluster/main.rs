@@ -23,6 +23,7 @@ mod first_connect;
 mod gateway;
 mod gossip;
 mod heartbeats;
+mod list_sync;
 mod majority;
 mod owner;
 mod partition;

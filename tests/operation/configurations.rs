@@ -5,7 +5,7 @@ use umbel_tests::Served;
 
 use super::enrolment::{done, doors, factory, shell};
 
-const CONFIGURATIONS: &str = r"
+pub(super) const CONFIGURATIONS: &str = r"
 kind: configuration
 name: defaults
 spec:
@@ -25,7 +25,7 @@ spec:
 ";
 
 /// Asks with a certificate; status and body.
-fn ask(node: &Served, pair: &str, path: &str, more: &str) -> (u16, Value) {
+pub(super) fn ask(node: &Served, pair: &str, path: &str, more: &str) -> (u16, Value) {
     let out = done(
         node,
         &format!(
@@ -37,7 +37,7 @@ fn ask(node: &Served, pair: &str, path: &str, more: &str) -> (u16, Value) {
     (status.trim().parse().unwrap(), body)
 }
 
-fn apply(node: &Served, text: &str) -> String {
+pub(super) fn apply(node: &Served, text: &str) -> String {
     std::fs::write(node.folder().join("fleet.yaml"), text).unwrap();
     done(node, "umbel ctl apply -f fleet.yaml")
 }

@@ -19,7 +19,7 @@ use umbel_core::{
 use crate::model::ConfigurationProgress;
 
 /// Devices that are remembered to be looked at. When there are more, all are looked at.
-const DUE_MAX: usize = 10_000;
+const DUE_MAX: usize = 50_000;
 
 /// All configurations, and the devices that something has changed for.
 pub(crate) struct Configurations {
@@ -123,6 +123,13 @@ impl Standing {
 #[derive(Debug, Default)]
 pub(crate) struct Place(AtomicU8);
 
+impl Place {
+    pub(crate) fn standing(&self) -> Standing {
+        let number = usize::from(self.0.load(Ordering::Acquire));
+        Standing::ALL.get(number).copied().unwrap_or_default()
+    }
+}
+
 /// How many devices of a shard are how far; kept while they change.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
@@ -175,6 +182,7 @@ impl Tally {
             left_alone: of(Standing::LeftAlone),
             misfits: of(Standing::Misfit),
             shards_to_look_through: u32::from(self.looked_through() != Some(round)),
+            stuck: Vec::new(),
         }
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod departures;
 pub(crate) mod gateway_sweep;
 pub(crate) mod incarnations;
 pub(crate) mod last_words;
+pub(crate) mod manifests;
 pub(crate) mod quarantine;
 pub(crate) mod restart_policy;
 pub(crate) mod take_overs;

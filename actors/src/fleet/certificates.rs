@@ -241,7 +241,7 @@ impl LocalFleet {
     }
 
     /// Reads many rows of shards that are all this node's, and were until the end.
-    async fn read_all<T: Send + 'static>(
+    pub(super) async fn read_all<T: Send + 'static>(
         &self,
         shards: &[ShardId],
         read: impl FnOnce(&[Arc<Shard>]) -> Result<T, Refused> + Send + 'static,

@@ -6,6 +6,7 @@ pub(crate) mod certificates;
 mod configuration;
 mod edits;
 mod heartbeats;
+mod list_sync;
 mod lists;
 pub(crate) mod query;
 mod resync;
@@ -247,8 +248,13 @@ impl LocalFleet {
     }
 
     pub(crate) fn shard(&self, client: &ClientId) -> &Arc<Shard> {
+        self.shard_of_key(client.as_str())
+    }
+
+    /// The shard of a client, or of a site's lists.
+    pub(crate) fn shard_of_key(&self, key: &str) -> &Arc<Shard> {
         let count = u16::try_from(self.shards.len()).unwrap_or(u16::MAX);
-        let id = umbel_core::ids::ShardId::of(client.as_str(), count);
+        let id = umbel_core::ids::ShardId::of(key, count);
         self.shards
             .get(usize::from(id.0))
             .expect("the id is taken modulo the number of shards")

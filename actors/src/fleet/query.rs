@@ -173,7 +173,9 @@ fn weight(view: &DeviceView) -> usize {
     let said = &view.record.attributes;
     let pairs = said.tags.iter().chain(&said.free);
     let groups = said.groups.iter().map(|group| group.as_str().len());
+    let facts = said.facts().map(|(name, value)| name.len() + value.len());
     1_024
+        + facts.sum::<usize>()
         + groups.sum::<usize>()
         + pairs
             .map(|(name, value)| name.len() + value.len())

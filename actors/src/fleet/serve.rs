@@ -8,7 +8,7 @@ use umbel_core::{
     shadow,
 };
 
-use super::{LocalFleet, certificates, heartbeats, lists, query, resync, tally};
+use super::{LocalFleet, certificates, heartbeats, list_sync, lists, query, resync, tally};
 use crate::{
     device::{Work, telling::Telling},
     metrics::{self, CommandKind},
@@ -35,6 +35,10 @@ pub(crate) async fn serve(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answe
     answer(fleet, from, verb).await
 }
 
+#[expect(
+    clippy::cognitive_complexity,
+    reason = "a table: one arm for each verb"
+)]
 async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
     match verb {
         Verb::Connect(opening) => connect(fleet, *opening).await,
@@ -97,6 +101,7 @@ async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
         Verb::Certificates(ask) => of_certificates(fleet, *ask).await,
         Verb::Configured { shards } => Answer::of(fleet.configured_of(&shards), Answer::Configured),
         Verb::Heartbeats(ask) => of_heartbeats(fleet, *ask).await,
+        Verb::Lists(ask) => Answer::of(list_sync::serve(fleet, *ask).await, Answer::Lists),
     }
 }
 
@@ -199,6 +204,7 @@ fn subject(fleet: &LocalFleet, verb: &Verb) -> Option<Arc<Shard>> {
         },
         Verb::Resync(part) => fleet.numbered(part.shard),
         Verb::Certificates(ask) => certificates::subject(fleet, ask),
+        Verb::Lists(ask) => list_sync::subject(fleet, ask),
         Verb::Glance { .. }
         | Verb::Devices { .. }
         | Verb::Find(_)

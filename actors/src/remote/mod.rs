@@ -5,6 +5,7 @@
 
 pub mod certificates;
 pub mod heartbeats;
+pub mod list_sync;
 mod view;
 
 use bytes::Bytes;
@@ -314,6 +315,8 @@ pub enum Verb {
     },
     /// Something about heartbeats of devices without a connection. Since 0.2.
     Heartbeats(Box<heartbeats::Ask>),
+    /// Something about the lists that devices hold. Since 0.2.
+    Lists(Box<list_sync::Ask>),
 }
 
 /// What a gateway says of a connection that is recorded as its own.
@@ -379,6 +382,8 @@ pub enum Answer {
     Configured(ConfigurationProgress),
     /// What became of a heartbeat, or was said with one. Since 0.2.
     Heartbeats(Box<heartbeats::Told>),
+    /// What is known of lists that devices hold. Since 0.2.
+    Lists(Box<list_sync::Told>),
 }
 
 impl Verb {
@@ -387,6 +392,7 @@ impl Verb {
         match self {
             Self::Connect(opening) => opening.call.again = true,
             Self::Shadow { call, .. } | Self::Edit { call, .. } => call.again = true,
+            Self::Lists(ask) => ask.set_again(),
             Self::Ended { .. }
             | Self::Lost { .. }
             | Self::Glance { .. }
@@ -420,6 +426,7 @@ impl Verb {
             Self::Connect(_) | Self::Edit { .. } => true,
             Self::Shadow { request, .. } => request.verb != Shadow::Get,
             Self::Certificates(ask) => ask.is_change(),
+            Self::Lists(ask) => ask.is_change(),
             Self::Ended { .. }
             | Self::Lost { .. }
             | Self::Glance { .. }
@@ -474,6 +481,7 @@ impl Verb {
             Self::Count(_) => "count",
             Self::Configured { .. } => "configured",
             Self::Heartbeats(_) => "heartbeats",
+            Self::Lists(_) => "lists",
         }
     }
 }

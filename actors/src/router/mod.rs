@@ -12,6 +12,7 @@ mod edits;
 mod gateway;
 mod heartbeats;
 mod held_connections;
+pub(crate) mod list_sync;
 mod lists;
 mod pulse;
 mod reconciliation;

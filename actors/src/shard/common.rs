@@ -145,7 +145,13 @@ impl Common {
         if matches!(input, Input::Shadow { .. }) {
             rules.shadow.json.wide_numbers &= self.oldest_release() >= Release::V0_2;
         }
-        if matches!(input, Input::Create { .. } | Input::SetAttributes { .. }) {
+        if matches!(
+            input,
+            Input::Create { .. }
+                | Input::SetAttributes { .. }
+                | Input::Shadow { .. }
+                | Input::ExpireShadow { .. }
+        ) {
             rules.groups &= self.oldest_release() >= Release::V0_2;
         }
         rules

@@ -41,6 +41,7 @@ use crate::{
         departures::Served,
         gateway_sweep::Rolls,
         last_words::AllLastWords,
+        manifests::Manifests,
         quarantine::Troubles,
         unsettled::Unsettled,
     },
@@ -74,6 +75,8 @@ pub(crate) struct Shard {
     pub(crate) last_words: AllLastWords,
     /// What is known of certificates changes one at a time: no actor holds it.
     pub(crate) certificates: tokio::sync::Mutex<()>,
+    /// Likewise the lists of its sites.
+    pub(crate) lists: tokio::sync::Mutex<Manifests>,
     supervisor: RwLock<Option<ActorCell>>,
     /// The term whose state the table shows, plus one; zero before the first recovery.
     recovered: AtomicU64,
@@ -106,6 +109,7 @@ impl Shard {
             configured: Tally::default(),
             last_words: AllLastWords::default(),
             certificates: tokio::sync::Mutex::default(),
+            lists: tokio::sync::Mutex::default(),
             supervisor: RwLock::new(None),
             recovered: AtomicU64::new(0),
             retry_at: AtomicU64::new(0),
@@ -334,6 +338,9 @@ impl Shard {
         self.last_words.clear();
         self.rolls.clear();
         self.applied.clear();
+        if let Ok(mut lists) = self.lists.try_lock() {
+            lists.clear();
+        }
         *self.index.write() = Index::default();
         *self.alarms.lock() = Alarms::new(self.common.clock.tick());
         *self.troubles.lock() = Troubles::default();

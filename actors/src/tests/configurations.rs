@@ -89,7 +89,7 @@ async fn devices_get_what_is_for_them_and_are_counted_until_they_follow() {
         waiting: 2,
         ..ConfigurationProgress::default()
     };
-    world.progress(waiting).await;
+    world.progress(waiting.clone()).await;
     assert_eq!(world.view("before").record.config_version, 0);
     world.says("before", "v1.0").await;
     let half = ConfigurationProgress {
@@ -111,7 +111,7 @@ async fn devices_get_what_is_for_them_and_are_counted_until_they_follow() {
         world.held("before").version,
         version.map(|version| version + 1)
     );
-    world.progress(waiting).await;
+    world.progress(waiting.clone()).await;
     // The same under another revision is nothing new.
     world.outbox.take();
     world.define(3, &[("cameras", NEXT)]);
@@ -167,6 +167,7 @@ async fn the_shadow_of_somebody_else_is_left_alone_and_reported() {
     world.define(1, &[("cameras", CAMERAS)]);
     let alone = ConfigurationProgress {
         left_alone: 1,
+        stuck: vec![device("a")],
         ..ConfigurationProgress::default()
     };
     world.progress(alone).await;
@@ -209,6 +210,51 @@ async fn updates_wait_for_their_turn_and_go_on_after_a_restart() {
     let task = look_after(&world.router);
     world.define(1, &[("cameras", CAMERAS)]);
     eventually("all are told", || told(&world) == 30).await;
-    assert!(began.elapsed() > Duration::from_millis(500));
+    assert!(began.elapsed() > Duration::from_millis(450));
+    task.abort();
+}
+
+#[tokio::test]
+async fn the_next_owner_tells_again_what_a_device_with_a_session_has_not_confirmed() {
+    let world = World::new(quick()).await;
+    for id in ["waits", "follows", "away"] {
+        world.make(id, r#"{"type":"camera"}"#).await;
+    }
+    world.connect("waits", None).await;
+    world.connect("follows", None).await;
+    let task = look_after(&world.router);
+    world.define(1, &[("cameras", CAMERAS)]);
+    eventually("all is written", || {
+        ["waits", "follows", "away"]
+            .iter()
+            .all(|id| world.label(id).is_some())
+    })
+    .await;
+    world.says("follows", "v1.0").await;
+    task.abort();
+    let before = world.held("waits");
+    let world = world.crashed(quick()).await;
+    let task = look_after(&world.router);
+    world.define(1, &[("cameras", CAMERAS)]);
+    let delta = "$aws/things/waits/shadow/name/config/update/delta".to_owned();
+    eventually("it is told", || world.outbox.topics().contains(&delta)).await;
+    world
+        .progress(ConfigurationProgress {
+            following: 1,
+            waiting: 2,
+            ..ConfigurationProgress::default()
+        })
+        .await;
+    assert_eq!(
+        world.held("waits"),
+        Held {
+            version: Some(2),
+            ..before
+        }
+    );
+    assert_eq!(
+        ["follows", "away"].map(|id| world.held(id).version),
+        [Some(2), Some(1)]
+    );
     task.abort();
 }

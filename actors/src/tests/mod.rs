@@ -4,6 +4,7 @@ mod bounds;
 mod configurations;
 mod crash;
 mod heartbeats;
+mod list_sync;
 mod lists;
 mod recovery;
 mod router;

@@ -293,11 +293,12 @@ fn answers() -> Vec<Answer> {
             left_alone: 3,
             misfits: 4,
             shards_to_look_through: 5,
+            stuck: vec![device("d")],
         }),
     ]
 }
 
-fn hex(message: &impl serde::Serialize) -> String {
+pub(super) fn hex(message: &impl serde::Serialize) -> String {
     let bytes = codec::encode(1, message).expect("encodes");
     bytes.iter().skip(1).fold(String::new(), |mut text, byte| {
         write!(text, "{byte:02x}").expect("text");
@@ -375,5 +376,5 @@ const ANSWERS: [&str; 21] = [
     "010c",
     "120001050607",
     "140301010268710200",
-    "150102030405",
+    "150102030405010164",
 ];

@@ -15,7 +15,7 @@ use tokio::{
 use tracing::debug;
 use umbel_core::{
     catalog::{Name, Resource},
-    configuration::{Held, Misfit, Plan, Step, Wanted, is_ordinary, step},
+    configuration::{Held, Issued, Misfit, Plan, REMINDER, Step, Wanted, is_ordinary, step},
     device::{Attributes, DeviceRecord},
     ids::{ClientId, DeviceId, ShardId},
     shadow::{self, Origin, Reply, Request, ShadowKind},
@@ -35,14 +35,16 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// How soon a shard is looked through that came here, and what was refused is tried again.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Updates under way at once: each waits for its commit, and for its subscribers.
-const AT_ONCE: usize = 64;
+const AT_ONCE: usize = 256;
 /// Kinds of devices of which is remembered what they should have.
 const REMEMBERED_MAX: usize = 1_024;
 
 /// What came of an update.
 type Told = (ClientId, Result<Reply, Refused>);
-/// What devices of one type at one site should have.
-type Answers = BTreeMap<(Option<String>, Option<String>), Result<Option<Arc<Wanted>>, Misfit>>;
+/// A type, a site, and what such devices were told before.
+type Alike = (Option<String>, Option<String>, Issued);
+/// What devices should have that are alike.
+type Answers = BTreeMap<Alike, Result<Option<Arc<Wanted>>, Misfit>>;
 
 impl LocalFleet {
     /// Has devices follow the configurations that `read` finds, from now on.
@@ -82,10 +84,29 @@ impl LocalFleet {
         &self,
         shards: &[ShardId],
     ) -> Result<ConfigurationProgress, Refused> {
+        self.progress(shards, ConfigurationProgress::STUCK_MAX)
+    }
+
+    /// The numbers, and so many names of devices that get nothing.
+    fn progress(&self, shards: &[ShardId], named: usize) -> Result<ConfigurationProgress, Refused> {
         let mut all = ConfigurationProgress::default();
         for shard in self.owned(shards)? {
             let round = self.common.configurations.round(shard.term()?);
-            all += shard.configured.progress(round);
+            let mut progress = shard.configured.progress(round);
+            if progress.misfits + progress.left_alone > 0 && all.stuck.len() < named {
+                let table = shard.table.read();
+                let stuck = table.after(None).filter(|slot| {
+                    matches!(
+                        slot.configured().standing(),
+                        Standing::Misfit | Standing::LeftAlone
+                    )
+                });
+                progress.stuck = stuck
+                    .filter_map(|slot| slot.id().as_device())
+                    .take(named)
+                    .collect();
+            }
+            all += progress;
         }
         Ok(all)
     }
@@ -94,7 +115,7 @@ impl LocalFleet {
         let mut all = ConfigurationProgress::default();
         for shard in self.shards.iter() {
             // What is another node's has no numbers here.
-            all += self.configured_of(&[shard.id]).unwrap_or_default();
+            all += self.progress(&[shard.id], 0).unwrap_or_default();
         }
         for (state, devices) in [
             ("following", all.following),
@@ -135,6 +156,7 @@ impl Courier<'_> {
         }
         let mut last = None;
         loop {
+            let next_look = Instant::now() + PAUSE;
             // Here an index can choose the devices for which the change means something.
             let devices = shard.slots_after(last.as_ref(), DEVICES);
             for slot in devices.iter().filter(|slot| slot.is_device()) {
@@ -147,12 +169,14 @@ impl Courier<'_> {
             if shard.term() != Ok(term) {
                 return;
             }
-            if configurations.plan().is_empty() {
+            if configurations.plan().is_empty()
+                || fleet.common.config.configurations_per_second == 0
+            {
                 tokio::task::yield_now().await;
             } else {
-                sleep(PAUSE).await;
-                self.serve_due().await;
+                sleep_until(next_look).await;
             }
+            self.serve_due().await;
         }
         // What changed meanwhile may have come too late for some: the next look tells.
         shard.configured.set_looked_through(begun);
@@ -217,18 +241,23 @@ impl Courier<'_> {
         };
         let carrier = ShadowKind::Named(name.clone());
         let held = Held::of(&shard.rows().shadow(slot.id(), &carrier)?);
+        let tell = |payload| {
+            let request = Request {
+                shadow: carrier,
+                verb: shadow::Verb::Update,
+                payload,
+                origin: Origin::Http,
+            };
+            Verdict::Tell(device, request)
+        };
+        // The owner before may have died between writing and telling.
+        let may_be_untold =
+            record.session.is_some() && slot.configured().standing() == Standing::None;
         Ok(match step(&held, &wanted) {
             Step::Nothing if held.running() == held.label() => Verdict::Stands(Standing::Follows),
+            Step::Nothing if may_be_untold => tell(REMINDER.into()),
             Step::Nothing => Verdict::Stands(Standing::Waits),
-            Step::Tell(_, payload) => {
-                let request = Request {
-                    shadow: carrier,
-                    verb: shadow::Verb::Update,
-                    payload,
-                    origin: Origin::Http,
-                };
-                Verdict::Tell(device, request)
-            },
+            Step::Tell(_, payload) => tell(payload),
             Step::LeaveAlone => {
                 let message = format!(
                     "no configuration: its shadow `{name}` was made by somebody else; delete it, or give \
@@ -250,19 +279,28 @@ impl Courier<'_> {
             *number = plan.number();
             answers.clear();
         }
-        let key = (said.device_type.clone(), said.site.clone());
+        let key = (
+            said.device_type.clone(),
+            said.site.clone(),
+            said.derived.issued.clone(),
+        );
         answers.entry(key).or_insert_with(work_out).clone()
     }
 
     /// Waits until another update may go.
     async fn take_turn(&mut self) {
         self.settle(AT_ONCE - 1).await;
-        let rate = self.fleet.common.config.configurations_per_second.max(1);
+        let rate = self.fleet.common.config.configurations_per_second;
+        if rate == 0 {
+            return;
+        }
         let now = Instant::now();
         if self.next > now {
             sleep_until(self.next).await;
         }
-        self.next = self.next.max(now) + Duration::from_secs(1) / rate;
+        // Timers are late by a millisecond, which would be a limit of its own.
+        self.next =
+            self.next.max(now.checked_sub(PAUSE).unwrap_or(now)) + Duration::from_secs(1) / rate;
     }
 
     /// Hears what came of updates, and waits until no more than these are under way.
@@ -291,7 +329,7 @@ impl Courier<'_> {
             },
             Ok(Reply::Rejected(why)) => {
                 let message = format!("no configuration: its shadow refuses it: {}", why.error);
-                self.misfit(device);
+                self.note(device, Standing::Misfit);
                 self.fleet.failed(device, message);
             },
             Err(why) => self.refused(device, why),
@@ -301,16 +339,18 @@ impl Courier<'_> {
     fn refused(&self, device: &ClientId, why: Refused) {
         debug!(%device, error = %why, "the device did not get its configuration");
         if self.fleet.shard(device).may_retry(why) {
+            // Nobody knows what it has heard.
+            self.note(device, Standing::None);
             self.fleet.common.configurations.again(device);
         } else if why != Refused::NotOwner {
-            self.misfit(device);
+            self.note(device, Standing::Misfit);
         }
     }
 
-    fn misfit(&self, device: &ClientId) {
+    fn note(&self, device: &ClientId, standing: Standing) {
         let shard = self.fleet.shard(device);
         if let Some(slot) = shard.find(device) {
-            shard.configured.note(slot.configured(), Standing::Misfit);
+            shard.configured.note(slot.configured(), standing);
         }
     }
 }

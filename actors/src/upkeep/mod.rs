@@ -5,6 +5,7 @@ mod configurations;
 pub(crate) mod gateway_sweep;
 mod ownership;
 pub(crate) mod recover;
+mod reindex;
 pub(crate) mod silence;
 mod sweep;
 pub(crate) mod timer;

@@ -201,7 +201,11 @@ fn expired_shadow(
     now: Timestamp,
 ) -> Result<Option<(ClientId, Expired)>, Refused> {
     let shadow = shard.rows().decode_shadow(value)?;
-    if shadow.document.is_some() || now.since(shadow.updated_at) < TOMBSTONE_TTL {
+    if shadow.document.is_some() {
+        // A shadow may be older than the record of its device.
+        return super::reindex::outdated(shard, key);
+    }
+    if now.since(shadow.updated_at) < TOMBSTONE_TTL {
         return Ok(None);
     }
     let (client, kind) = records::shadow_of(key).ok_or(Refused::Unreadable)?;

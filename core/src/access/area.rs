@@ -13,6 +13,8 @@ pub enum Area {
     Clients,
     /// Certificates of devices.
     Certificates,
+    /// The lists that the devices of a site hold.
+    Enrollments,
     /// Nodes and shards.
     Cluster,
     /// Who changed what.
@@ -29,6 +31,7 @@ impl Area {
             Self::Shadows,
             Self::Clients,
             Self::Certificates,
+            Self::Enrollments,
             Self::Cluster,
             Self::Audit,
         ];
@@ -42,6 +45,7 @@ impl Area {
             Self::Shadows => "shadows",
             Self::Clients => "clients",
             Self::Certificates => "certificates",
+            Self::Enrollments => "enrollments",
             Self::Cluster => "cluster",
             Self::Audit => "audit",
             Self::Catalog(kind) => kind.plural(),
@@ -68,6 +72,7 @@ impl Area {
             | Self::Shadows
             | Self::Clients
             | Self::Certificates
+            | Self::Enrollments
             | Self::Cluster
             | Self::Catalog(
                 Kind::Site | Kind::Group | Kind::Policy | Kind::Type | Kind::Configuration,

@@ -47,6 +47,7 @@ impl Reach {
             | Area::Shadows
             | Area::Clients
             | Area::Certificates
+            | Area::Enrollments
             | Area::Catalog(Kind::Site) => Self::Devices(devices.clone()),
             Area::Cluster | Area::Catalog(_) if verb == Verb::Read => Self::Everything,
             Area::Cluster | Area::Catalog(_) | Area::Audit => Self::Nothing,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::{Area, Audience, Reach, Selector, Verb};
 use crate::{
     catalog::{Catalog, Kind, Name},
+    device::ShadowFields,
     json::{Json, Members},
 };
 
@@ -12,8 +13,9 @@ use crate::{
 pub const ROLES_MAX: usize = 50;
 
 /// What operators change.
-const FOR_OPERATORS: [&str; 7] = [
+const FOR_OPERATORS: [&str; 8] = [
     "devices",
+    "enrollments",
     "shadows",
     "clients",
     "certificates",
@@ -44,7 +46,9 @@ impl Rights {
 
     /// What a role gives that is there without a resource: `viewer`, `operator` or `admin`.
     pub fn built_in(name: &str) -> Option<Self> {
-        let is_seen = |area: Area| area.audience() < Audience::Administrators;
+        // Enrolment lists hold biometric data.
+        let is_seen =
+            |area: Area| area.audience() < Audience::Administrators && area != Area::Enrollments;
         match name {
             "viewer" => Some(Self::that(|area, verb| verb == Verb::Read && is_seen(area))),
             "operator" => Some(Self::that(|area, verb| {
@@ -91,8 +95,11 @@ impl Rights {
             None => given,
             // A query that cannot be read any more must not open what it closed.
             Some(text) => match text.map(|text| catalog.selector(text)) {
-                Some(Ok(devices)) => given.among(&devices),
-                Some(Err(_)) | None => Self::none(),
+                // Nor must a field of shadows, which one node may index and the next one not.
+                Some(Ok(devices)) if devices.indexed(&ShadowFields::default()).is_ok() => {
+                    given.among(&devices)
+                },
+                Some(_) | None => Self::none(),
             },
         }
     }

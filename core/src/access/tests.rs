@@ -134,7 +134,7 @@ fn a_query_that_cannot_be_answered_opens_nothing() {
         reached(&rights, Area::Devices, Verb::Read)
     };
     assert_eq!(open("site:hq"), [true, true, false, false]);
-    assert_eq!(open("NOT firmware:secret"), [false; 4]);
+    assert_eq!(open("NOT thingId:secret"), [false; 4]);
     assert_eq!(open("of another release:"), [false; 4]);
 }
 

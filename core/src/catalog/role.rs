@@ -41,6 +41,12 @@ pub(super) fn check_devices(spec: &Spec<'_>) -> Result<(), Fault> {
     let Some(devices) = query(spec, "devices")? else {
         return Ok(());
     };
+    if devices
+        .indexed(&crate::device::ShadowFields::default())
+        .is_err()
+    {
+        return Err(spec.fault("devices", "rights cannot depend on fields of shadows"));
+    }
     let answerable = devices.answerable();
     answerable.map_err(|error| spec.fault("devices", error.to_string()))
 }

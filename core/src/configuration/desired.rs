@@ -1,6 +1,6 @@
 //! What a device is told: from the shadow as it is to the one that is wanted.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -15,6 +15,8 @@ use crate::{
 
 /// The member of both sections that says which version it is.
 pub const VERSION: &str = "version";
+/// Versions whose content a record remembers. The one that the device runs is told apart even beyond.
+const ISSUED_MAX: usize = 8;
 
 /// What stands in the shadow that carries a device's configuration.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -121,12 +123,12 @@ fn label(section: &Members) -> Option<Label> {
 
 /// The version that a device says it has, in the shadow that carries its configuration.
 pub fn running(shadow: &Shadow) -> Option<Version> {
-    let reported = shadow.document()?.reported.as_ref()?;
-    match reported.tree().get(VERSION)? {
-        Node::Leaf(Scalar::Text(text), _) => {
-            let label: Label = text.parse().ok()?;
-            Some(label.version)
-        },
+    Some(label_in(shadow.document()?.reported.as_ref()?)?.version)
+}
+
+fn label_in(section: &shadow::Section) -> Option<Label> {
+    match section.tree().get(VERSION)? {
+        Node::Leaf(Scalar::Text(text), _) => text.parse().ok(),
         Node::Leaf(..) | Node::Array(_) | Node::Object(_) => None,
     }
 }
@@ -161,11 +163,38 @@ pub fn step(held: &Held, wanted: &Wanted) -> Step {
     Step::Tell(label, request.into())
 }
 
+/// An update that changes nothing, so that the shadow publishes its delta again, in order with all other updates.
+pub const REMINDER: &str = r#"{"state":{"desired":{}}}"#;
+
 /// Whether the device may know something else by the same version. What a single configuration says never changes, but it may
 /// be another one's turn, or another layer's.
 fn is_ambiguous(held: &Held, wanted: &Wanted) -> bool {
+    let plain = Some(Label {
+        version: wanted.version,
+        mark: None,
+    });
     let is_same = |label: Option<Label>| label.is_some_and(|one| one.version == wanted.version);
-    is_same(held.label()) || (!wanted.is_whole && is_same(held.running()))
+    match wanted.issued {
+        Some(content) => content != mark(&wanted.body) || held.label() == plain,
+        None => is_same(held.label()) || is_same(held.running()),
+    }
+}
+
+/// What each version meant when a device was first told of it: the mark of that content.
+pub type Issued = BTreeMap<Version, u32>;
+
+/// What was issued to a device, if its shadow adds something to it.
+pub fn issued(before: &Issued, shadow: &Shadow) -> Option<Issued> {
+    let told = label_in(shadow.document()?.desired.as_ref()?)?;
+    if told.mark.is_some() || before.contains_key(&told.version) {
+        return None;
+    }
+    let mut issued = before.clone();
+    if issued.len() >= ISSUED_MAX {
+        issued.pop_first();
+    }
+    issued.insert(told.version, mark(&Held::of(shadow).body()));
+    Some(issued)
 }
 
 fn mark(body: &Members) -> u32 {

@@ -72,12 +72,12 @@ fn state(section: &Object) -> Members {
     catalog::members(&text).expect("an object")
 }
 
-fn wanted(body: Members, minor: u64, is_whole: bool) -> Wanted {
+fn wanted(body: Members, minor: u64) -> Wanted {
     Wanted {
         version: Version::from_number(1_000_000 + minor).expect("a version"),
         body,
         origins: std::collections::BTreeMap::new(),
-        is_whole,
+        issued: None,
     }
 }
 
@@ -151,8 +151,8 @@ proptest! {
         new in object(scalar()),
         minor in 0_u64..3,
     ) {
-        let before = told(&Held::default(), &wanted(old, 1, true)).expect("a first time").0;
-        let wanted = wanted(new, minor, false);
+        let before = told(&Held::default(), &wanted(old, 1)).expect("a first time").0;
+        let wanted = wanted(new, minor);
         let after = told(&before, &wanted).map_or(before, |(after, _)| after);
         prop_assert_eq!(step(&after, &wanted), Step::Nothing);
         prop_assert_eq!(after.label().map(|label| label.version), Some(wanted.version));
@@ -161,12 +161,12 @@ proptest! {
 
     #[test]
     fn another_content_never_has_the_label_of_the_one_before(
-        bodies in prop::collection::vec((object(scalar()), 0_u64..2, any::<bool>()), 1..6),
+        bodies in prop::collection::vec((object(scalar()), 0_u64..2), 1..6),
     ) {
         let mut held = Held::default();
-        for (body, minor, is_whole) in bodies {
+        for (body, minor) in bodies {
             let before = held.clone();
-            if let Some((after, label)) = told(&held, &wanted(body, minor, is_whole)) {
+            if let Some((after, label)) = told(&held, &wanted(body, minor)) {
                 prop_assert_ne!(before.label(), Some(label));
                 held = after;
             }

@@ -17,7 +17,7 @@ mod tests;
 mod version;
 mod wish;
 
-pub use desired::{Held, Step, VERSION, running, step};
+pub use desired::{Held, Issued, REMINDER, Step, VERSION, issued, running, step};
 pub(crate) use merge::escaped;
 pub use merge::{Layer, Merged, Origin, difference, merge};
 pub use plan::{Misfit, Plan, Terms, Wanted, resources};

@@ -62,8 +62,8 @@ pub struct Wanted {
     pub body: Members,
     /// Who says each value, by its JSON pointer.
     pub origins: BTreeMap<String, Origin>,
-    /// Whether it is one version of one configuration and nothing else.
-    pub is_whole: bool,
+    /// The mark of the content that the device was told before under this version.
+    pub issued: Option<u32>,
 }
 
 /// Why a device cannot have what is for it. It keeps what it has.
@@ -194,7 +194,6 @@ impl Plan {
         let version = *version;
         pins.are_met(&layers.iter().map(|(origin, _)| origin))?;
         layers.extend(own.as_ref().map(|own| (Origin::Device, own)));
-        let is_whole = layers.len() == 1;
         let layers = layers.iter().map(|(origin, body)| Layer { origin, body });
         let Merged { members, origins } = merge(layers);
         self.fits(&members)?;
@@ -202,7 +201,7 @@ impl Plan {
             version,
             body: members,
             origins,
-            is_whole,
+            issued: said.derived.issued.get(&version).copied(),
         }))
     }
 

@@ -191,31 +191,53 @@ fn a_shadow_that_umbel_did_not_make_is_left_alone() {
         panic!("nothing is told")
     };
     assert_eq!(label.version, wanted.version);
-    assert!(label.mark.is_some(), "of several configurations");
+    assert!(label.mark.is_some(), "nobody knows what it means by that");
     let request = std::str::from_utf8(&request).expect("text");
     assert!(request.ends_with(r#","version":3}"#), "{request}");
 }
 
-#[test]
-fn a_rollback_has_the_label_that_it_had() {
-    let wanted = |active: &str| {
-        let spec = r#"{"active":"v1.0","versions":{"v1.0":{"a":1},"v1.1":{"a":2}}}"#;
-        let plan = plan(&[("all", &spec.replacen("v1.0", active, 1))]);
-        plan.wanted(&Attributes::default()).unwrap().unwrap()
-    };
-    let tell = |held: &str, active: &str| {
-        let held = Held::read(held).expect(held);
-        let Step::Tell(label, _) = step(&held, &wanted(active)) else {
-            panic!("there is something to tell: {held:?}");
+/// The labels that one device is told for these versions and contents, one after the other. It never reports.
+fn labels(turns: &[(&str, u8)]) -> Vec<String> {
+    use crate::shadow::{self, Origin, Request, Shadow, ShadowKind, Verb};
+    let device = crate::ids::DeviceId::parse("d").expect("an id");
+    let (mut said, mut current) = (Attributes::default(), Shadow::default());
+    let labels = turns.iter().map(|(version, content)| {
+        let spec = format!(r#"{{"versions":{{"{version}":{{"a":{content}}}}}}}"#);
+        let wanted = plan(&[("all", &spec)]).wanted(&said).unwrap().unwrap();
+        let Step::Tell(label, payload) = step(&Held::of(&current), &wanted) else {
+            panic!("there is something to tell");
         };
+        let request = Request {
+            shadow: ShadowKind::Classic,
+            verb: Verb::Update,
+            payload,
+            origin: Origin::Http,
+        };
+        let (now, limits) = (Timestamp::default(), shadow::Limits::default());
+        current = shadow::handle(&device, &current, &request, now, &limits)
+            .next
+            .unwrap();
+        if let Some(more) = issued(&said.derived.issued, &current) {
+            said.derived.issued = more;
+        }
         label.to_string()
-    };
-    let untold = r#"{"state":{},"version":1}"#;
-    assert_eq!(tell(untold, "v1.0"), "v1.0");
-    let newer = r#"{"state":{"desired":{"a":2,"version":"v1.1"},"reported":{"version":"v1.0"}},"version":4}"#;
-    assert_eq!(tell(newer, "v1.0"), "v1.0");
-    let spoilt = r#"{"state":{"desired":{"a":3,"version":"v1.0"}},"version":4}"#;
-    assert!(tell(spoilt, "v1.0").starts_with("v1.0+"));
+    });
+    labels.collect()
+}
+
+#[test]
+fn a_label_means_one_content_whatever_came_between() {
+    let told = labels(&[
+        ("v1.0", 1),
+        ("v1.1", 2),
+        ("v1.0", 3),
+        ("v1.1", 2),
+        ("v1.0", 3),
+        ("v1.0", 1),
+    ]);
+    let other = told[2].as_str();
+    assert!(other.starts_with("v1.0+"), "{told:?}");
+    assert_eq!(told, ["v1.0", "v1.1", other, "v1.1", other, "v1.0"]);
 }
 
 fn changed(specs: &[&str]) -> Result<String, (String, String)> {

@@ -1,5 +1,6 @@
 //! What people say of a device: a few named facts, groups, tags, and free attributes; changed by JSON merge patch.
 
+mod location;
 mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,6 +10,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use thiserror::Error;
 
+pub use self::location::Location;
+use super::Derived;
 use crate::{
     catalog::{Name, NameError},
     json::{self, JsonError, JsonLimits},
@@ -27,7 +30,7 @@ pub const TAG_BYTES_MAX: usize = 256;
 /// Most bytes of a free attribute's value.
 pub const ATTRIBUTE_BYTES_MAX: usize = 800;
 
-/// A patch has at most three levels: the record, a map, and nothing below. Bytes and values leave room for a patch
+/// A patch has at most three levels: the record, its location, a position. Bytes and values leave room for a patch
 /// that replaces every tag and attribute.
 const PATCH_LIMITS: JsonLimits = JsonLimits {
     bytes: 128 * 1024,
@@ -54,6 +57,12 @@ pub struct Attributes {
     pub tags: BTreeMap<String, String>,
     /// Anything else; `attributes` in a patch.
     pub free: BTreeMap<String, String>,
+    /// Where in its site it is.
+    pub location: Location,
+    /// Somebody works on it, or has taken it out of service.
+    pub maintenance: bool,
+    /// What follows from its shadows. No patch changes it; it stands here because it is stored among the tags.
+    pub derived: Derived,
 }
 
 /// Why attributes are not acceptable. Nothing was changed.
@@ -93,6 +102,12 @@ pub enum AttributesError {
         /// The name, cut.
         name: String,
     },
+    /// A position cannot be read.
+    #[error("location.gps: {0}")]
+    Position(String),
+    /// The maintenance state is no boolean.
+    #[error("maintenance must be true or false")]
+    Maintenance,
     /// Groups are not a list.
     #[error("groups must be a list of names, which takes the place of all that there are")]
     NotAList,
@@ -106,7 +121,7 @@ pub enum AttributesError {
     },
     /// Not every node would understand it.
     #[error(
-        "a node of the cluster runs release 0.1, which knows no groups of devices: update it first; `umbel ctl nodes` shows which"
+        "a node of the cluster runs release 0.1, which knows no groups, locations or maintenance of devices: update it first; `umbel ctl nodes` shows which"
     )]
     GroupsTooEarly,
     /// There would be too many entries.
@@ -135,6 +150,11 @@ impl Attributes {
                 "site" => next.site = fact("site", value)?,
                 "region" => next.region = fact("region", value)?,
                 "groups" => next.groups = groups(value)?,
+                "location" => next.location = next.location.patched(value)?,
+                "maintenance" if value.is_null() => next.maintenance = false,
+                "maintenance" => {
+                    next.maintenance = value.as_bool().ok_or(AttributesError::Maintenance)?;
+                },
                 "tags" => merge("tags", &mut next.tags, value, TAG_BYTES_MAX)?,
                 "attributes" => {
                     merge("attributes", &mut next.free, value, ATTRIBUTE_BYTES_MAX)?;
@@ -143,6 +163,22 @@ impl Attributes {
             }
         }
         Ok(next)
+    }
+
+    /// Whether they differ in what release 0.1 does not know.
+    pub(super) fn needs_0_2(&self, before: &Self) -> bool {
+        self.groups != before.groups
+            || self.location != before.location
+            || self.maintenance != before.maintenance
+    }
+
+    /// Whether people have said nothing.
+    pub(super) fn is_blank(&self) -> bool {
+        *self
+            == Self {
+                derived: self.derived.clone(),
+                ..Self::default()
+            }
     }
 }
 

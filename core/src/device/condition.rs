@@ -1,9 +1,10 @@
-//! How a device is: what changes with its connections, and not with what people say of it.
+//! How a device is: the states and flags that every device has.
 
 use super::{DeviceRecord, Presence, Reason};
 use crate::query::{Facts, Field, Value};
 
 /// How a device is. A fleet has few different ones.
+#[expect(clippy::struct_excessive_bools, reason = "each is a field of queries")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Condition {
     presence: Presence,
@@ -11,6 +12,7 @@ pub struct Condition {
     is_connected: bool,
     is_listed: bool,
     is_flapping: bool,
+    is_in_maintenance: bool,
 }
 
 impl Condition {
@@ -22,6 +24,7 @@ impl Condition {
             is_connected: record.is_connected(),
             is_listed: record.listed,
             is_flapping,
+            is_in_maintenance: record.attributes.maintenance,
         }
     }
 
@@ -38,6 +41,7 @@ impl Facts for Condition {
             Field::Reason => self.reason.as_str(),
             Field::Flapping => word(self.is_flapping),
             Field::Listed => word(self.is_listed),
+            Field::Maintenance => word(self.is_in_maintenance),
             Field::Connected => word(self.is_connected),
             Field::DisconnectReason => match self.reason {
                 Reason::Disconnected(reason) => reason.as_str(),
@@ -57,6 +61,8 @@ impl Facts for Condition {
             | Field::Attribute(_)
             | Field::ConfigVersion
             | Field::Revision
+            | Field::Fact(_)
+            | Field::Position
             | Field::ConnectionChanged
             | Field::NotKept(_) => return None,
         };

@@ -4,10 +4,7 @@
 //! draw a new one each time. Such records go after a while. A device that proved itself once, by a certificate or otherwise,
 //! keeps its record: that it has not been seen for long is what its operator wants to know.
 
-use super::{
-    Attributes, Change, DeviceRecord, Effect, Kind, RecordChange, RecordWrite, Rules,
-    machine::Scene,
-};
+use super::{Change, DeviceRecord, Effect, Kind, RecordChange, RecordWrite, Rules, machine::Scene};
 use crate::{
     shadow::{Shadow, ShadowKind},
     time::Timestamp,
@@ -23,7 +20,7 @@ impl DeviceRecord {
             && self.kind == Kind::Device
             && !self.listed
             && self.revision == 1
-            && self.attributes == Attributes::default()
+            && self.attributes.is_blank()
             && self.session.is_none()
             && !self.is_heard_only()
             && self.pending_wills.is_empty()
@@ -46,10 +43,17 @@ pub(super) fn expire(scene: Scene<'_>, has_shadows: bool) -> Change {
     }
 }
 
-/// Removes the marker of a deleted shadow whose time is over.
+/// Removes the marker of a deleted shadow whose time is over, or else what the record says of a shadow and is outdated.
 pub(super) fn expire_shadow(scene: Scene<'_>, kind: ShadowKind, current: &Shadow) -> Change {
     if !current.is_forgotten(scene.now) {
-        return Change::default();
+        let record = scene
+            .record
+            .and_then(|record| record.following(&kind, current, scene.rules));
+        return record.map_or_else(Change::default, |record| {
+            let mut turn = scene.with(record);
+            turn.keep();
+            turn.finish(None)
+        });
     }
     Change {
         record: RecordChange::Keep,

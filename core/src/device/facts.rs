@@ -1,7 +1,8 @@
 //! A device as queries see it.
 
-use super::{Condition, DeviceRecord, Link, Presence};
+use super::{Attributes, Condition, DeviceRecord, Link, Presence};
 use crate::{
+    geo::Position,
     query::{Facts, Field, Value},
     time::Timestamp,
 };
@@ -25,21 +26,13 @@ impl Facts for Known<'_> {
         let said = &record.attributes;
         let mut text = |text: Option<&str>| text.is_some_and(|text| passes(Value::Text(text)));
         Some(match field {
-            Field::Any => {
-                let named = [Some(self.id), Some(record.presence.as_str())];
-                let facts = [&said.device_type, &said.site, &said.region];
-                let facts = facts.into_iter().map(|fact| fact.as_deref());
-                let groups = said.groups.iter().map(|group| Some(group.as_str()));
-                let more = said.tags.values().chain(said.free.values());
-                let more = more.map(|value| Some(value.as_str()));
-                let known = named.into_iter().chain(facts).chain(groups);
-                known.chain(more).any(text)
-            },
+            Field::Any => self.anywhere(text),
             Field::Id => text(Some(self.id)),
             Field::State
             | Field::Reason
             | Field::Flapping
             | Field::Listed
+            | Field::Maintenance
             | Field::Connected
             | Field::DisconnectReason => {
                 return Condition::of(record, self.flapping).any(field, passes);
@@ -53,6 +46,10 @@ impl Facts for Known<'_> {
             },
             Field::Tag(name) => any_of(&said.tags, name, text),
             Field::Attribute(name) => any_of(&said.free, name, text),
+            Field::Fact(name) => said.any_fact(name, text),
+            Field::Position => said
+                .position()
+                .is_some_and(|at| passes(Value::Position(at))),
             Field::ConfigVersion => {
                 record.config_version > 0 && passes(number(record.config_version))
             },
@@ -63,6 +60,66 @@ impl Facts for Known<'_> {
             },
             Field::NotKept(_) => return None,
         })
+    }
+}
+
+impl Known<'_> {
+    /// Looks for a word that stands without a field.
+    fn anywhere(&self, mut text: impl FnMut(Option<&str>) -> bool) -> bool {
+        let said = &self.record.attributes;
+        let named = [Some(self.id), Some(self.record.presence.as_str())];
+        let facts = [&said.device_type, &said.site, &said.region];
+        let facts = facts.into_iter().map(|fact| fact.as_deref());
+        let groups = said.groups.iter().map(|group| Some(group.as_str()));
+        let more = said.tags.values().chain(said.free.values());
+        let more = more.map(|value| Some(value.as_str()));
+        let known = named.into_iter().chain(facts).chain(groups);
+        known.chain(more).any(&mut text) || said.any_fact("", text)
+    }
+}
+
+impl Attributes {
+    /// The values of each [`Field::Fact`]. Where people say where a device is, its own word does not count.
+    pub fn facts(&self) -> impl Iterator<Item = (&str, &str)> {
+        // A device that registers leaves its zone as an attribute.
+        let zone = self
+            .location
+            .zone
+            .as_ref()
+            .or_else(|| self.free.get("zone"));
+        let places = [("zone", zone), ("floor", self.location.floor.as_ref())];
+        let places = places.into_iter().filter_map(|(name, said)| {
+            Some((
+                name,
+                said.map(String::as_str)
+                    .or_else(|| self.derived.first(name))?,
+            ))
+        });
+        let is_place =
+            |name: &str| matches!(name.split('.').next(), Some("zone" | "floor" | "gps"));
+        let others = self
+            .derived
+            .fields
+            .iter()
+            .filter(move |(name, _)| !is_place(name));
+        places.chain(
+            others.flat_map(|(name, values)| {
+                values.iter().map(|value| (name.as_str(), value.as_str()))
+            }),
+        )
+    }
+
+    fn any_fact(&self, wanted: &str, mut text: impl FnMut(Option<&str>) -> bool) -> bool {
+        self.facts()
+            .any(|(name, value)| (wanted.is_empty() || name == wanted) && text(Some(value)))
+    }
+
+    /// Where people say that it is, or else it itself.
+    pub fn position(&self) -> Option<Position> {
+        let degrees = |name| self.derived.first(name)?.parse().ok();
+        self.location
+            .gps
+            .or_else(|| Position::new(degrees("gps.lat")?, degrees("gps.lng")?).ok())
     }
 }
 

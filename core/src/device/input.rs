@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    ShadowFields,
     heartbeat::{Heartbeat, HeartbeatRule},
     ownership::Proofs,
     record::{DeviceRecord, Kind, Will},
@@ -319,8 +320,10 @@ pub struct Rules {
     pub proofs: Proofs,
     /// Whether only devices with a record have shadows. AWS does not care.
     pub things_must_exist: bool,
-    /// Whether devices may be put into groups: every node has to know them.
+    /// Whether records may hold groups, and what else is stored as hidden tags: every node has to know them.
     pub groups: bool,
+    /// The fields of shadows that records repeat for queries.
+    pub shadow_fields: ShadowFields,
     /// What shadows may hold.
     pub shadow: shadow::Limits,
     /// How configurations reach devices.
@@ -343,6 +346,7 @@ impl Default for Rules {
             proofs: Proofs::default(),
             things_must_exist: false,
             groups: true,
+            shadow_fields: ShadowFields::default(),
             shadow: shadow::Limits::default(),
             configuration: Terms::default(),
             flapping: FlappingRule {

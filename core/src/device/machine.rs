@@ -7,7 +7,6 @@ use super::{
     Timer, expiry, heartbeat, registry,
 };
 use crate::{
-    configuration::{self, Version},
     ids::{ClientId, SessionEpoch},
     message::Message,
     shadow::{self, Origin, Shadow, ShadowError, Verb},
@@ -41,7 +40,7 @@ pub fn handle(
         Input::Heartbeat(heartbeat) => heartbeat::heard(scene, &heartbeat),
         Input::HeartbeatLate { seen } => scene.known(|turn| turn.fall_silent(seen)),
         Input::Heard { epoch } => scene.known(|turn| turn.heard(epoch)),
-        Input::Shadow { current, request } => scene.runs(scene.shadow(&current, &request)),
+        Input::Shadow { current, request } => scene.derive(scene.shadow(&current, &request)),
         Input::Create { patch } => registry::create(scene, &patch),
         Input::SetAttributes { patch, if_match } => {
             registry::set_attributes(scene, &patch, if_match)
@@ -73,7 +72,8 @@ impl<'a> Scene<'a> {
         self.with(DeviceRecord::new(kind, self.now))
     }
 
-    fn with(self, record: DeviceRecord) -> Turn<'a> {
+    /// Begins with this record in the place of the known one.
+    pub(super) fn with(self, record: DeviceRecord) -> Turn<'a> {
         let Self {
             client, now, rules, ..
         } = self;
@@ -138,20 +138,12 @@ impl<'a> Scene<'a> {
         request.verb != Verb::Get && client == self.client && self.record.is_some_and(is_newer)
     }
 
-    /// What a device says of its configuration stands in its record, too: there it can be asked for.
-    fn runs(self, mut change: Change) -> Change {
-        let terms = &self.rules.configuration;
-        let (Some((kind, next)), Some(record)) = (&change.shadow, self.record) else {
-            return change;
-        };
-        let version = configuration::running(next).map_or(0, Version::number);
-        let is_known = record.kind != Kind::Device || record.config_version == version;
-        if is_known || !terms.is_carrier(kind) {
-            return change;
-        }
-        if let Some(Effect::Persist(writes)) = change.effects.first_mut() {
-            let mut record = record.clone();
-            record.config_version = version;
+    /// Some of what a shadow says stands in the record, too: there it can be asked for.
+    fn derive(self, mut change: Change) -> Change {
+        if let (Some((kind, next)), Some(record)) = (&change.shadow, self.record)
+            && let Some(record) = record.following(kind, next, self.rules)
+            && let Some(Effect::Persist(writes)) = change.effects.first_mut()
+        {
             let record = Arc::new(record);
             writes.push(RecordWrite::Record(Arc::clone(&record)));
             change.record = RecordChange::Put(record);

@@ -7,6 +7,7 @@
 
 mod attributes;
 mod condition;
+mod derived;
 mod effect;
 mod enrolment;
 pub mod events;
@@ -29,9 +30,10 @@ mod tests;
 
 pub use attributes::{
     ATTRIBUTE_BYTES_MAX, Attributes, AttributesError, ENTRIES_MAX, FACT_BYTES_MAX, GROUPS_MAX,
-    NAME_BYTES_MAX, TAG_BYTES_MAX,
+    Location, NAME_BYTES_MAX, TAG_BYTES_MAX,
 };
 pub use condition::Condition;
+pub use derived::{Derived, REGISTRATION, ShadowFields};
 pub use effect::{Change, Effect, EvictReason, Opened, RecordChange, RecordWrite, Reply};
 pub use enrolment::{
     ENROLMENT, ENROLMENT_ALLOWED, NotEnrolled, enrolled_with, enrolment_note, may_enrol,

@@ -104,7 +104,7 @@ fn describe(mut turn: Turn<'_>, patch: &Bytes) -> Change {
     let now = &turn.record.attributes;
     match now.patched(patch) {
         Err(error) => answer(Reply::Invalid(error)),
-        Ok(next) if next.groups != now.groups && !turn.rules.groups => {
+        Ok(next) if next.needs_0_2(now) && !turn.rules.groups => {
             answer(Reply::Invalid(AttributesError::GroupsTooEarly))
         },
         Ok(attributes) => {

@@ -142,30 +142,17 @@ impl Index {
                     found.add(&self.passed(&field, ask));
                 }
             },
-            Field::Id => {
-                found.sure = self.those(|number| (ask.passes)(Value::Text(self.id(number))));
-            },
+            Field::Id => found.sure = self.those(ask, |at| Some(Value::Text(self.id(at)))),
+            Field::Position => found.sure = self.those(ask, |at| self.position(at)),
             Field::State
             | Field::Reason
             | Field::Flapping
             | Field::Listed
+            | Field::Maintenance
             | Field::Connected
             | Field::DisconnectReason => found = self.standing(field, ask),
-            Field::ConnectionChanged => {
-                found.sure = self.those(|number| {
-                    let at = self.changed.get(number as usize);
-                    at.is_some_and(|at| !at.is_nan() && (ask.passes)(Value::Number(*at)))
-                });
-            },
-            Field::Type
-            | Field::Site
-            | Field::Region
-            | Field::Group
-            | Field::ConfigVersion
-            | Field::Revision => {
-                self.values.ask(field, ask, &mut found);
-            },
-            Field::Tag(name) | Field::Attribute(name) if name.is_empty() => {
+            Field::ConnectionChanged => found.sure = self.those(ask, |at| self.changed_at(at)),
+            Field::Tag(name) | Field::Attribute(name) | Field::Fact(name) if name.is_empty() => {
                 let is_same = |other: &&Field| {
                     std::mem::discriminant(*other) == std::mem::discriminant(field)
                 };
@@ -177,34 +164,47 @@ impl Index {
                 self.values.ask(field, ask, &mut found);
                 self.values.ask(&unnamed(field), ask, &mut found);
             },
+            Field::Type
+            | Field::Site
+            | Field::Region
+            | Field::Group
+            | Field::ConfigVersion
+            | Field::Revision
+            | Field::Fact(_) => self.values.ask(field, ask, &mut found),
             Field::NotKept(_) => {},
         }
         found.open.leave_out(&found.sure);
         found
     }
 
-    fn those(&self, fits: impl Fn(u32) -> bool) -> Bits {
-        self.there.iter().filter(|number| fits(*number)).collect()
+    /// The devices whose own value passes.
+    fn those<'a>(&self, ask: &Ask<'_>, value: impl Fn(u32) -> Option<Value<'a>>) -> Bits {
+        self.there
+            .iter()
+            .filter(|number| value(*number).is_some_and(ask.passes))
+            .collect()
+    }
+
+    fn position(&self, number: u32) -> Option<Value<'_>> {
+        self.positions.get(number as usize)?.map(Value::Position)
+    }
+
+    fn changed_at(&self, number: u32) -> Option<Value<'_>> {
+        let at = *self.changed.get(number as usize)?;
+        (!at.is_nan()).then_some(Value::Number(at))
     }
 
     /// Likewise, of a field that changes with connections.
     fn standing(&self, field: &Field, ask: &Ask<'_>) -> Answer {
         let passes = |text: &str| (ask.passes)(Value::Text(text));
         let is_told_apart = *field == Field::Flapping && passes("true") != passes("false");
-        let verdicts = self.conditions.iter().map(|condition| {
-            // That it comes and goes too often passes with time, and nobody tells.
-            let is_sure = !(is_told_apart && condition.is_flapping());
-            let passes = condition.any(field, &mut |value| (ask.passes)(value));
-            is_sure.then_some(passes == Some(true))
-        });
-        let verdicts: Vec<Option<bool>> = verdicts.collect();
         let mut found = Answer::default();
-        for number in self.there.iter() {
-            let condition = self.standing.get(number as usize);
-            match condition.and_then(|at| verdicts.get(usize::from(*at))) {
-                Some(Some(true)) => found.sure.insert(number),
-                Some(None) => found.open.insert(number),
-                Some(Some(false)) | None => {},
+        for (condition, devices) in &self.conditions {
+            // That it comes and goes too often passes with time, and nobody tells.
+            if is_told_apart && condition.is_flapping() {
+                found.open.add(devices);
+            } else if condition.any(field, &mut |value| (ask.passes)(value)) == Some(true) {
+                found.sure.add(devices);
             }
         }
         found
@@ -278,39 +278,44 @@ impl Index {
 
     /// Counts some devices by the values of a field; gives back how many have one.
     fn share(&self, field: &Field, among: &Bits, tally: &mut Tally) -> u64 {
-        let mut with = Bits::default();
+        let is_everybody = among.len() == self.order.len();
+        // Who may have several values is still one device.
+        let mut with = matches!(field, Field::Group | Field::Fact(_)).then(Bits::default);
+        let mut sum = 0;
+        let mut count = |value: Value<'_>, devices: usize| {
+            if devices > 0 {
+                tally.add_value(value, devices as u64);
+                sum += devices;
+            }
+        };
         for (value, holders) in self.values.of(field, "") {
-            let devices = holders.shared(among) as u64;
-            if let Some(value) = value.filter(|_| devices > 0) {
-                tally.add_value(value, devices);
-                holders.add_to(&mut with);
+            let Some(value) = value else { continue };
+            count(
+                value,
+                if is_everybody {
+                    holders.len()
+                } else {
+                    holders.shared(among)
+                },
+            );
+            if let Some(with) = &mut with {
+                holders.add_to(with);
             }
         }
-        with.keep(among);
-        let mut counts = vec![0; self.conditions.len()];
-        for number in among.iter() {
-            let condition = self.standing.get(number as usize);
-            if let Some(count) = condition.and_then(|at| counts.get_mut(usize::from(*at))) {
-                *count += 1;
-            }
-        }
-        let mut of_conditions = 0;
-        for (condition, devices) in self.conditions.iter().zip(counts) {
+        for (condition, devices) in &self.conditions {
             condition.any(field, &mut |value| {
-                if devices > 0 {
-                    tally.add_value(value, devices);
-                    of_conditions += devices;
-                }
+                count(value, devices.shared(among));
                 false
             });
         }
-        with.len() as u64 + of_conditions
+        with.map_or(sum, |with| with.shared(among)) as u64
     }
 }
 
 /// Where a word is looked for that stands without a field.
-fn anywhere() -> [Field; 8] {
+fn anywhere() -> [Field; 9] {
     [
+        Field::Fact(Box::default()),
         Field::Id,
         Field::State,
         Field::Type,

@@ -26,6 +26,7 @@ use self::{
 };
 use crate::{
     device::{Condition, Known},
+    geo::Position,
     ids::DeviceId,
     query::{Facts, Field, Value},
 };
@@ -46,16 +47,17 @@ const FIELDS: [Field; 6] = [
 #[derive(Debug, Default)]
 pub struct Index {
     devices: Vec<Option<Entry>>,
-    /// Which of `conditions` each device is in.
-    standing: Vec<u16>,
     /// When each connected or its connection ended; no number if it never did.
     changed: Vec<f64>,
+    /// Where each is. It ends with the last one that has a position: many fleets have none.
+    positions: Vec<Option<Position>>,
     /// Numbers that nobody has.
     free: Vec<u32>,
     /// Numbers in the order of ids.
     order: Vec<u32>,
     there: Bits,
-    conditions: Vec<Condition>,
+    /// Each with the devices that are in it. A fleet has a few dozen.
+    conditions: Vec<(Condition, Bits)>,
     values: Values,
     /// Bytes of what stands behind the entries.
     heap: usize,
@@ -75,13 +77,11 @@ impl Index {
             Ok(at) => self.order.get(at).copied().unwrap_or_default(),
             Err(at) => self.admit(at, device),
         };
-        let condition = self.condition(Condition::of(known.record, known.flapping));
-        if let Some(standing) = self.standing.get_mut(number as usize) {
-            *standing = condition;
-        }
+        self.set_condition(number, Some(Condition::of(known.record, known.flapping)));
         if let Some(changed) = self.changed.get_mut(number as usize) {
             *changed = connection_changed(known);
         }
+        self.locate(number as usize, known.record.attributes.position());
         let mut values = Vec::with_capacity(2 * FIELDS.len());
         each_value(known, &mut |field, value| {
             values.push(self.values.number(field, value));
@@ -106,6 +106,15 @@ impl Index {
         self.values.sweep();
     }
 
+    fn locate(&mut self, number: usize, position: Option<Position>) {
+        while position.is_some() && self.positions.len() <= number {
+            push(&mut self.positions, None);
+        }
+        if let Some(known) = self.positions.get_mut(number) {
+            *known = position;
+        }
+    }
+
     /// Forgets a device.
     pub fn remove(&mut self, device: &str) {
         let Ok(at) = self.place(device) else { return };
@@ -115,6 +124,7 @@ impl Index {
             return;
         };
         self.there.remove(number);
+        self.set_condition(number, None);
         self.free.push(number);
         self.heap -= size_of_val(&*gone.values);
         for value in &gone.values {
@@ -125,11 +135,17 @@ impl Index {
 
     /// What it costs, about, without the names of devices: others hold them, too.
     pub fn bytes(&self) -> usize {
-        let of_each = size_of::<Option<Entry>>() + size_of::<u16>() + size_of::<f64>();
+        let of_each = size_of::<Option<Entry>>() + size_of::<f64>();
         let numbers = (self.order.capacity() + self.free.capacity()) * size_of::<u32>();
         self.devices.capacity() * of_each
             + numbers
+            + self.positions.capacity() * size_of::<Option<Position>>()
             + self.there.heap()
+            + self
+                .conditions
+                .iter()
+                .map(|(_, devices)| devices.heap())
+                .sum::<usize>()
             + self.heap
             + self.values.heap()
     }
@@ -158,7 +174,6 @@ impl Index {
         } else {
             let number = u32::try_from(self.devices.len()).unwrap_or(u32::MAX);
             push(&mut self.devices, entry);
-            push(&mut self.standing, 0);
             push(&mut self.changed, f64::NAN);
             number
         };
@@ -170,14 +185,16 @@ impl Index {
         number
     }
 
-    fn condition(&mut self, condition: Condition) -> u16 {
-        let known = self.conditions.iter().position(|known| *known == condition);
-        let at = known.unwrap_or_else(|| {
-            self.conditions.push(condition);
-            self.conditions.len() - 1
-        });
-        // There are some hundred of them.
-        u16::try_from(at).unwrap_or(u16::MAX)
+    fn set_condition(&mut self, number: u32, mut next: Option<Condition>) {
+        for (condition, devices) in &mut self.conditions {
+            if next.take_if(|next| next == condition).is_some() {
+                devices.insert(number);
+            } else {
+                devices.remove(number);
+            }
+        }
+        self.conditions
+            .extend(next.map(|new| (new, Bits::from_iter([number]))));
     }
 
     fn id(&self, number: u32) -> &str {
@@ -199,6 +216,9 @@ fn each_value(known: &Known<'_>, tell: &mut dyn FnMut(Field, Option<Value<'_>>))
         });
     }
     let said = &known.record.attributes;
+    for (name, value) in said.facts() {
+        tell(Field::Fact(name.into()), Some(Value::Text(value)));
+    }
     let tags = said.tags.iter();
     let tags = tags.map(|(name, value)| (Field::Tag(name.as_str().into()), value));
     let free = said.free.iter();

@@ -32,7 +32,7 @@ impl Tally {
             Field::Tag(name) | Field::Attribute(name) if name.is_empty() => {
                 Err("say which one, like `tags.floor` or `attributes.model`".to_owned())
             },
-            Field::Any | Field::Id | Field::ConnectionChanged => Err(format!(
+            Field::Any | Field::Id | Field::ConnectionChanged | Field::Position => Err(format!(
                 "devices cannot be counted by `{name}`: nearly each has its own"
             )),
             Field::NotKept(name) => Err(format!("devices cannot be asked for their `{name}` yet")),
@@ -40,6 +40,8 @@ impl Tally {
             | Field::Reason
             | Field::Flapping
             | Field::Listed
+            | Field::Maintenance
+            | Field::Fact(_)
             | Field::Type
             | Field::Site
             | Field::Region
@@ -70,6 +72,7 @@ impl Tally {
         let value = match value {
             Value::Text(text) => text.to_owned(),
             Value::Number(number) => number.to_string(),
+            Value::Position(at) => at.to_string(),
         };
         *self.values.entry(value).or_default() += devices;
     }

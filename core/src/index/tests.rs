@@ -70,6 +70,18 @@ fn attributes() -> impl Strategy<Value = Attributes> {
                 free.extend((0..40).map(|number| (format!("a{number:02}"), "x200".to_owned())));
             }
             let groups = tags.keys().map(|name| Name::parse(name).expect("a name"));
+            let mut more = Attributes {
+                maintenance: tags.len() == 1,
+                ..Attributes::default()
+            };
+            more.location.zone.clone_from(&region);
+            more.location.gps = site
+                .as_ref()
+                .and_then(|site| format!("0,{}", site.len()).parse().ok());
+            let firmware = device_type
+                .iter()
+                .map(|text| ("firmware".to_owned(), vec![text.clone()]));
+            more.derived.fields = firmware.collect();
             Attributes {
                 device_type,
                 site,
@@ -77,6 +89,7 @@ fn attributes() -> impl Strategy<Value = Attributes> {
                 groups: groups.collect(),
                 tags,
                 free,
+                ..more
             }
         },
     )
@@ -158,7 +171,14 @@ const TERMS: &[&str] = &[
     "connectivity.timestamp:<20",
     "connectivity.timestamp:*",
     "connectivity.disconnectReason:MQTT*",
-    "firmware:1",
+    "thingId:1",
+    "firmware:<4",
+    "firmware:x2*",
+    "zone:hq",
+    "maintenance:true",
+    "near:0,3,120",
+    "bbox:4,0,9,1",
+    "near:*",
     "shadow.reported.a:1",
 ];
 
@@ -243,7 +263,7 @@ proptest! {
         text in query(),
         by in prop::sample::select(vec![
             "site", "type", "state", "flapping", "connectivity.disconnectReason", "registry.version",
-            "config_version", "tags.floor", "attributes.model", "attributes.a39",
+            "config_version", "tags.floor", "attributes.model", "attributes.a39", "firmware", "zone", "maintenance", "group",
         ]),
     ) {
         let (index, fleet) = indexed(changes);
@@ -315,7 +335,7 @@ fn a_field_that_tells_no_groups_is_refused() {
     for (name, cause) in [
         ("id", "nearly each has its own"),
         ("tags", "say which one"),
-        ("firmware", "yet"),
+        ("thingId", "yet"),
         ("sit", "did you mean `site`?"),
     ] {
         let error = Tally::field(name).expect_err(name);

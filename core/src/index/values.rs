@@ -66,7 +66,7 @@ impl Values {
                     self.heap += text.len();
                     Kept::Text(text.into())
                 },
-                None => Kept::Unkept,
+                Some(Value::Position(_)) | None => Kept::Unkept,
             };
         }
         number
@@ -147,7 +147,7 @@ impl Values {
         let side = |number: &u32| match value_of(&self.entries, *number) {
             Some(Value::Text(text)) => lower(text).take(length).cmp(beginning.chars()),
             Some(Value::Number(_)) => Ordering::Equal,
-            None => Ordering::Greater,
+            Some(Value::Position(_)) | None => Ordering::Greater,
         };
         let from = numbers.partition_point(|number| side(number) == Ordering::Less);
         let to = numbers.partition_point(|number| side(number) != Ordering::Greater);
@@ -191,7 +191,7 @@ fn order(one: Option<Value<'_>>, other: Option<Value<'_>>) -> Ordering {
     let rank = |value: Option<Value<'_>>| match value {
         Some(Value::Number(_)) => 0,
         Some(Value::Text(_)) => 1,
-        None => 2,
+        Some(Value::Position(_)) | None => 2,
     };
     match (one, other) {
         (Some(Value::Number(one)), Some(Value::Number(other))) => one.total_cmp(&other),

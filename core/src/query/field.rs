@@ -39,12 +39,18 @@ pub enum Field {
     ConnectionChanged,
     /// Why its last connection ended.
     DisconnectReason,
+    /// Whether somebody has taken it out of service.
+    Maintenance,
+    /// Where on the earth it is.
+    Position,
+    /// Its zone, its floor, or something that a shadow says, by its name in queries; any of these if there is none.
+    Fact(Box<str>),
     /// What no record has yet.
     NotKept(Box<str>),
 }
 
 /// What people write, for "did you mean". A dot is followed by a name.
-const WORDS: [&str; 21] = [
+const WORDS: [&str; 29] = [
     "id",
     "state",
     "reason",
@@ -65,10 +71,23 @@ const WORDS: [&str; 21] = [
     "thingTypeName",
     "thingGroupNames",
     "firmware",
+    "capability",
+    "models.",
+    "network.",
+    "zone",
+    "floor",
+    "near",
+    "bbox",
+    "maintenance",
     "shadow.",
 ];
 
 impl Field {
+    /// Whether its values are versions: 2.10 is after 2.9.
+    pub(super) fn holds_versions(&self) -> bool {
+        matches!(self, Self::Fact(name) if &**name == "firmware" || name.starts_with("models."))
+    }
+
     /// The field of this name, or what was meant.
     pub fn parse(name: &str) -> Result<Self, String> {
         Ok(match name {
@@ -88,11 +107,18 @@ impl Field {
             "connectivity.connected" => Self::Connected,
             "connectivity.timestamp" => Self::ConnectionChanged,
             "connectivity.disconnectReason" => Self::DisconnectReason,
-            "firmware" | "thingId" => Self::NotKept(name.into()),
+            "maintenance" => Self::Maintenance,
+            "near" | "bbox" => Self::Position,
+            "firmware" | "firmware_version" => Self::Fact("firmware".into()),
+            "capability" | "capabilities" => Self::Fact("capability".into()),
+            "zone" | "floor" => Self::Fact(name.into()),
+            "thingId" => Self::NotKept(name.into()),
             _ => match name.split_once('.') {
                 Some(("tags", tag)) if !tag.is_empty() => Self::Tag(tag.into()),
                 Some(("attributes", one)) if !one.is_empty() => Self::Attribute(one.into()),
-                Some(("shadow", path)) if !path.is_empty() => Self::NotKept(name.into()),
+                Some(("shadow" | "models" | "network", path)) if !path.is_empty() => {
+                    Self::Fact(name.into())
+                },
                 Some(_) | None => return Err(meant(name)),
             },
         })

@@ -18,11 +18,15 @@ mod tests;
 mod token;
 mod tree;
 mod value;
+mod version_order;
 
 use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+
+use crate::device::ShadowFields;
+use token::Token;
 
 pub use field::Field;
 pub use value::Value;
@@ -120,6 +124,18 @@ impl Query {
     /// Refuses a query for something that no record has yet. Such a query matches nothing.
     pub fn answerable(&self) -> Result<(), &QueryError> {
         self.not_kept.as_deref().map_or(Ok(()), Err)
+    }
+
+    /// Refuses a query for a field of shadows that is not among these: no record would have it.
+    pub fn indexed(&self, fields: &ShadowFields) -> Result<(), QueryError> {
+        for pair in token::tokens(&self.text)?.windows(2) {
+            if let [(column, Token::Word(name)), (_, Token::Sign(":"))] = *pair {
+                fields
+                    .check(&token::plain(name))
+                    .map_err(|cause| QueryError { column, cause })?;
+            }
+        }
+        Ok(())
     }
 
     /// The query as it is evaluated.

@@ -9,7 +9,7 @@ use super::{
     tree::Node,
     value::{Test, Word},
 };
-use crate::{device::Presence, json::shown, spelling::nearest};
+use crate::{device::Presence, geo::Geofence, json::shown, spelling::nearest};
 
 /// The tree of a text, and the first field in it that no record has.
 pub(super) fn parse(text: &str, limits: &Limits) -> Result<(Node, Option<QueryError>), QueryError> {
@@ -120,6 +120,7 @@ impl<'a> Reader<'a> {
     fn term(&mut self, depth: usize, of: Option<&Field>) -> Result<Node, QueryError> {
         let is_field = matches!(self.tokens.get(self.at + 1), Some((_, Token::Sign(":"))));
         if !is_field {
+            self.check_operator(of)?;
             let test = self.value()?;
             let field = of.cloned().unwrap_or(Field::Any);
             self.check_state(&field, &test)?;
@@ -132,14 +133,17 @@ impl<'a> Reader<'a> {
             return Err(self.wrong("a field inside the values of another"));
         }
         let field = self.field()?;
+        if field == Field::Position {
+            return Ok(Node::Term((field, self.geofence()?).into()));
+        }
         self.at += 2;
         if self.takes_sign(&["("]).is_some() {
             return self.rest_of_parentheses(depth, Some(&field));
         }
         let test = match self.takes_sign(&["[", "{", "<=", ">=", "<", ">"]) {
-            Some(sign @ ("[" | "{")) => self.rest_of_range(sign)?,
+            Some(sign @ ("[" | "{")) => self.rest_of_range(sign, &field)?,
             Some(sign) => {
-                let word = Word::new(self.word()?);
+                let word = Word::bound(self.word()?, &field);
                 self.counted()?;
                 match sign {
                     "<=" => Test::Within(Bound::Unbounded, Bound::Included(word)),
@@ -157,18 +161,64 @@ impl<'a> Reader<'a> {
         Ok(Node::Term((field, test).into()))
     }
 
+    /// `near:…` or `bbox:…`, from the name of the field on.
+    fn geofence(&mut self) -> Result<Test, QueryError> {
+        let is_circle = self.peek() == Some(Token::Word("near"));
+        self.at += 2;
+        let test = match self.word()? {
+            "*" => Ok(Test::There),
+            text if is_circle => Geofence::circle(text).map(Test::Inside),
+            text => Geofence::bounding_box(text).map(Test::Inside),
+        };
+        self.counted()?;
+        test.map_err(|cause| {
+            self.at -= 1;
+            self.wrong(cause)
+        })
+    }
+
+    /// The operators of other languages would be values that no device has: nobody is to take "none" for an answer.
+    fn check_operator(&self, of: Option<&Field>) -> Result<(), QueryError> {
+        let Some(Token::Word(word)) = self.peek() else {
+            return Ok(());
+        };
+        let compared = word
+            .split_once('=')
+            .map(|(name, _)| name.trim_end_matches('!'));
+        let is_comparison =
+            compared.is_some_and(|name| name.is_empty() || Field::parse(name).is_ok());
+        let meant = match word.to_ascii_lowercase().as_str() {
+            "and" | "&&" | "&" => "AND",
+            "or" | "||" | "|" | "," => "OR",
+            "not" | "!" => "NOT",
+            _ if is_comparison && of.is_none() => "field:value",
+            _ => word,
+        };
+        if meant == word {
+            return Ok(());
+        }
+        let word = shown(word);
+        Err(self.wrong(format!(
+            "write `{meant}` in place of `{word}`, or \"{word}\" in quotes to look for that text"
+        )))
+    }
+
     /// A state that no device can have is a slip of the fingers: nobody is to take "none" for an answer.
     fn check_state(&mut self, field: &Field, test: &Test) -> Result<(), QueryError> {
         let states = Presence::ALL.map(Presence::as_str);
-        let wanted = match (field, test) {
-            (Field::State, Test::Same(word)) => word.text(),
+        let (wanted, states) = match (field, test) {
+            (Field::State, Test::Same(word)) => (word.text(), &states[..]),
+            (
+                Field::Flapping | Field::Listed | Field::Connected | Field::Maintenance,
+                Test::Same(word),
+            ) => (word.text(), &["true", "false"][..]),
             _ => return Ok(()),
         };
         if states.contains(&wanted) {
             return Ok(());
         }
         self.at -= 1;
-        let meant = match nearest(wanted, states.into_iter()) {
+        let meant = match nearest(wanted, states.iter().copied()) {
             Some(word) => format!("did you mean `{word}`?"),
             None => format!("there are {}", states.join(", ")),
         };
@@ -176,7 +226,7 @@ impl<'a> Reader<'a> {
     }
 
     /// `1 TO 5]`, after its first bracket. `*` leaves an end open.
-    fn rest_of_range(&mut self, opening: &str) -> Result<Test, QueryError> {
+    fn rest_of_range(&mut self, opening: &str, field: &Field) -> Result<Test, QueryError> {
         let from = self.word()?;
         if !self.takes_word("TO") {
             return Err(self.wrong("a range is like [1 TO 5]"));
@@ -188,8 +238,8 @@ impl<'a> Reader<'a> {
         self.counted()?;
         let bound = |written: &str, is_included| match written {
             "*" => Bound::Unbounded,
-            _ if is_included => Bound::Included(Word::new(written)),
-            _ => Bound::Excluded(Word::new(written)),
+            _ if is_included => Bound::Included(Word::bound(written, field)),
+            _ => Bound::Excluded(Word::bound(written, field)),
         };
         Ok(Test::Within(
             bound(from, opening == "["),

@@ -34,6 +34,7 @@ fn camera() -> DeviceRecord {
                 ("firmware", "1.10"),
                 ("street", "STRASSE Ü"),
             ]),
+            ..Attributes::default()
         },
         ..DeviceRecord::new(Kind::Device, Timestamp::from_millis(1_700_000_000_000))
     }
@@ -159,13 +160,13 @@ fn a_record_is_compared_as_fleet_indexing_does() {
 #[test]
 fn what_no_record_has_is_neither_there_nor_absent() {
     let record = camera();
-    let query = parse("site:north* NOT firmware:1.2");
+    let query = parse("site:north* NOT thingId:1.2");
     let error = query.answerable().expect_err("nobody keeps it");
     assert_eq!(error.column, 17);
-    assert!(error.cause.contains("`firmware`"), "{error}");
+    assert!(error.cause.contains("`thingId`"), "{error}");
     assert!(!matches(query.as_str(), &record));
     assert!(
-        matches("firmware:1.2 OR type:camera", &record),
+        matches("thingId:1.2 OR type:camera", &record),
         "sure enough"
     );
 }
@@ -216,7 +217,7 @@ fn query() -> impl Strategy<Value = String> {
         "region:*",
         "x200",
         "group:a",
-        "firmware:1",
+        "thingId:1",
         "tags.floor:>2",
         "site:n*",
         "*",
@@ -277,4 +278,28 @@ fn a_state_that_no_device_can_have_is_refused_with_what_was_meant() {
         assert!(error.to_string().contains(word), "{text}: {error}");
     }
     assert!(matches("state:OFFLINE -state:on*", &camera()));
+}
+
+#[test]
+fn what_would_silently_find_nothing_is_refused() {
+    for (text, column, cause) in [
+        ("site:hq and type:x", 9, "`AND`"),
+        ("site:(a Or b)", 9, "`OR`"),
+        ("not site:hq", 1, "`NOT`"),
+        ("a || b", 3, "`OR`"),
+        ("a site=hq", 3, "`field:value`"),
+        ("site != hq", 6, "`field:value`"),
+        ("maintenance:yes", 13, "true"),
+        ("near:52.5,13.4", 6, "LAT,LNG,KM"),
+        ("bbox:0,0,1,91", 6, "latitude"),
+    ] {
+        let error = Query::parse(text).expect_err(text);
+        assert!(
+            error.column == column && error.cause.contains(cause),
+            "{text}: {error}"
+        );
+    }
+    for value in ["region:or", "\"and\"", "android", "YWJj=="] {
+        assert!(Query::parse(value).is_ok(), "{value}");
+    }
 }

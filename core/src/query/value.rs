@@ -3,8 +3,15 @@
 
 use std::{cmp::Ordering, ops::Bound};
 
-use super::token::{characters, plain};
-use crate::configuration::Version;
+use super::{
+    Field,
+    token::{characters, plain},
+    version_order,
+};
+use crate::{
+    configuration::Version,
+    geo::{Geofence, Position},
+};
 
 /// A value of a record.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -13,6 +20,8 @@ pub enum Value<'a> {
     Text(&'a str),
     /// A number.
     Number(f64),
+    /// A place on the earth.
+    Position(Position),
 }
 
 /// What a term wants of a value.
@@ -26,6 +35,8 @@ pub(crate) enum Test {
     Like(Box<[Piece]>),
     /// That it lies between these.
     Within(Bound<Word>, Bound<Word>),
+    /// That it is a position in this area.
+    Inside(Geofence),
 }
 
 /// A value that somebody wrote.
@@ -34,6 +45,7 @@ pub(crate) struct Word {
     /// In lower case.
     text: Box<str>,
     number: Option<f64>,
+    is_version: bool,
 }
 
 /// A part of a pattern.
@@ -70,7 +82,7 @@ impl Test {
     /// What every text begins with that passes, in lower case.
     pub(crate) fn beginning(&self) -> String {
         match self {
-            Self::There | Self::Within(..) => String::new(),
+            Self::There | Self::Within(..) | Self::Inside(_) => String::new(),
             Self::Same(word) => word.text.as_ref().to_owned(),
             Self::Like(pieces) => {
                 let plain = pieces.iter().map_while(|piece| match piece {
@@ -85,6 +97,8 @@ impl Test {
     pub(crate) fn passes(&self, value: Value<'_>) -> bool {
         match (self, value) {
             (Self::There, _) => true,
+            (Self::Inside(fence), Value::Position(at)) => fence.contains(at),
+            (Self::Inside(_), _) | (_, Value::Position(_)) => false,
             (Self::Same(word), Value::Text(text)) => word.is(text),
             (Self::Same(word), Value::Number(_)) => word.order_of(value) == Some(Ordering::Equal),
             (Self::Like(pieces), Value::Text(text)) => is_like(pieces, text),
@@ -110,6 +124,15 @@ impl Word {
         Self {
             number: number(&text),
             text: text.into(),
+            is_version: false,
+        }
+    }
+
+    /// The end of a range of a field's values.
+    pub(super) fn bound(written: &str, field: &Field) -> Self {
+        Self {
+            is_version: field.holds_versions(),
+            ..Self::new(written)
         }
     }
 
@@ -130,6 +153,10 @@ impl Word {
     /// texts by their characters; and a number with no other text but a version.
     fn order_of(&self, value: Value<'_>) -> Option<Ordering> {
         match (self.number, value) {
+            (_, Value::Position(_)) => None,
+            (_, Value::Text(text)) if self.is_version => {
+                Some(version_order::compare(text, &self.text))
+            },
             (Some(number), Value::Number(value)) => value.partial_cmp(&number),
             (Some(number), Value::Text(text)) => self::number(text)?.partial_cmp(&number),
             // Records have versions of configurations as numbers, and people write them as `v2.3`.

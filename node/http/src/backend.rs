@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use umbel_actors::{
     AuditPage, ConfigurationProgress, Counted, Delivery, DeviceView, EditError, Events, Filter,
-    FleetRouter, LastWords, NamedPage, Noted, Page, Quarantined, Refused, ports::Clock,
+    FleetRouter, LastWords, Lists, NamedPage, Noted, Page, Quarantined, Refused, ports::Clock,
 };
 use umbel_core::{
     audit::{self, Entry, Stamp},
@@ -31,6 +31,7 @@ use crate::{
 };
 
 mod elsewhere;
+mod groups;
 mod relay;
 
 use relay::Relay;
@@ -173,7 +174,7 @@ impl Backend for Api {
     }
 
     fn tally(&self, filter: Filter, by: Option<String>) -> BoxFuture<'_, Result<Counted, Refused>> {
-        self.router.tally(filter, by).boxed()
+        self.tally_now(filter, by).boxed()
     }
 
     fn devices_at(&self, sites: Vec<String>) -> BoxFuture<'_, Result<Vec<u64>, Refused>> {
@@ -210,6 +211,10 @@ impl Backend for Api {
         if_revision: Option<u64>,
     ) -> BoxFuture<'a, Result<(), EditError>> {
         self.router.delete_device(id, if_revision).boxed()
+    }
+
+    fn lists(&self) -> Option<Lists> {
+        self.router.lists()
     }
 
     fn takes_heartbeats(&self) -> bool {

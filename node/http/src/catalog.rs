@@ -3,8 +3,9 @@
 use thiserror::Error;
 use umbel_core::{
     catalog::{Catalog, Change, Fault, Kind, Name, Outcome, Rejected, Resource},
-    device::Attributes,
-    query::{Query, QueryError},
+    device::{Attributes, ShadowFields},
+    index::Tally,
+    query::{Field, Query, QueryError},
     time::Timestamp,
 };
 
@@ -63,11 +64,20 @@ pub trait Definitions: Send + Sync + 'static {
     }
     /// Shows all resources. Nothing changes meanwhile, so it has to be short.
     fn read(&self, read: &mut dyn FnMut(&Catalog));
+    /// The fields of shadows that devices can be asked for.
+    fn shadow_fields(&self) -> ShadowFields {
+        ShadowFields::default()
+    }
+    /// The field of this name, if devices can be counted by it.
+    fn countable(&self, name: &str) -> Result<Field, String> {
+        self.shadow_fields().check(name)?;
+        Tally::field(name)
+    }
     /// A query as devices can be asked: groups that have a query are asked for with it.
     fn asked(&self, query: &Query) -> Result<Query, QueryError> {
         let mut asked = Ok(query.clone());
         self.read(&mut |catalog| asked = catalog.asked(query));
-        asked
+        asked.and_then(|asked| asked.indexed(&self.shadow_fields()).map(|()| asked))
     }
     /// Whether a device may become what is said of it next.
     fn admits(&self, now: &Attributes, next: &Attributes) -> Result<(), Fault> {

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use futures_util::Stream;
 pub use umbel_actors::ports::BoxFuture;
 use umbel_actors::{
-    AuditPage, ConfigurationProgress, Counted, DeviceView, EditError, Filter, LastWords, NamedPage,
-    Noted, Page, Quarantined, Refused,
+    AuditPage, ConfigurationProgress, Counted, DeviceView, EditError, Filter, LastWords, Lists,
+    NamedPage, Noted, Page, Quarantined, Refused,
 };
 use umbel_core::{
     audit::{self, Entry, Stamp},
-    configuration::{Label, Plan},
+    configuration::Plan,
     device::Heartbeat,
     ids::{ClientId, DeviceId, ShadowName, ShardId},
     message::Message,
@@ -27,7 +27,6 @@ use umbel_mqtt::broker::{
 };
 
 use crate::{
-    api::expected,
     catalog::Definitions,
     certificates::Certificates,
     enrolment::Enrolment,
@@ -203,13 +202,9 @@ pub trait Backend: Send + Sync + 'static {
     fn configured(&self) -> BoxFuture<'_, Result<ConfigurationProgress, Refused>> {
         Box::pin(std::future::ready(Ok(ConfigurationProgress::default())))
     }
-    /// The version of its configuration that a device should have, and whether that is news to it: for answers to heartbeats.
-    /// `None` if there is none for it.
-    fn expected_configuration<'a>(
-        &'a self,
-        device: &'a DeviceView,
-    ) -> BoxFuture<'a, Result<Option<(Label, bool)>, Refused>> {
-        Box::pin(expected(self, device))
+    /// The lists that the devices of sites hold; none before every node of the cluster knows them.
+    fn lists(&self) -> Option<Lists> {
+        None
     }
 
     /// Certificates of devices.

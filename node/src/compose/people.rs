@@ -109,6 +109,7 @@ pub(super) fn start(
         store: Arc::clone(catalog),
         checks: Arc::clone(&checks),
         clock: Arc::clone(clock),
+        shadow_fields: config.devices.shadow_fields.clone(),
         terms: configurations::terms(config),
     };
     let (key, key_file) = new_key(&config.node.data_dir);

@@ -95,6 +95,7 @@ fn fleet_config(config: &Config) -> umbel_actors::Config {
         grace: config.actors.reconnect_grace,
         forget_unproven: config.devices.forget_unproven_after,
         heartbeats: config.devices.heartbeats.clone(),
+        shadow_fields: config.devices.shadow_fields.clone(),
         ..Default::default()
     };
     rules.admission = match config.devices.admission {

@@ -213,6 +213,9 @@ section!(
         heartbeat_interval: Span = seconds(30),
         /// The same for devices of some types: `{ meter = "10m" }`.
         heartbeat_intervals: BTreeMap<String, Span> = BTreeMap::new(),
+        /// Fields of shadows that queries may ask for, each with all below it: `["shadow.reported.battery"]`. Each change of one
+        /// writes the device's record, too. All nodes need the same.
+        indexed_shadow_fields: Vec<String> = Vec::new(),
     }
 );
 
@@ -221,7 +224,7 @@ section!(
     Configurations {
         /// The named shadow that carries it; empty = none does.
         shadow: String = "config".to_owned(),
-        /// Devices to which this node brings another one in a second.
+        /// Devices to which this node brings another one in a second; 0 = as many as it can.
         devices_per_second: u32 = 200,
     }
 );

@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
-use umbel_core::{device::HeartbeatRule, ids::ShadowName};
+use umbel_core::{
+    device::{HeartbeatRule, ShadowFields},
+    ids::ShadowName,
+};
 
 use super::{
     ConfigError, addresses,
@@ -76,10 +79,9 @@ fn configurations(raw: &raw::Configurations) -> Result<Configurations, ConfigErr
             Some(name.map_err(|error| wrong("configurations.shadow", error.to_string()))?)
         },
     };
-    let rate = raw.devices_per_second;
     Ok(Configurations {
         shadow,
-        devices_per_second: positive("configurations.devices_per_second", rate)?,
+        devices_per_second: raw.devices_per_second,
     })
 }
 
@@ -118,6 +120,8 @@ fn devices(raw: &raw::Devices) -> Result<Devices, ConfigError> {
         Ok((of_type.clone(), span))
     });
     Ok(Devices {
+        shadow_fields: ShadowFields::parse(&raw.indexed_shadow_fields)
+            .map_err(|why| wrong("devices.indexed_shadow_fields", why))?,
         admission: raw.admission,
         forget_unproven_after: raw.forget_unproven_after.0,
         heartbeats: HeartbeatRule {

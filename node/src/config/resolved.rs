@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration}
 use rustls::RootCertStore;
 use umbel_core::{
     catalog::{Kind, Name},
-    device::HeartbeatRule,
+    device::{HeartbeatRule, ShadowFields},
     ids::ShadowName,
     policy::Policy,
 };
@@ -115,6 +115,7 @@ pub struct Devices {
     pub admission: Admission,
     pub forget_unproven_after: Duration,
     pub heartbeats: HeartbeatRule,
+    pub shadow_fields: ShadowFields,
 }
 
 /// See `[configurations]`.

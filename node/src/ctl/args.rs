@@ -8,6 +8,7 @@ use super::{
     audit::AuditFilter,
     certificates::{CertificateCommand, CertificateFilter},
     config::ConfigArgs,
+    list_sync::EnrollmentArgs,
     provisioning::ProvisioningCommand,
     target::Connection,
 };
@@ -197,6 +198,14 @@ pub enum Command {
     },
     /// What devices should run, who says so, and how many do: configurations are defined with `apply`.
     Config(ConfigArgs),
+    /// The lists that the devices of a site hold: faces, badges, number plates.
+    #[command(alias = "enrolments")]
+    Enrollments(EnrollmentArgs),
+    /// The zones of a site, and how many devices are in each.
+    Zones {
+        /// The site.
+        site: String,
+    },
     /// Who changed what, and who was refused: the latest first.
     Audit(AuditFilter),
     /// List the certificates of devices that are known, or count when they end.

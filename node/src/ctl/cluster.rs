@@ -82,6 +82,8 @@ pub(super) async fn run(
         | Command::Shadow { .. }
         | Command::Clients { .. }
         | Command::Config(_)
+        | Command::Enrollments(_)
+        | Command::Zones { .. }
         | Command::Provisioning { .. }
         | Command::Audit(_)
         | Command::Certificates(_)

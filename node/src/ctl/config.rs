@@ -8,7 +8,7 @@ use super::{
     client::{Client, Method},
     failure::Failure,
     noted, print,
-    show::{Style, cell, text},
+    show::{Style, cell, items, text},
     table::{Cell, Color, columns, pairs},
 };
 
@@ -156,7 +156,19 @@ fn progress(found: &Value, style: Style) -> String {
         let more = Cell::new("not all devices were looked at since the last change");
         rows.push(("", more.colored(Color::Warning)));
     }
-    pairs(rows, style.is_colored)
+    let mut out = pairs(rows, style.is_colored);
+    let stuck: Vec<_> = items(found, "stuck")
+        .map(|one| vec![cell(one, "id"), cell(one, "reason")])
+        .collect();
+    if !stuck.is_empty() {
+        out.push('\n');
+        out.push_str(&columns(
+            &["DEVICE", "WHY IT GETS NONE"],
+            stuck,
+            style.is_colored,
+        ));
+    }
+    out
 }
 
 #[cfg(test)]

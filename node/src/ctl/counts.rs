@@ -42,6 +42,26 @@ pub(super) async fn run(
     Ok(Printed { out, note })
 }
 
+/// Counts the devices of a site by its zones.
+pub(super) async fn zones(client: &Client, site: &str, style: Style) -> Result<Printed, Failure> {
+    let zones = client
+        .get(&["api", "v1", "sites", site, "zones"], &[])
+        .await?;
+    let wanted = [
+        ("ZONE", "name"),
+        ("DEFINED", "defined"),
+        ("DEVICES", "device_count"),
+        ("ONLINE", "online"),
+    ];
+    let without = zones.get("without").filter(|devices| **devices != 0);
+    Ok(Printed {
+        out: style.value(&zones, |zones, style| show::members(zones, &wanted, style)),
+        note: without
+            .map(|devices| format!("devices in no zone: {devices}\n"))
+            .unwrap_or_default(),
+    })
+}
+
 fn number(counted: &Value, _: Style) -> String {
     format!("{}\n", show::text(&counted["count"]))
 }

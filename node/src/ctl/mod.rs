@@ -20,6 +20,7 @@ mod cluster;
 mod config;
 mod counts;
 pub(crate) mod failure;
+mod list_sync;
 mod login;
 pub mod people;
 mod provisioning;
@@ -162,6 +163,8 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
         | Command::ReplaceAfter { .. }
         | Command::Token { .. }) => cluster::run(client, command, style).await,
         Command::Audit(filter) => audit::run(client, filter, style).await,
+        Command::Enrollments(args) => list_sync::run(client, args, style).await,
+        Command::Zones { site } => counts::zones(client, &site, style).await,
         Command::Config(args) => config::run(client, args, style).await,
         Command::Certificates(filter) => certificates::list_all(client, filter, style).await,
         Command::Certificate { command } => certificates::run(client, command, style).await,

@@ -93,6 +93,30 @@ pub(super) fn device(device: &Value, style: Style) -> String {
         ("epoch", cell(device, "epoch")),
         ("known since", cell(device, "created_at")),
     ];
+    let at = &device["location"];
+    let inventory = [
+        ("maintenance", &device["maintenance"]),
+        ("zone", &at["zone"]),
+        ("floor", &at["floor"]),
+        ("place", &at["description"]),
+        ("position", &at["gps"]),
+        ("firmware", &device["firmware_version"]),
+        ("capabilities", &device["capabilities"]),
+        ("models", &device["cv_model_versions"]),
+        ("network", &device["network"]),
+    ];
+    rows.extend(
+        inventory
+            .into_iter()
+            .filter_map(|(name, value)| match value {
+                Value::Null | Value::Bool(false) => None,
+                Value::Array(_) => Some((name, names(value))),
+                Value::Object(_) => Some((name, entries(value))),
+                Value::Bool(true) | Value::Number(_) | Value::String(_) => {
+                    Some((name, Cell::new(&text(value))))
+                },
+            }),
+    );
     let session = &device["session"];
     if session.is_object() {
         rows.extend([
@@ -132,6 +156,14 @@ pub(super) fn shadow(shadow: &Json, style: Style) -> String {
 pub(super) fn shadows(body: &Value, style: Style) -> String {
     let rows = items(body, "items").map(|name| vec![Cell::new(&text(name))]);
     columns(&["NAME"], rows.collect(), style.is_colored)
+}
+
+/// The items of a list, with a column for each heading and member.
+pub(super) fn members(body: &Value, wanted: &[(&str, &str)], style: Style) -> String {
+    let head: Vec<_> = wanted.iter().map(|(head, _)| *head).collect();
+    let rows =
+        items(body, "items").map(|item| wanted.iter().map(|(_, name)| cell(item, name)).collect());
+    columns(&head, rows.collect(), style.is_colored)
 }
 
 pub(super) fn written(shadow: &Value, style: Style) -> String {

@@ -1,17 +1,18 @@
 //! Attributes as they are stored and as they travel between nodes.
 //!
-//! Release 0.1 has no place for groups, so they stand among the tags, under names that nobody can type. Its nodes keep them when
-//! they write a record again, and a record without groups has the bytes that it always had.
+//! Release 0.1 has no place for groups and what else came later, so these stand among the tags, under names that nobody can type.
+//! Its nodes keep them when
+//! they write a record again, and a record without them has the bytes that it always had.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, Serializer, ser::SerializeMap};
 
 use super::Attributes;
 use crate::catalog::Name;
 
-/// How the name of a tag begins that stands for a group. No tag that people name holds a control character.
-const GROUP: &str = "\u{1}group/";
+/// How the name of a hidden tag begins. No tag that people name holds a control character.
+const HIDDEN: char = '\u{1}';
 
 #[derive(Serialize)]
 struct Written<'a> {
@@ -22,19 +23,78 @@ struct Written<'a> {
     free: &'a BTreeMap<String, String>,
 }
 
-/// Groups come first, as their names would among the others.
+/// Hidden ones come first, as their names would among the others.
 struct Tags<'a> {
-    groups: &'a BTreeSet<Name>,
+    hidden: BTreeMap<String, String>,
     tags: &'a BTreeMap<String, String>,
+}
+
+impl Attributes {
+    /// The hidden tags.
+    fn hidden(&self) -> BTreeMap<String, String> {
+        let mut hidden = BTreeMap::new();
+        let mut put = |kind: &str, name: &str, value: &str| {
+            hidden.insert(format!("{HIDDEN}{kind}/{name}"), value.to_owned());
+        };
+        for group in &self.groups {
+            put("group", group.as_str(), "");
+        }
+        let at = &self.location;
+        let gps = at.gps.map(|gps| gps.to_string());
+        for (name, value) in [
+            ("zone", &at.zone),
+            ("floor", &at.floor),
+            ("description", &at.description),
+            ("gps", &gps),
+        ] {
+            if let Some(value) = value {
+                put("at", name, value);
+            }
+        }
+        if self.maintenance {
+            put("is", "maintenance", "");
+        }
+        for (version, mark) in &self.derived.issued {
+            put("issued", &version.to_string(), &format!("{mark:x}"));
+        }
+        for (name, values) in &self.derived.fields {
+            // No value holds a control character.
+            put("field", name, &values.join("\n"));
+        }
+        hidden
+    }
+
+    /// Takes in a tag if it is a hidden one that this release knows.
+    fn reveal(&mut self, name: &str, value: &str) -> Option<()> {
+        match name.strip_prefix(HIDDEN)?.split_once('/')? {
+            ("group", name) => {
+                self.groups.insert(Name::parse(name).ok()?);
+            },
+            ("at", "zone") => self.location.zone = Some(value.to_owned()),
+            ("at", "floor") => self.location.floor = Some(value.to_owned()),
+            ("at", "description") => self.location.description = Some(value.to_owned()),
+            ("at", "gps") => self.location.gps = Some(value.parse().ok()?),
+            ("is", "maintenance") => self.maintenance = true,
+            ("issued", version) => {
+                let mark = u32::from_str_radix(value, 16).ok()?;
+                self.derived.issued.insert(version.parse().ok()?, mark);
+            },
+            ("field", name) => {
+                let values = value.split('\n').map(str::to_owned);
+                self.derived
+                    .fields
+                    .insert(name.to_owned(), values.collect());
+            },
+            _ => return None,
+        }
+        Some(())
+    }
 }
 
 impl Serialize for Tags<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(Some(self.groups.len() + self.tags.len()))?;
-        for group in self.groups {
-            map.serialize_entry(&format!("{GROUP}{group}"), "")?;
-        }
-        for (name, value) in self.tags {
+        let mut map = serializer.serialize_map(Some(self.hidden.len() + self.tags.len()))?;
+        for (name, value) in self.hidden.iter().chain(self.tags) {
             map.serialize_entry(name, value)?;
         }
         map.end()
@@ -48,7 +108,7 @@ impl Serialize for Attributes {
             site: self.site.as_deref(),
             region: self.region.as_deref(),
             tags: Tags {
-                groups: &self.groups,
+                hidden: self.hidden(),
                 tags: &self.tags,
             },
             free: &self.free,
@@ -75,30 +135,22 @@ impl From<Stored> for Attributes {
             mut tags,
             free,
         } = stored;
-        let mut groups = BTreeSet::new();
-        tags.retain(|name, _| {
-            let group = name.strip_prefix(GROUP);
-            match group.and_then(|group| Name::parse(group).ok()) {
-                Some(group) => {
-                    groups.insert(group);
-                    false
-                },
-                None => true,
-            }
-        });
-        Self {
+        let mut said = Self {
             device_type,
             site,
             region,
-            groups,
-            tags,
             free,
-        }
+            ..Self::default()
+        };
+        tags.retain(|name, value| said.reveal(name, value).is_none());
+        Self { tags, ..said }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -129,6 +181,7 @@ mod tests {
                     .collect(),
                 tags,
                 free,
+                ..Attributes::default()
             },
         )
     }
@@ -136,6 +189,25 @@ mod tests {
     /// A text that keeps the order of members, as the format on disk does.
     fn text(value: &impl Serialize) -> String {
         serde_json::to_string(value).unwrap()
+    }
+
+    #[test]
+    fn hidden_tags_keep_their_names() {
+        let patch = r#"{"maintenance":true,"location":{"zone":"z","floor":-1,"description":"d","gps":{"lat":1.5,"lng":-2}}}"#;
+        let mut said = Attributes::default().patched(&patch.into()).unwrap();
+        said.derived.issued.insert("v1.0".parse().unwrap(), 255);
+        said.derived
+            .fields
+            .insert("capability".into(), vec!["a".into(), "b".into()]);
+        let tags = concat!(
+            r#"{"^at/description":"d","^at/floor":"-1","^at/gps":"1.5,-2","^at/zone":"z","#,
+            r#""^field/capability":"a\nb","^is/maintenance":"","^issued/v1.0":"ff"}"#,
+        );
+        assert_eq!(text(&said.hidden()), tags.replace('^', r"\u0001"));
+        assert_eq!(
+            serde_json::from_str::<Attributes>(&text(&said)).unwrap(),
+            said
+        );
     }
 
     proptest! {

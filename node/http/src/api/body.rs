@@ -5,7 +5,7 @@ use axum::{
     http::{HeaderMap, header},
 };
 use bytes::Bytes;
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserializer, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use umbel_core::json::{self, Json, JsonError, JsonLimits, Members};
 
@@ -48,9 +48,30 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Shape<T> {
 /// Reads a body of a known shape.
 pub(super) fn shape<T: DeserializeOwned>(headers: &HeaderMap, body: &[u8]) -> Result<T, Problem> {
     let members = object(headers, body, JSON)?;
-    serde_path_to_error::deserialize(Value::from(Json::Object(members))).map_err(|error| {
-        let pointer = pointer(error.path());
-        Problem::invalid(pointer, "shape", error.into_inner().to_string())
+    shaped(Value::from(Json::Object(members)))
+}
+
+/// Likewise, where raw values in it are to keep every digit. Their members are sorted, and blanks are gone.
+pub(super) fn exact_shape<T: DeserializeOwned>(
+    headers: &HeaderMap,
+    body: &[u8],
+) -> Result<T, Problem> {
+    let text = text(object(headers, body, JSON)?);
+    shaped(&mut serde_json::Deserializer::from_str(&text))
+}
+
+fn shaped<'a, T: DeserializeOwned>(
+    json: impl Deserializer<'a, Error = serde_json::Error>,
+) -> Result<T, Problem> {
+    serde_path_to_error::deserialize(json).map_err(|error| {
+        // Line and column are not those of what was sent.
+        let place = format!(" at line 1 column {}", error.inner().column());
+        let detail = error.inner().to_string();
+        Problem::invalid(
+            pointer(error.path()),
+            "shape",
+            detail.trim_end_matches(&place),
+        )
     })
 }
 

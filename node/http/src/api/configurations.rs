@@ -11,7 +11,7 @@ use bytes::Bytes;
 use umbel_actors::{DeviceView, Refused};
 use umbel_core::{
     access::{Area, Reach, Verb},
-    configuration::{Held, Label, Origin, Plan, Step, VERSION, Wanted, step},
+    configuration::{Held, Origin, Plan, Step, VERSION, Wanted, step},
     ids::DeviceId,
     json::{Json as Value, Members},
     shadow::{self, Reply, Request, ShadowKind},
@@ -24,8 +24,8 @@ use super::{
     input::{DevicePath, Parameters, Segments},
 };
 use crate::{
-    guard::Asker,
-    model::Following,
+    guard::{Asker, Scope},
+    model::{Following, StuckDevice},
     port::Backend,
     problem::{Kind, Problem},
     time::Moment,
@@ -95,10 +95,12 @@ pub(super) async fn get(
     let (held, wanted) = settled(context.backend.as_ref(), &id, &device).await?;
     let told = held.desired.get(VERSION).and_then(Value::text);
     if let Some(has) = parameters.one("version").filter(|has| !has.is_empty()) {
+        // The `+` of a mark that was sent back as it is.
+        let has = &has.replace(' ', "+");
         if may_report(&asker) {
             note(context.backend.as_ref(), &id, &held, has).await;
         }
-        if told == Some(has) && !is_explained {
+        if told == Some(has.as_str()) && !is_explained {
             return Ok(StatusCode::NOT_MODIFIED.into_response());
         }
     }
@@ -149,8 +151,37 @@ pub(super) async fn first(backend: &dyn Backend, id: &DeviceId) -> Members {
         Always
     )
 )]
-pub(super) async fn progress(State(context): State<Context>) -> Result<Json<Following>, Problem> {
-    Ok(Json(context.backend.configured().await?.into()))
+pub(super) async fn progress(
+    State(context): State<Context>,
+    Extension(asker): Extension<Asker>,
+) -> Result<Json<Following>, Problem> {
+    let backend = context.backend.as_ref();
+    let progress = backend.configured().await?;
+    let scope = Scope(asker.principal.rights.reach(Area::Devices, Verb::Read));
+    let mut following = Following::from(&progress);
+    for id in progress.stuck {
+        if let Some(device) = backend
+            .device(&id)
+            .await?
+            .filter(|device| scope.has(device))
+        {
+            let misfit = backend
+                .configurations()
+                .wanted(&device.record.attributes)
+                .err();
+            let last = device
+                .record
+                .last_error
+                .as_ref()
+                .map(|last| last.message.clone());
+            let reason = misfit.map(|misfit| misfit.to_string()).or(last);
+            following.stuck.push(StuckDevice {
+                id: id.to_string(),
+                reason,
+            });
+        }
+    }
+    Ok(Json(following))
 }
 
 /// Whether somebody may say what a device runs: it itself, and who may write its shadows.
@@ -244,30 +275,4 @@ fn read(reply: &Reply) -> Held {
     };
     let text = str::from_utf8(answer).unwrap_or_default();
     Held::read(text).unwrap_or_default()
-}
-
-/// The version that a device should have, and whether it has said that it runs another one or none. `None` if nothing is for
-/// it. Reads a copy and changes nothing, so that every heartbeat can ask.
-pub(crate) async fn expected<B: Backend + ?Sized>(
-    backend: &B,
-    device: &DeviceView,
-) -> Result<Option<(Label, bool)>, Refused> {
-    let plan = backend.configurations();
-    let (Some(id), Ok(Some(wanted))) = (
-        device.id.as_device(),
-        plan.wanted(&device.record.attributes),
-    ) else {
-        return Ok(None);
-    };
-    let Some(request) = request(&plan, shadow::Verb::Get, Bytes::new()) else {
-        return Ok(None);
-    };
-    let held = read(&backend.shadow_stale(&id, request).await?);
-    Ok(match step(&held, &wanted) {
-        Step::Nothing => held
-            .label()
-            .map(|label| (label, held.running() != Some(label))),
-        Step::Tell(label, _) => Some((label, true)),
-        Step::LeaveAlone => None,
-    })
 }

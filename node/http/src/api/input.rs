@@ -29,6 +29,15 @@ pub(super) struct DevicePath {
     pub(super) id: DeviceId,
 }
 
+/// The path of a site, which need not be in the catalog.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct SitePath {
+    /// The site, as its devices have it.
+    #[param(min_length = 1, example = "hq")]
+    pub(super) name: String,
+}
+
 /// The path of a shadow.
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]

@@ -42,6 +42,7 @@ mod events;
 mod health;
 mod heartbeat;
 mod input;
+mod list_sync;
 mod login;
 mod operations;
 mod provider;
@@ -51,9 +52,9 @@ mod security;
 mod sessions;
 mod shadows;
 mod waiting;
+mod zones;
 
 pub(crate) use body::members;
-pub(crate) use configurations::expected;
 pub(crate) use enrolment::assign::assign;
 pub use enrolment::claim::{Declined, claim};
 use operations::Operations;
@@ -94,6 +95,7 @@ struct Context {
     tags(
         (name = "devices", description = "The registry and who is there"),
         (name = "shadows", description = "What devices are and should be"),
+        (name = "enrollments", description = "Lists that the devices of a site hold: faces, badges, number plates"),
         (name = "clients", description = "MQTT sessions"),
         (name = "certificates", description = "Certificates of devices, and who is refused"),
         (name = "catalog", description = "What people define: sites, groups, types, policies, roles, users, tokens and authorities"),
@@ -150,21 +152,33 @@ pub fn router(
     // Before the routes are looked at.
     Router::new()
         .fallback_service(router)
-        .layer(middleware::map_request(called_like_a_route))
+        .layer(middleware::map_request(rewrite))
 }
 
-/// A device may have the name of a route: only what the route needs means the route.
-async fn called_like_a_route(mut request: Request) -> Request {
-    if let Some(name) = device_called_like_a_route(&request) {
+/// A device may have the name of a route: only what the route needs means the route. And some routes have a second path.
+async fn rewrite(mut request: Request) -> Request {
+    let device = device_called_like_a_route(&request).map(|name| format!("{DEVICES}{name}"));
+    if let Some(path) = device.or_else(|| alias(request.uri().path())) {
         let query = request.uri().query();
         let query = query.map_or_else(String::new, |query| format!("?{query}"));
         let mut parts = request.uri().clone().into_parts();
-        parts.path_and_query = format!("{DEVICES}{name}{query}").parse().ok();
+        parts.path_and_query = format!("{path}{query}").parse().ok();
         if let Ok(uri) = Uri::from_parts(parts) {
             *request.uri_mut() = uri;
         }
     }
     request
+}
+
+/// The route that face-recognition devices of a later generation mean by a path.
+fn alias(path: &str) -> Option<String> {
+    let route = match path.strip_prefix("/data/")? {
+        "enrollment/publish" => "enrollments/publish",
+        route @ "enrollments/sync" => route,
+        route if route.starts_with("devices/") && route.ends_with("/heartbeat") => route,
+        _ => return None,
+    };
+    Some(format!("/api/v1/{route}"))
 }
 
 /// The device that a request means, with its first letter escaped, so that it is a name and no route.
@@ -194,6 +208,7 @@ fn described() -> OpenApiRouter<Context> {
         .routes(routes!(devices::list))
         .routes(routes!(devices::counts::count))
         .routes(routes!(devices::counts::counts))
+        .merge(of_sites())
         .routes(routes!(
             devices::get,
             devices::put,
@@ -237,6 +252,10 @@ fn of_certificates() -> OpenApiRouter<Context> {
         .routes(routes!(device_certificates::list))
         .routes(routes!(device_certificates::revoke))
         .routes(routes!(device_certificates::readmit))
+}
+
+fn of_sites() -> OpenApiRouter<Context> {
+    list_sync::routes().routes(routes!(zones::list))
 }
 
 fn of_configurations() -> OpenApiRouter<Context> {

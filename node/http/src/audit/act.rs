@@ -22,7 +22,7 @@ pub(super) struct Act {
 }
 
 /// Routes that say in words of their own what they do: method and route, kind, verb.
-const SPECIAL: [(&str, &str, &str); 26] = [
+const SPECIAL: [(&str, &str, &str); 28] = [
     (
         "POST /api/v1/certificates/{id}/revoke",
         "certificate",
@@ -89,6 +89,12 @@ const SPECIAL: [(&str, &str, &str); 26] = [
     ("POST /api/v1/devices/register", "device", "enrol"),
     ("POST /api/v1/templates/{name}/test", "template", "test"),
     ("POST /api/v1/devices/{id}/heartbeat", "device", "heartbeat"),
+    (
+        "POST /api/v1/sites/{name}/enrollments",
+        "enrollment",
+        "change",
+    ),
+    ("POST /api/v1/enrollments/publish", "enrollment", "publish"),
     ("POST /api/v1/login", "session", "create"),
     ("GET /api/v1/login/oidc/callback", "session", "create"),
     ("DELETE /api/v1/user-sessions/{id}", "session", "delete"),

@@ -133,7 +133,8 @@ impl Asker {
         Err(Problem::new(Kind::Forbidden).with_detail(detail))
     }
 
-    fn reach(&self, area: Area, verb: Verb) -> Result<Reach, Problem> {
+    /// How far a right reaches; refuses who does not have it at all.
+    pub(crate) fn reach(&self, area: Area, verb: Verb) -> Result<Reach, Problem> {
         match self.principal.rights.reach(area, verb) {
             Reach::Nothing => {
                 let (name, verb, area) = (&self.principal.name, verb.word(), area.word());

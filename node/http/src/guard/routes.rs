@@ -22,7 +22,7 @@ pub(crate) enum Need {
     Enrolment,
 }
 
-use Area::{Certificates, Clients, Cluster, Devices, Shadows};
+use Area::{Certificates, Clients, Cluster, Devices, Enrollments, Shadows};
 use Need::{Device, Login, Nothing, Right};
 use Verb::{Delete, Read, Write};
 
@@ -178,6 +178,35 @@ const MORE: &[Route] = &[
         "/api/v1/cluster/replace-after",
         &[("post", Right(Cluster, Write))],
     ),
+    (
+        "/api/v1/sites/{name}/enrollments",
+        &[
+            ("get", Right(Enrollments, Read)),
+            ("post", Right(Enrollments, Write)),
+        ],
+    ),
+    (
+        "/api/v1/sites/{name}/enrollments/{user_id}",
+        &[
+            ("get", Right(Enrollments, Read)),
+            ("put", Right(Enrollments, Write)),
+            ("delete", Right(Enrollments, Delete)),
+        ],
+    ),
+    (
+        "/api/v1/sites/{name}/enrollment-status",
+        &[("get", Right(Enrollments, Read))],
+    ),
+    (
+        "/api/v1/devices/{id}/enrollment-status",
+        &[("get", Need::Own(Enrollments, Read))],
+    ),
+    (
+        "/api/v1/enrollments/publish",
+        &[("post", Right(Enrollments, Write))],
+    ),
+    // The device is named in the query, so the handler judges.
+    ("/api/v1/enrollments/sync", &[("get", Login)]),
     ("/api/v1/audit", &[("get", Right(Area::Audit, Read))]),
     ("/api/v1/login", &[("post", Nothing)]),
     ("/api/v1/login/oidc", &[("get", Nothing)]),

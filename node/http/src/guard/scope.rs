@@ -117,7 +117,10 @@ impl Scope {
             Some(device) => device.record.as_ref().clone(),
             None => DeviceRecord::new(Kind::Device, Timestamp::default()),
         };
-        record.attributes = next.clone();
+        record.attributes = Attributes {
+            derived: record.attributes.derived,
+            ..next.clone()
+        };
         let next = Known {
             id: id.as_str(),
             record: &record,

@@ -9,7 +9,7 @@ use umbel_core::{
     catalog::Name,
     configuration::Version,
     device::{
-        self, ATTRIBUTE_BYTES_MAX, Attributes, ENTRIES_MAX, FACT_BYTES_MAX, GROUPS_MAX,
+        self, ATTRIBUTE_BYTES_MAX, Attributes, ENTRIES_MAX, FACT_BYTES_MAX, GROUPS_MAX, Location,
         NAME_BYTES_MAX, Presence, TAG_BYTES_MAX,
     },
 };
@@ -21,7 +21,10 @@ use utoipa::{
     },
 };
 
-use super::client::Session;
+use super::{
+    client::Session,
+    inventory::{DeviceLocation, Inventory},
+};
 use crate::time::Moment;
 
 /// Whether a device is there, as its owner knows it.
@@ -109,7 +112,16 @@ pub struct Device {
     pub tags: BTreeMap<String, String>,
     /// Anything else that people say about it.
     pub attributes: BTreeMap<String, String>,
-    /// Counts the changes of type, site, region, groups, tags and attributes; the entity tag.
+    /// Where in its site people say that it is, or else it itself.
+    #[serde(skip_serializing_if = "Location::is_empty")]
+    #[schema(value_type = DeviceLocation, required = false)]
+    pub location: Location,
+    /// Whether somebody has taken it out of service.
+    pub maintenance: bool,
+    /// What it reports of itself.
+    #[serde(flatten)]
+    pub inventory: Inventory,
+    /// Counts the changes of what people say about it; the entity tag.
     pub revision: u64,
     /// Whether somebody put it on the list of devices, or it came by itself.
     pub listed: bool,
@@ -121,6 +133,11 @@ impl From<&DeviceView> for Device {
     fn from(view: &DeviceView) -> Self {
         let record = view.record.as_ref();
         let said = &record.attributes;
+        let place = |wanted| {
+            said.facts()
+                .find(|(name, _)| *name == wanted)
+                .map(|(_, value)| value.to_owned())
+        };
         Self {
             id: view.id.as_str().to_owned(),
             state: record.presence.into(),
@@ -142,6 +159,14 @@ impl From<&DeviceView> for Device {
             groups: said.groups.clone(),
             tags: said.tags.clone(),
             attributes: said.free.clone(),
+            location: Location {
+                zone: place("zone"),
+                floor: place("floor"),
+                description: said.location.description.clone(),
+                gps: said.position(),
+            },
+            maintenance: said.maintenance,
+            inventory: said.into(),
             revision: record.revision,
             listed: record.listed,
             created_at: Some(record.created_at.into()),
@@ -193,7 +218,7 @@ impl From<&device::LastError> for LastError {
 }
 
 /// How far devices are with their configurations.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(clippy::struct_field_names, reason = "the member is called so")]
 pub struct Following {
     /// They say that they run what they should.
@@ -206,16 +231,28 @@ pub struct Following {
     pub misfits: u64,
     /// Whether all devices were looked at since the last change. Until then numbers are from before it.
     pub complete: bool,
+    /// Up to 20 of the misfits and of those that are left alone.
+    pub stuck: Vec<StuckDevice>,
 }
 
-impl From<ConfigurationProgress> for Following {
-    fn from(progress: ConfigurationProgress) -> Self {
+/// A device that does not get its configuration.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub struct StuckDevice {
+    /// Its name.
+    pub id: String,
+    /// Why.
+    pub reason: Option<String>,
+}
+
+impl From<&ConfigurationProgress> for Following {
+    fn from(progress: &ConfigurationProgress) -> Self {
         Self {
             following: progress.following,
             waiting: progress.waiting,
             left_alone: progress.left_alone,
             misfits: progress.misfits,
             complete: progress.shards_to_look_through == 0,
+            stuck: Vec::new(),
         }
     }
 }
@@ -259,6 +296,13 @@ pub struct Registration {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(schema_with = attributes, required = false)]
     pub attributes: BTreeMap<String, String>,
+    /// Where in its site it is. It wins over what the device reports.
+    #[serde(default, skip_serializing_if = "Location::is_empty")]
+    #[schema(value_type = Option<DeviceLocation>, required = false)]
+    pub location: Location,
+    /// Whether it is taken out of service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<bool>,
 }
 
 impl From<&Attributes> for Registration {
@@ -270,6 +314,8 @@ impl From<&Attributes> for Registration {
             groups: said.groups.clone(),
             tags: said.tags.clone(),
             attributes: said.free.clone(),
+            location: said.location.clone(),
+            maintenance: said.maintenance.then_some(true),
         }
     }
 }

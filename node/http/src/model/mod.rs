@@ -8,6 +8,7 @@ mod client;
 mod count;
 mod device;
 mod event;
+mod inventory;
 mod people;
 mod shadow;
 
@@ -30,9 +31,10 @@ pub use count::{DeviceCount, DeviceCounts, ValueCount};
 pub(crate) use device::presence;
 pub use device::{
     Device, Devices, Following, LastError, LastHeartbeat, Quarantine, Quarantined, Registration,
-    State,
+    State, StuckDevice,
 };
 pub use event::{CHANGES, Change, Event};
+pub use inventory::Inventory;
 pub(crate) use people::{LoginSession, LoginSessions, Me, UserSessions};
 pub(crate) use shadow::CLASSIC;
 pub use shadow::{Shadow, ShadowSections, ShadowWritten, Shadows};

@@ -1,6 +1,4 @@
 use serde_json::{Value, json};
-use umbel_core::ids::DeviceId;
-use umbel_http::port::Backend;
 
 use crate::support::{Api, JSON, MERGE};
 
@@ -54,23 +52,17 @@ async fn a_device_that_polls_gets_what_is_new_once() {
 }
 
 #[tokio::test]
-async fn a_heartbeat_is_told_whether_there_is_something_new() {
+async fn a_version_with_a_mark_is_sent_back_as_it_is() {
     let api = Api::new();
     api.memory.add_device("d", r#"{"type":"camera"}"#);
-    let expected = async || {
-        let id = DeviceId::parse("d").expect("an id");
-        let device = api.memory.device(&id).await.expect("read").expect("known");
-        let expected = api.memory.expected_configuration(&device).await;
-        let expected = expected.expect("read");
-        expected.map(|(label, is_new)| (label.to_string(), is_new))
-    };
-    assert_eq!(expected().await, None);
     define(&api, json!({"v1.0": {"a": 1}})).await;
-    assert_eq!(expected().await, Some(("v1.0".to_owned(), true)));
-    ask(&api, "v0.9").await.expect("something new");
-    assert_eq!(expected().await, Some(("v1.0".to_owned(), true)));
     assert_eq!(ask(&api, "v1.0").await, None);
-    assert_eq!(expected().await, Some(("v1.0".to_owned(), false)));
+    let own = r#"{"attributes":{"config-patch":"{\"a\":3}"}}"#;
+    api.send("PATCH", "/api/v1/devices/d", &[MERGE], own).await;
+    let next = ask(&api, "v1.0").await.expect("another content");
+    let label = next["config_version"].as_str().expect("a label");
+    assert!(label.starts_with("v1.0+"), "{label}");
+    assert_eq!(ask(&api, label).await, None);
 }
 
 #[tokio::test]

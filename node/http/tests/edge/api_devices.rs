@@ -118,8 +118,8 @@ async fn a_mistake_in_a_query_is_named_by_its_column() {
             "column 19: there is no field `sit`; did you mean `site`?",
         ),
         (
-            "firmware:1.2",
-            "column 1: devices cannot be asked for their `firmware` yet",
+            "thingId:1.2",
+            "column 1: devices cannot be asked for their `thingId` yet",
         ),
     ] {
         let answer = api.get(&format!("/api/v1/devices?q={query}")).await;

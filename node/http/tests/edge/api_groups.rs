@@ -29,11 +29,11 @@ async fn devices_are_found_by_the_groups_that_they_name_or_match() {
     assert_eq!(found(&api, "group:hall").await, ["cam"]);
     assert_eq!(found(&api, "group:cameras").await, ["cam"]);
     assert_eq!(found(&api, "NOT%20group:cam*").await, ["lamp"]);
-    define(&api, "groups/odd", json!({"query": "firmware:1.2"})).await;
+    define(&api, "groups/odd", json!({"query": "thingId:1.2"})).await;
     let answer = api.get("/api/v1/devices?q=group:odd").await;
     let body = answer.is_problem(400, "invalid-request");
     let detail = body["errors"][0]["detail"].as_str().expect("a text");
-    assert!(detail.contains("`firmware`"), "{detail}");
+    assert!(detail.contains("`thingId`"), "{detail}");
 }
 
 #[tokio::test]

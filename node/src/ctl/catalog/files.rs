@@ -91,7 +91,8 @@ fn is_meant(name: &str) -> bool {
     parts.any(|part| ENDINGS.contains(&part) || ["jsonl", "ndjson"].contains(&part))
 }
 
-fn one(path: &Path, found: &mut Vec<Found>) -> Result<(), Failure> {
+/// What to call a file, and its bytes; `-` is standard input.
+pub(in crate::ctl) fn bytes(path: &Path) -> Result<(String, Vec<u8>), Failure> {
     let file = if path == Path::new("-") {
         "standard input".to_owned()
     } else {
@@ -105,6 +106,11 @@ fn one(path: &Path, found: &mut Vec<Found>) -> Result<(), Failure> {
         fs::read(path)
     };
     let bytes = bytes.map_err(|error| wrong(&file, &error))?;
+    Ok((file, bytes))
+}
+
+fn one(path: &Path, found: &mut Vec<Found>) -> Result<(), Failure> {
+    let (file, bytes) = bytes(path)?;
     let format = Format::of(&path.to_string_lossy(), &bytes);
     let documents = document::read(&bytes, format).map_err(|error| wrong(&file, &error))?;
     found.extend(documents.into_iter().map(|document| Found {

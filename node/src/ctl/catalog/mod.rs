@@ -1,6 +1,6 @@
 //! What people define: looking at it, and bringing it to what stands in files.
 
-mod files;
+pub(super) mod files;
 mod plan;
 mod show;
 

@@ -5,7 +5,6 @@ use axum::{
     extract::State,
     response::{IntoResponse, Response},
 };
-use umbel_core::index::Tally;
 
 use super::{
     super::{Context, docs::Always, input::Parameters},
@@ -89,7 +88,9 @@ pub(in crate::api) async fn counts(
     let catalog = context.backend.catalog();
     let filter = scope.narrow(filter(&parameters, &["by", "limit"], catalog)?);
     let by = parameters.one("by").unwrap_or_default();
-    Tally::field(by).map_err(|cause| Problem::invalid("query:by", "malformed", cause))?;
+    catalog
+        .countable(by)
+        .map_err(|cause| Problem::invalid("query:by", "malformed", cause))?;
     let limit = parameters.limit()?;
     let counted = context.backend.tally(filter, Some(by.to_owned())).await?;
     Ok(Json(DeviceCounts::new(by, counted, limit)).into_response())

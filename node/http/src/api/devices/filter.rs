@@ -35,6 +35,12 @@ pub(super) struct Which {
     /// Every one of these tags: `name=value`.
     #[param(required = false, schema_with = tags)]
     tag: Vec<String>,
+    /// Within so many kilometres of a position: `LAT,LNG,KM`.
+    #[param(required = false, example = "52.52,13.405,2.5")]
+    near: String,
+    /// Within a bounding box: `WEST,SOUTH,EAST,NORTH`.
+    #[param(required = false, example = "13.0,52.3,13.8,52.7")]
+    bbox: String,
 }
 
 /// Which of these.
@@ -69,7 +75,7 @@ pub(super) fn filter(
     others: &[&str],
     catalog: &dyn Definitions,
 ) -> Result<Filter, Problem> {
-    let single = [&["q", "type", "site", "region"][..], others].concat();
+    let single = [&["q", "type", "site", "region", "near", "bbox"][..], others].concat();
     parameters.only(&single, &["state", "tag"])?;
     let presences = parameters
         .all("state")
@@ -83,7 +89,7 @@ pub(super) fn filter(
         let detail = format!("at most {TAG_FILTERS_MAX} tags");
         return Err(Problem::invalid("query:tag", "too-many", detail));
     }
-    Ok(Filter {
+    let mut filter = Filter {
         presences,
         flapping: None,
         device_type: parameters.text("type")?,
@@ -94,7 +100,17 @@ pub(super) fn filter(
             .one("q")
             .map(|text| query(text, catalog))
             .transpose()?,
-    })
+    };
+    for name in ["near", "bbox"] {
+        if let Some(text) = parameters.one(name) {
+            let area = Query::parse(&format!("{name}:{text:?}"));
+            let wrong = |error: QueryError| {
+                Problem::invalid(format!("query:{name}"), "malformed", error.cause)
+            };
+            filter = filter.among(&area.map_err(wrong)?);
+        }
+    }
+    Ok(filter)
 }
 
 fn query(text: &str, catalog: &dyn Definitions) -> Result<Query, Problem> {

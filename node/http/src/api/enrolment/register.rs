@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use umbel_core::{
+    device::REGISTRATION,
     ids::{DeviceId, ShadowName},
     json::Json as Exact,
     provisioning::Said,
@@ -29,9 +30,6 @@ use crate::{
     serve::Peer,
     time::Moment,
 };
-
-/// The shadow that holds what a device said of itself.
-const FACTS: &str = "registration";
 
 /// A device that wants its certificate. Whatever else it says is kept in its shadow `registration`, as what it reports.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -235,7 +233,7 @@ async fn report(context: &Context, device: &DeviceId, body: &[u8]) -> Result<(),
     if facts.is_empty() {
         return Ok(());
     }
-    shadows::report(context, device, shadow(FACTS), facts).await
+    shadows::report(context, device, shadow(REGISTRATION), facts).await
 }
 
 fn shadow(name: &str) -> ShadowName {

@@ -148,7 +148,9 @@ async fn tally(plane: &Plane, asker: &Asker, said: &Said) -> Result<Tally, AwsEr
     let filter = filter(catalog, said.index_name.as_deref(), &said.query_string)?;
     let filter = scope.narrow(filter);
     let by = said.aggregation_field.as_deref().unwrap_or(FIELD_DEFAULT);
-    Tally::field(by).map_err(|why| AwsError::new(Exception::InvalidAggregation, why))?;
+    catalog
+        .countable(by)
+        .map_err(|why| AwsError::new(Exception::InvalidAggregation, why))?;
     let counted = plane.backend.tally(filter, Some(by.to_owned())).await?;
     if counted.missing.is_empty() {
         return Ok(counted.tally);

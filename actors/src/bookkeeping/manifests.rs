@@ -1,0 +1,108 @@
+//! The manifests of a shard's lists that were used lately: a device that lacks nothing is answered without reading a row.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fmt::Write as _,
+};
+
+use ring::digest::{Context, SHA256};
+use umbel_core::{
+    ids::Term,
+    list_sync::{Edit, ListId, Manifest},
+};
+
+use crate::remote::list_sync::Summary;
+
+/// Entries and tombstones of a shard in memory, some 300 bytes each.
+const ROWS_MAX: usize = 50_000;
+/// Lists of a shard in memory.
+const LISTS_MAX: usize = 256;
+/// Models of a list whose checksum is remembered.
+const MODELS_MAX: usize = 8;
+
+/// A manifest with its checksums.
+#[derive(Default)]
+pub(crate) struct Cached {
+    manifest: Manifest,
+    summaries: BTreeMap<Option<String>, Summary>,
+}
+
+impl Cached {
+    pub(crate) const fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// Takes over what is stored.
+    pub(crate) fn adopt(&mut self, edit: Edit) {
+        self.summaries.clear();
+        self.manifest.adopt(edit);
+    }
+
+    /// The checksum covers, for each entry in the byte order of ids: its id, a zero byte, its digest.
+    pub(crate) fn summary(&mut self, model: Option<String>) -> Summary {
+        if let Some(known) = self.summaries.get(&model) {
+            return known.clone();
+        }
+        let (mut hash, mut total) = (Context::new(&SHA256), 0);
+        for (id, revision) in self.manifest.after("") {
+            if let Some(content) = revision.content_for(model.as_deref()) {
+                hash.update(id.as_bytes());
+                hash.update(&[0]);
+                hash.update(&content.digest);
+                total += 1;
+            }
+        }
+        let mut checksum = "sha256:".to_owned();
+        for byte in hash.finish().as_ref() {
+            write!(checksum, "{byte:02x}").expect("a string takes everything");
+        }
+        if self.summaries.len() >= MODELS_MAX {
+            self.summaries.clear();
+        }
+        let summary = Summary {
+            version: self.manifest.version(),
+            total,
+            checksum,
+        };
+        self.summaries.insert(model, summary.clone());
+        summary
+    }
+}
+
+/// A cache that drops what was used least recently.
+#[derive(Default)]
+pub(crate) struct Manifests {
+    term: Option<Term>,
+    lists: VecDeque<(ListId, Cached)>,
+    /// A change was proposed and nobody saw what became of it.
+    pub(crate) is_in_doubt: bool,
+}
+
+impl Manifests {
+    /// Takes a list out, if it is known in this term. One that is not put back is read anew.
+    pub(crate) fn take(&mut self, list: &ListId, term: Term) -> Option<Cached> {
+        if self.term != Some(term) {
+            *self = Self {
+                term: Some(term),
+                ..Self::default()
+            };
+        }
+        let at = self.lists.iter().position(|(known, _)| known == list)?;
+        self.lists.remove(at).map(|(_, cached)| cached)
+    }
+
+    pub(crate) fn put(&mut self, list: ListId, cached: Cached) {
+        self.lists.push_front((list, cached));
+        self.lists.truncate(LISTS_MAX);
+        let mut rows = 0;
+        self.lists.retain(|(_, cached)| {
+            rows += cached.manifest.rows();
+            rows <= ROWS_MAX
+        });
+    }
+
+    /// Frees the memory.
+    pub(crate) fn clear(&mut self) {
+        self.lists.clear();
+    }
+}

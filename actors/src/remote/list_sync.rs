@@ -1,0 +1,111 @@
+//! What nodes say to each other about the lists that devices hold.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use umbel_core::{
+    ids::ShardId,
+    list_sync::{Content, Diff, ListId, Revision},
+};
+
+/// An entry of a list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// Its model and digest.
+    pub content: Content,
+    /// What devices get: a JSON object.
+    pub body: String,
+}
+
+/// A question to owners. The order is part of the format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ask {
+    /// To the owner of the shard of a list's site.
+    Of(ListId, Request),
+    /// Which lists of some shards have an entry of this id.
+    Holding(Vec<ShardId>, String),
+}
+
+/// What is wanted of one list. The order is part of the format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// All of these changes or none; `None` removes. What is so already changes nothing.
+    Change {
+        /// By id.
+        entries: BTreeMap<String, Option<Entry>>,
+        /// It was sent before, and may have been applied.
+        again: bool,
+    },
+    /// Gives an entry a new version, so that all devices get it again.
+    Touch(String),
+    /// What a device lacks.
+    Diff {
+        /// The version that it has; `None` if it begins anew.
+        since: Option<u64>,
+        /// The model that it wants.
+        model: Option<String>,
+    },
+    /// The bodies of those of these entries that are there.
+    Read(Vec<String>),
+    /// Entries in the order of ids.
+    Page {
+        /// After this one; empty for the first.
+        after: String,
+        /// At most so many.
+        limit: u32,
+    },
+}
+
+/// What a change did.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Changed {
+    /// Of the list, after it.
+    pub version: u64,
+    /// Entries that are new.
+    pub added: Vec<String>,
+    /// Entries that were different.
+    pub replaced: Vec<String>,
+    /// Entries that are gone.
+    pub removed: Vec<String>,
+}
+
+/// A list as a whole, or its part of one model.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Summary {
+    /// Of its last change.
+    pub version: u64,
+    /// Its entries.
+    pub total: u64,
+    /// `sha256:` and 64 hexadecimal digits.
+    pub checksum: String,
+}
+
+/// An answer. The order is part of the format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Told {
+    /// It is committed; or which bound is reached.
+    Changed(Result<Changed, String>),
+    /// What the device lacks, and what it has then.
+    Diff(Diff, Summary),
+    /// Bodies.
+    Read(Vec<String>),
+    /// Entries.
+    Page(Vec<(String, Revision)>, Summary),
+    /// Lists.
+    Holding(Vec<ListId>),
+}
+
+impl Ask {
+    pub(super) const fn is_change(&self) -> bool {
+        matches!(
+            self,
+            Self::Of(_, Request::Change { .. } | Request::Touch(_))
+        )
+    }
+
+    pub(super) const fn set_again(&mut self) {
+        if let Self::Of(_, Request::Change { again, .. }) = self {
+            *again = true;
+        }
+    }
+}

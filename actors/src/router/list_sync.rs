@@ -1,0 +1,135 @@
+//! The lists that the devices of sites hold, wherever their owners are.
+
+use std::collections::BTreeMap;
+
+use umbel_core::{
+    cluster::Release,
+    list_sync::{Diff, ListId, Revision},
+};
+
+use super::FleetRouter;
+use crate::{
+    model::Refused,
+    remote::{
+        Answer, Verb,
+        list_sync::{Ask, Changed, Entry, Request, Summary, Told},
+    },
+};
+
+/// The lists of all sites. Cheap to clone.
+#[derive(Clone)]
+pub struct Lists(FleetRouter);
+
+impl FleetRouter {
+    /// The lists of all sites, once every member of the cluster can read their rows.
+    pub fn lists(&self) -> Option<Lists> {
+        (self.0.nodes.oldest_release() >= Release::V0_2).then(|| Lists(self.clone()))
+    }
+}
+
+impl Lists {
+    /// Entries that [`Lists::read`] should be asked for at once: a megabyte at most.
+    pub const READ_MAX: usize = 64;
+
+    /// Makes all of these changes, or says which bound forbids it; `None` removes.
+    pub async fn change(
+        &self,
+        list: &ListId,
+        entries: BTreeMap<String, Option<Entry>>,
+    ) -> Result<Result<Changed, String>, Refused> {
+        let Told::Changed(changed) = self
+            .ask(
+                list,
+                Request::Change {
+                    entries,
+                    again: false,
+                },
+            )
+            .await?
+        else {
+            return Err(unfitting());
+        };
+        Ok(changed)
+    }
+
+    /// Has all devices get an entry again; the version of the list then.
+    pub async fn touch(&self, list: &ListId, id: String) -> Result<u64, Refused> {
+        let Told::Changed(Ok(changed)) = self.ask(list, Request::Touch(id)).await? else {
+            return Err(unfitting());
+        };
+        Ok(changed.version)
+    }
+
+    /// What a device lacks that has a version, and what it has then; `None` has it begin anew.
+    pub async fn diff(
+        &self,
+        list: &ListId,
+        since: Option<u64>,
+        model: Option<String>,
+    ) -> Result<(Diff, Summary), Refused> {
+        let Told::Diff(diff, summary) = self.ask(list, Request::Diff { since, model }).await?
+        else {
+            return Err(unfitting());
+        };
+        Ok((diff, summary))
+    }
+
+    /// The bodies of those of these entries that are there.
+    pub async fn read(&self, list: &ListId, ids: Vec<String>) -> Result<Vec<String>, Refused> {
+        if ids.is_empty() {
+            return Ok(ids);
+        }
+        let Told::Read(bodies) = self.ask(list, Request::Read(ids)).await? else {
+            return Err(unfitting());
+        };
+        Ok(bodies)
+    }
+
+    /// Entries after an id, which is empty for the first page.
+    pub async fn page(
+        &self,
+        list: &ListId,
+        after: String,
+        limit: usize,
+    ) -> Result<(Vec<(String, Revision)>, Summary), Refused> {
+        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+        let Told::Page(page, summary) = self.ask(list, Request::Page { after, limit }).await?
+        else {
+            return Err(unfitting());
+        };
+        Ok((page, summary))
+    }
+
+    /// The lists that have an entry of this id.
+    pub async fn holding(&self, id: &str) -> Result<Vec<ListId>, Refused> {
+        let ask = |shards| Verb::Lists(Box::new(Ask::Holding(shards, id.to_owned())));
+        let mut all = Vec::new();
+        for answer in self.0.0.scatter(ask).await? {
+            let Told::Holding(lists) = told(answer)? else {
+                return Err(unfitting());
+            };
+            all.extend(lists);
+        }
+        Ok(all)
+    }
+
+    async fn ask(&self, list: &ListId, request: Request) -> Result<Told, Refused> {
+        let Self(FleetRouter(inner)) = self;
+        let verb = Verb::Lists(Box::new(Ask::Of(list.clone(), request)));
+        told(Box::pin(inner.route(inner.fleet.shard_of_key(&list.site), verb)).await?)
+    }
+}
+
+fn told(answer: Answer) -> Result<Told, Refused> {
+    if let Answer::Lists(told) = answer {
+        Ok(*told)
+    } else {
+        Err(unfitting())
+    }
+}
+
+/// The answer itself is not logged: it may hold biometric data.
+fn unfitting() -> Refused {
+    tracing::error!("the owner of a list gave an answer that does not fit");
+    Refused::Unknown
+}

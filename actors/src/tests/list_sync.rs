@@ -1,0 +1,173 @@
+//! Lists that devices hold: no version is given twice.
+
+use std::collections::BTreeMap;
+
+use futures_util::FutureExt as _;
+use umbel_core::{
+    ids::ShardId,
+    list_sync::{Content, Diff, ListId},
+    shadow::StoredShadow,
+};
+use umbel_storage::{
+    ledger::Ledger as _,
+    record,
+    table::{Table, Write},
+};
+
+use super::{World, eventually, quick, wire::hex};
+use crate::remote::{
+    Answer, Verb,
+    list_sync::{Ask, Changed, Entry, Request, Summary, Told},
+};
+
+fn list() -> ListId {
+    ListId {
+        site: "s".into(),
+        name: "l".into(),
+    }
+}
+
+fn entry(id: &str) -> BTreeMap<String, Option<Entry>> {
+    let content = Content {
+        model: None,
+        digest: [7; 32],
+    };
+    [(
+        id.to_owned(),
+        Some(Entry {
+            content,
+            body: "{}".into(),
+        }),
+    )]
+    .into()
+}
+
+async fn add(world: &World, id: &str) -> u64 {
+    let changed = world
+        .router
+        .lists()
+        .unwrap()
+        .change(&list(), entry(id))
+        .await;
+    changed.unwrap().unwrap().version
+}
+
+async fn since(world: &World, version: u64) -> Diff {
+    let diff = world
+        .router
+        .lists()
+        .unwrap()
+        .diff(&list(), Some(version), None)
+        .await;
+    diff.unwrap().0
+}
+
+#[tokio::test]
+async fn a_change_whose_asker_went_away_keeps_its_version() {
+    let world = World::new(quick()).await;
+    assert_eq!([add(&world, "a").await, add(&world, "a").await], [1, 1]);
+    world.ledger.hold();
+    assert!(add(&world, "b").now_or_never().is_none());
+    let release = async {
+        eventually("the next one waits behind it", || world.ledger.held() == 2).await;
+        world.ledger.release();
+    };
+    assert_eq!(tokio::join!(add(&world, "c"), release).0, 3);
+    let world = world.crashed(quick()).await;
+    assert_eq!(since(&world, 1).await.additions, ["b", "c"]);
+}
+
+#[tokio::test]
+async fn after_a_restore_every_device_begins_anew() {
+    let world = World::new(quick()).await;
+    add(&world, "a").await;
+    let shard = ShardId::of("s", world.ledger.shards());
+    let marker = record::encode_shadow(&StoredShadow {
+        version: 1_000,
+        ..StoredShadow::default()
+    });
+    let marker = Write::put(Table::Shadow, record::SHADOWS_WITHOUT_ROW, marker.unwrap());
+    world
+        .ledger
+        .propose(shard, world.ledger.term(shard).unwrap(), vec![marker])
+        .await
+        .unwrap();
+    let world = world.crashed(quick()).await;
+    assert_eq!(add(&world, "b").await, 1_002);
+    let world = world.crashed(quick()).await;
+    assert!(
+        since(&world, 2).await.is_full,
+        "a version of the lost cluster"
+    );
+    assert_eq!(since(&world, 1_001).await.additions, ["b"]);
+}
+
+#[tokio::test]
+async fn rows_and_messages_of_lists_keep_their_bytes() {
+    let world = World::new(quick()).await;
+    add(&world, "a").await;
+    let shard = ShardId::of("s", world.ledger.shards());
+    let rows = world.ledger.scan(shard, Table::List, &[], None, 9).unwrap();
+    let ids = || vec!["a".to_owned()];
+    let summary = || Summary {
+        version: 1,
+        total: 2,
+        checksum: "c".into(),
+    };
+    let requests = [
+        Request::Change {
+            entries: entry("a"),
+            again: true,
+        },
+        Request::Touch("a".into()),
+        Request::Diff {
+            since: Some(1),
+            model: None,
+        },
+        Request::Read(ids()),
+        Request::Page {
+            after: "a".into(),
+            limit: 9,
+        },
+    ];
+    let told = [
+        Told::Changed(Ok(Changed {
+            version: 1,
+            added: ids(),
+            ..Changed::default()
+        })),
+        Told::Diff(since(&world, 0).await, summary()),
+        Told::Read(ids()),
+        Told::Page(Vec::new(), summary()),
+        Told::Holding(vec![list()]),
+    ];
+    let asks = requests.map(|request| Ask::Of(list(), request)).into_iter();
+    let asks = asks.chain([Ask::Holding(vec![ShardId(4)], "a".into())]);
+    let all = rows
+        .iter()
+        .map(hex)
+        .chain(asks.map(|ask| hex(&Verb::Lists(ask.into()))));
+    let all = all.chain(told.map(|told| hex(&Answer::Lists(told.into()))));
+    let all: Vec<_> = all
+        .map(|text| text.replace(&"07".repeat(32), "(digest)"))
+        .collect();
+    assert_eq!(
+        all,
+        [
+            "066273006c00610401027b7d",
+            "056873006c000401010000",
+            "067273006c00612d0101fd00505c18a30100000100(digest)",
+            "1a000173016c000101610100(digest)027b7d01",
+            "1a000173016c010161",
+            "1a000173016c02010100",
+            "1a000173016c03010161",
+            "1a000173016c04016109",
+            "1a0101040161",
+            "170000010101610000",
+            "170101000101610001020163",
+            "1702010161",
+            "17030001020163",
+            "1704010173016c"
+        ]
+    );
+}

@@ -1,0 +1,86 @@
+//! Backfill of indexed shadow fields. Records follow each change of a shadow by themselves; what a shadow said before its field was
+//! indexed is found here, once by each owner.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::try_join_all;
+use tokio::time::sleep;
+use umbel_core::ids::{ClientId, Term};
+use umbel_storage::table::Table;
+
+use crate::{
+    device::{Expired, Work},
+    fleet::LocalFleet,
+    metrics::CommandKind,
+    model::Refused,
+    records,
+    shard::Shard,
+};
+
+/// Shadows read between two pauses, and the pause: up to 3,000 a second.
+const ROWS: usize = 64;
+const PAUSE: Duration = Duration::from_millis(20);
+/// How soon a shard is looked through that came here.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+impl LocalFleet {
+    /// Looks through each shard that comes to this node, as long as somebody waits for it.
+    pub async fn reindex(&self) {
+        let mut done = vec![None; self.shards.len()];
+        while !self.common.config.rules.shadow_fields.is_empty() {
+            for (shard, done) in self.shards.iter().zip(&mut done) {
+                if shard.term().is_ok_and(|term| Some(term) != *done) {
+                    *done = self.reindex_shard(shard).await.ok();
+                }
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    async fn reindex_shard(&self, shard: &Arc<Shard>) -> Result<Term, Refused> {
+        let term = shard.term()?;
+        let mut after: Option<Vec<u8>> = None;
+        loop {
+            let mut rows = shard
+                .rows()
+                .scan(Table::Shadow, &[], after.as_deref(), ROWS)?;
+            let mut work = Vec::new();
+            for (key, _) in &rows {
+                if let Ok(Some((client, shadow))) = outdated(shard, key) {
+                    work.push(async move {
+                        match self
+                            .ask_call(&client, CommandKind::Timer, Work::Expire(shadow), None)
+                            .await
+                        {
+                            Err(why) if shard.may_retry(why) => Err(why),
+                            // One broken device does not hold up the others.
+                            Ok(_) | Err(_) => Ok(()),
+                        }
+                    });
+                }
+            }
+            try_join_all(work).await?;
+            shard.still(term)?;
+            if rows.len() < ROWS {
+                return Ok(term);
+            }
+            after = rows.pop().map(|(key, _)| key);
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+/// The shadow of this key, if the record of its device does not agree with it.
+pub(super) fn outdated(shard: &Shard, key: &[u8]) -> Result<Option<(ClientId, Expired)>, Refused> {
+    let rules = &shard.common.config.rules;
+    if let Some((client, kind)) = records::shadow_of(key)
+        && rules.shadow_fields.reads(&kind)
+        && let Some(record) = shard.load_device(&client)?
+        && record
+            .following(&kind, &shard.rows().shadow(&client, &kind)?, rules)
+            .is_some()
+    {
+        return Ok(Some((client, Expired::Shadow(kind))));
+    }
+    Ok(None)
+}

@@ -1,0 +1,232 @@
+//! What a record repeats of its device's shadows, so that queries can ask for it without reading one. It is written with the
+//! same commit as the shadow, and only when it changes.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{DeviceRecord, Kind, Rules};
+use crate::{
+    configuration::{self, Issued, Version},
+    json,
+    shadow::{Node, Object, Scalar, Section, Shadow, ShadowKind},
+};
+
+/// The shadow in which a device reports what it is.
+pub const REGISTRATION: &str = "registration";
+/// Fields of queries, and where in that shadow they stand.
+const REGISTERED: [(&str, &str); 7] = [
+    ("firmware", "firmware_version"),
+    ("zone", "location.zone"),
+    ("floor", "location.floor"),
+    ("gps", "location.gps"),
+    ("models", "cv_model_versions"),
+    ("network", "network"),
+    ("capability", "capabilities"),
+];
+/// Values of one shadow that are repeated: a device must not make its record and the index large.
+const VALUES_MAX: usize = 64;
+/// Longer names and values are left out.
+const BYTES_MAX: usize = 256;
+
+/// What follows from the shadows of a device.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Derived {
+    /// Values by the name of their field in queries.
+    pub fields: BTreeMap<String, Vec<String>>,
+    /// What the versions of its configurations meant.
+    pub issued: Issued,
+}
+
+impl Derived {
+    /// The first value of a field.
+    pub fn first(&self, field: &str) -> Option<&str> {
+        Some(self.fields.get(field)?.first()?)
+    }
+}
+
+/// The fields of shadows that queries may ask for, each with all that lies below it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShadowFields(Arc<[String]>);
+
+impl ShadowFields {
+    /// Most that may be named.
+    const MAX: usize = 32;
+
+    /// From their names in queries.
+    pub fn parse(names: &[String]) -> Result<Self, String> {
+        if names.len() > Self::MAX {
+            return Err(format!(
+                "at most {} fields; one stands for all below it",
+                Self::MAX
+            ));
+        }
+        for name in names {
+            let section = split(name).and_then(|(_, path)| path.split('.').next());
+            if !matches!(section, Some("desired" | "reported" | "delta" | "hasDelta"))
+                || name.ends_with(['.', '*'])
+            {
+                return Err(format!(
+                    "`{name}` is no field of a shadow, like `shadow.reported.battery`, `shadow.name.NAME.desired.mode` or \
+                     `shadow.hasDelta`"
+                ));
+            }
+        }
+        Ok(Self(names.into()))
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Refuses a field of shadows that is not among them.
+    pub fn check(&self, field: &str) -> Result<(), String> {
+        let mut rests = self
+            .0
+            .iter()
+            .filter_map(|name| field.strip_prefix(name.as_str()));
+        if !field.starts_with("shadow.")
+            || rests.any(|rest| rest.is_empty() || rest.starts_with('.'))
+        {
+            return Ok(());
+        }
+        Err(format!(
+            "`{field}` is not indexed: add it to `devices.indexed_shadow_fields` of all nodes"
+        ))
+    }
+
+    /// Whether a record repeats fields of this shadow.
+    pub fn reads(&self, kind: &ShadowKind) -> bool {
+        kind.name() == Some(REGISTRATION) || self.0.iter().any(|name| is_of(name, kind))
+    }
+
+    /// The values that a record is to have of a shadow.
+    fn values(&self, kind: &ShadowKind, shadow: &Shadow) -> BTreeMap<String, Vec<String>> {
+        let mut found = Found::default();
+        let Some(document) = shadow.document() else {
+            return found.values;
+        };
+        let [desired, reported] =
+            [&document.desired, &document.reported].map(|one| one.as_ref().map(Section::tree));
+        if kind.name() == Some(REGISTRATION) {
+            for (field, path) in REGISTERED {
+                found.add_at(field, reported, path);
+            }
+        }
+        for field in self.0.iter().filter(|name| is_of(name, kind)) {
+            let (_, path) = split(field).unwrap_or_default();
+            match path.split_once('.').unwrap_or((path, "")) {
+                ("desired", path) => found.add_at(field, desired, path),
+                ("reported", path) => found.add_at(field, reported, path),
+                ("delta", path) => found.add_at(field, document.delta().as_ref(), path),
+                _ => found.add_text(field, document.delta().is_some().to_string()),
+            }
+        }
+        found.values
+    }
+}
+
+/// The name of the shadow that a field is about, unless it is the classic one, and the path in it.
+fn split(field: &str) -> Option<(Option<&str>, &str)> {
+    let path = field.strip_prefix("shadow.")?;
+    match path.strip_prefix("name.") {
+        Some(named) => named.split_once('.').map(|(name, path)| (Some(name), path)),
+        None => Some((None, path)),
+    }
+}
+
+fn is_of(field: &str, kind: &ShadowKind) -> bool {
+    split(field).map_or(Some(REGISTRATION), |(name, _)| name) == kind.name()
+}
+
+#[derive(Default)]
+struct Found {
+    values: BTreeMap<String, Vec<String>>,
+    count: usize,
+}
+
+impl Found {
+    fn add_at(&mut self, field: &str, section: Option<&Object>, path: &str) {
+        if let Some(section) = section {
+            self.add(field, &Node::Object(section.clone()), path);
+        }
+    }
+
+    /// Adds what lies at and below a path. An array has the values of all its items.
+    fn add(&mut self, field: &str, node: &Node, path: &str) {
+        match node {
+            Node::Array(items) => items.iter().for_each(|item| self.add(field, item, path)),
+            Node::Object(members) if path.is_empty() => {
+                for (name, member) in members.iter() {
+                    self.add(&format!("{field}.{name}"), member, "");
+                }
+            },
+            Node::Object(members) => {
+                let (name, rest) = path.split_once('.').unwrap_or((path, ""));
+                if let Some(member) = members.get(name) {
+                    self.add(field, member, rest);
+                }
+            },
+            Node::Leaf(..) if !path.is_empty() => {},
+            Node::Leaf(Scalar::Text(text), _) => self.add_text(field, text.as_ref().to_owned()),
+            Node::Leaf(Scalar::Bool(flag), _) => self.add_text(field, flag.to_string()),
+            Node::Leaf(Scalar::Number(number), _) => {
+                let mut text = String::new();
+                json::write_number(&mut text, number);
+                // 21.0 is asked for as 21.
+                self.add_text(field, text.trim_end_matches(".0").to_owned());
+            },
+        }
+    }
+
+    fn add_text(&mut self, field: &str, text: String) {
+        let fits = |text: &str| text.len() <= BYTES_MAX && !text.contains(char::is_control);
+        if self.count < VALUES_MAX && fits(field) && fits(&text) {
+            let values = self.values.entry(field.to_owned()).or_default();
+            if !values.contains(&text) {
+                values.push(text);
+                self.count += 1;
+            }
+        }
+    }
+}
+
+impl DeviceRecord {
+    /// The record that agrees with a shadow of its device, unless this one does.
+    pub fn following(&self, kind: &ShadowKind, shadow: &Shadow, rules: &Rules) -> Option<Self> {
+        if self.kind != Kind::Device {
+            return None;
+        }
+        let (now, mut next) = (&self.attributes.derived, None);
+        if rules.configuration.is_carrier(kind) {
+            let version = configuration::running(shadow).map_or(0, Version::number);
+            if version != self.config_version {
+                next.get_or_insert_with(|| self.clone()).config_version = version;
+            }
+            if let Some(issued) =
+                configuration::issued(&now.issued, shadow).filter(|_| rules.groups)
+            {
+                next.get_or_insert_with(|| self.clone())
+                    .attributes
+                    .derived
+                    .issued = issued;
+            }
+        }
+        let values = rules.shadow_fields.values(kind, shadow);
+        if rules.groups
+            && now
+                .fields
+                .iter()
+                .filter(|(name, _)| is_of(name, kind))
+                .ne(&values)
+        {
+            let fields = &mut next
+                .get_or_insert_with(|| self.clone())
+                .attributes
+                .derived
+                .fields;
+            fields.retain(|name, _| !is_of(name, kind));
+            fields.extend(values);
+        }
+        next
+    }
+}

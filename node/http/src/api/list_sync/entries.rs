@@ -1,0 +1,304 @@
+//! What people do with the entries of a list.
+
+use std::collections::BTreeMap;
+
+use axum::{
+    Extension, Json,
+    http::{HeaderMap, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use umbel_actors::remote::list_sync::{Changed, Entry};
+use umbel_core::access::{Area, Verb};
+use utoipa::ToSchema;
+
+use super::{SiteList, WhichList, check_reach, checked_id, entry::Enrollment};
+use crate::{
+    api::{
+        body,
+        docs::{OnOne, OnWrite},
+        input::{Paging, Parameters, Segments, SitePath},
+    },
+    audit::Change,
+    guard::{Asker, Scope},
+    problem::{Kind, Problem},
+    time::Moment,
+};
+
+/// Changes in one request: they are one entry of the log.
+const CHANGES_MAX: usize = 1_000;
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct EntryPath {
+    /// The id of the entry.
+    #[param(min_length = 1, example = "EMP-20417")]
+    user_id: String,
+}
+
+/// An entry without what it holds.
+#[derive(Serialize, ToSchema)]
+struct EnrollmentRevision {
+    user_id: String,
+    model: Option<String>,
+    /// The version of the list in which it changed last.
+    sync_version: u64,
+    changed_at: Moment,
+}
+
+/// A page of a list.
+#[derive(Serialize, ToSchema)]
+struct Enrollments {
+    items: Vec<EnrollmentRevision>,
+    /// Cursor of the next page, absent on the last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+    sync_version: u64,
+    total_enrolled: u64,
+    /// Of the entries of all models.
+    checksum: String,
+}
+
+/// Up to 1,000 changes.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct EnrollmentChanges {
+    /// Entries that are new, or take the place of those with their id.
+    #[serde(default)]
+    additions: Vec<Enrollment>,
+    /// Ids of entries that go.
+    #[serde(default)]
+    removals: Vec<String>,
+}
+
+/// The ids of what changed. What was so already is not among them.
+#[derive(Serialize, ToSchema)]
+struct EnrollmentsChanged {
+    list: String,
+    sync_version: u64,
+    added: Vec<String>,
+    replaced: Vec<String>,
+    removed: Vec<String>,
+}
+
+/// The entries of a list in the order of ids, without what they hold.
+#[utoipa::path(
+    get,
+    path = "/api/v1/sites/{name}/enrollments",
+    operation_id = "listEnrollments",
+    tag = "enrollments",
+    params(SitePath, WhichList, Paging),
+    responses(
+        (status = 200, description = "A page", body = Enrollments),
+        OnOne,
+    )
+)]
+pub(super) async fn list(list: SiteList, parameters: Parameters) -> Result<Response, Problem> {
+    let after = parameters
+        .after(|id| Some(id.to_owned()))?
+        .unwrap_or_default();
+    let limit = parameters.limit()?;
+    let (page, summary) = list.lists.page(&list.id, after, limit + 1).await?;
+    let next = page
+        .get(limit - 1)
+        .filter(|_| page.len() > limit)
+        .map(|(id, _)| id.clone());
+    let items = page
+        .into_iter()
+        .take(limit)
+        .map(|(user_id, revision)| EnrollmentRevision {
+            user_id,
+            model: revision.content.and_then(|content| content.model),
+            sync_version: revision.version,
+            changed_at: revision.at.into(),
+        });
+    Ok(parameters.page(next.as_deref(), |next| Enrollments {
+        items: items.collect(),
+        next,
+        sync_version: summary.version,
+        total_enrolled: summary.total,
+        checksum: summary.checksum,
+    }))
+}
+
+/// Changes many entries: all, or none.
+#[utoipa::path(
+    post,
+    path = "/api/v1/sites/{name}/enrollments",
+    operation_id = "changeEnrollments",
+    tag = "enrollments",
+    params(SitePath, WhichList),
+    request_body = EnrollmentChanges,
+    responses(
+        (status = 200, description = "It is done", body = EnrollmentsChanged),
+        OnWrite,
+    )
+)]
+pub(super) async fn change(
+    list: SiteList,
+    Extension(asker): Extension<Asker>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let EnrollmentChanges {
+        additions,
+        removals,
+    } = body::exact_shape(&headers, &body)?;
+    if !removals.is_empty() {
+        check_reach(
+            &Scope(asker.reach(Area::Enrollments, Verb::Delete)?),
+            &list.id.site,
+        )?;
+    }
+    if additions.len() + removals.len() > CHANGES_MAX {
+        return Err(Problem::invalid(
+            "#",
+            "too-many",
+            format!("at most {CHANGES_MAX} changes at once"),
+        ));
+    }
+    let mut entries = BTreeMap::new();
+    let mut add = |at: &str, id: String, entry| match entries.insert(id.clone(), entry) {
+        Some(_) => Err(Problem::invalid(
+            at,
+            "repeated",
+            format!("{id} stands twice in this request"),
+        )),
+        None => Ok(()),
+    };
+    for (index, one) in additions.into_iter().enumerate() {
+        let at = format!("#/additions/{index}");
+        add(
+            &at,
+            one.user_id.clone(),
+            Some(one.checked(&list.id.name, &at)?),
+        )?;
+    }
+    for (index, id) in removals.into_iter().enumerate() {
+        add(&format!("#/removals/{index}"), id, None)?;
+    }
+    let (audited, changed) = commit(list, &headers, entries).await?;
+    Ok((audited, Json(changed)).into_response())
+}
+
+/// One entry with all that it holds.
+#[utoipa::path(
+    get,
+    path = "/api/v1/sites/{name}/enrollments/{user_id}",
+    operation_id = "getEnrollment",
+    tag = "enrollments",
+    params(SitePath, EntryPath, WhichList),
+    responses(
+        (status = 200, description = "The entry", body = Enrollment),
+        OnOne,
+    )
+)]
+pub(super) async fn get(
+    list: SiteList,
+    Segments(EntryPath { user_id }): Segments<EntryPath>,
+) -> Result<Json<Enrollment>, Problem> {
+    let body = list
+        .lists
+        .read(&list.id, vec![user_id.clone()])
+        .await?
+        .pop();
+    Enrollment::stored(&body.ok_or_else(|| Problem::not_found("enrollment", &user_id))?).map(Json)
+}
+
+/// Adds or replaces an entry. The same again changes nothing.
+#[utoipa::path(
+    put,
+    path = "/api/v1/sites/{name}/enrollments/{user_id}",
+    operation_id = "putEnrollment",
+    tag = "enrollments",
+    params(SitePath, EntryPath, WhichList),
+    request_body = Enrollment,
+    responses(
+        (status = 200, description = "It is replaced, or was so already", body = EnrollmentsChanged),
+        (status = 201, description = "It is added", body = EnrollmentsChanged),
+        OnWrite,
+    )
+)]
+pub(super) async fn put(
+    list: SiteList,
+    Segments(EntryPath { user_id }): Segments<EntryPath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    checked_id("path:user_id", &user_id)?;
+    let mut one: Enrollment = body::exact_shape(&headers, &body)?;
+    if !one.user_id.is_empty() && one.user_id != user_id {
+        return Err(Problem::invalid(
+            "#/user_id",
+            "invalid",
+            "`user_id` is another one than in the path",
+        ));
+    }
+    one.user_id.clone_from(&user_id);
+    let entry = one.checked(&list.id.name, "#")?;
+    let (audited, changed) = commit(list, &headers, [(user_id, Some(entry))].into()).await?;
+    let status = if changed.added.is_empty() {
+        StatusCode::OK
+    } else {
+        StatusCode::CREATED
+    };
+    Ok((status, audited, Json(changed)).into_response())
+}
+
+/// Removes an entry. Devices drop it with their next sync.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/sites/{name}/enrollments/{user_id}",
+    operation_id = "deleteEnrollment",
+    tag = "enrollments",
+    params(SitePath, EntryPath, WhichList),
+    responses(
+        (status = 204, description = "It is removed"),
+        OnWrite,
+    )
+)]
+pub(super) async fn delete(
+    list: SiteList,
+    Segments(EntryPath { user_id }): Segments<EntryPath>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let (audited, changed) = commit(list, &headers, [(user_id.clone(), None)].into()).await?;
+    if changed.removed.is_empty() {
+        return Err(Problem::not_found("enrollment", &user_id));
+    }
+    Ok((audited, StatusCode::NO_CONTENT).into_response())
+}
+
+/// The audit log gets the ids, and nothing of what entries hold.
+async fn commit(
+    list: SiteList,
+    headers: &HeaderMap,
+    entries: BTreeMap<String, Option<Entry>>,
+) -> Result<(Extension<Change>, EnrollmentsChanged), Problem> {
+    if headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH) {
+        return Err(Problem::new(Kind::PreconditionFailed)
+            .with_detail("entries of lists have no entity tags"));
+    }
+    let changed = list.lists.change(&list.id, entries).await?;
+    let Changed {
+        version,
+        added,
+        replaced,
+        removed,
+    } = changed.map_err(|full| Problem::new(Kind::Conflict).with_detail(full))?;
+    let is_same = added.is_empty() && replaced.is_empty() && removed.is_empty();
+    let changed = EnrollmentsChanged {
+        list: list.id.name,
+        sync_version: version,
+        added,
+        replaced,
+        removed,
+    };
+    let audited = if is_same {
+        Change::Nothing
+    } else {
+        Change::created(&body::members(&changed))
+    };
+    Ok((Extension(audited), changed))
+}

@@ -1,0 +1,162 @@
+//! An entry of a list, as people send it and devices get it. A device discards a whole answer for one bad entry, so none gets in.
+
+use std::ops::RangeInclusive;
+
+use base64::{
+    Engine as _,
+    engine::general_purpose::{STANDARD, STANDARD_NO_PAD},
+};
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use umbel_actors::remote::list_sync::Entry;
+use umbel_core::list_sync::{Content, ENTRY_BYTES_MAX, FACES};
+use utoipa::ToSchema;
+
+use super::checked_id;
+use crate::{
+    api::body,
+    problem::{Kind, Problem},
+};
+
+/// How many numbers devices take for a face.
+const FACE_DIMENSIONS: RangeInclusive<usize> = 128..=2048;
+
+/// An entry of a list. One of `faces` needs `embedding` and `model`.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Enrollment {
+    /// Its id. It may be left out where the path has it.
+    #[serde(default)]
+    pub(super) user_id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    embedding: Option<Embedding>,
+    /// How many numbers the embedding has; counted if it is left out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dim: Option<usize>,
+    /// What made the embedding. Devices that ask for another model do not get the entry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) model: Option<String>,
+    /// What found the face.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    detector: Option<String>,
+    /// Only devices with the attribute `dev-mode` = `true` get it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) display_name: Option<String>,
+    /// Any JSON.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Value>)]
+    data: Option<Box<RawValue>>,
+}
+
+/// Numbers as float32, little-endian, in base64; or as a list, which is stored like that.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(
+    untagged,
+    expecting = "an embedding is base64 of float32, or a list of numbers"
+)]
+enum Embedding {
+    Base64(String),
+    Numbers(Vec<f32>),
+}
+
+impl Embedding {
+    fn bytes(&self) -> Result<Vec<u8>, String> {
+        let bytes = match self {
+            Self::Numbers(numbers) => numbers
+                .iter()
+                .flat_map(|number| number.to_le_bytes())
+                .collect(),
+            Self::Base64(text) => {
+                // Tools break lines, and some leave the padding out.
+                let text: String = text.split_ascii_whitespace().collect();
+                STANDARD_NO_PAD
+                    .decode(text.trim_end_matches('='))
+                    .map_err(|why| format!("is not base64: {why}"))?
+            },
+        };
+        let (numbers, rest) = bytes.as_chunks::<4>();
+        if !rest.is_empty() {
+            return Err(format!("has {} bytes, and each float32 has 4", bytes.len()));
+        }
+        match numbers
+            .iter()
+            .position(|number| !f32::from_le_bytes(*number).is_finite())
+        {
+            Some(at) => Err(format!(
+                "has no finite float32 (little-endian) at index {at}"
+            )),
+            None => Ok(bytes),
+        }
+    }
+}
+
+impl Enrollment {
+    /// One that was stored.
+    pub(super) fn stored(body: &str) -> Result<Self, Problem> {
+        serde_json::from_str(body).map_err(|_damaged| {
+            Problem::new(Kind::Internal).with_detail("a stored entry cannot be read")
+        })
+    }
+
+    /// As it is stored in a list. `at` is its place in the request.
+    pub(super) fn checked(mut self, list: &str, at: &str) -> Result<Entry, Problem> {
+        checked_id(&format!("{at}/user_id"), &self.user_id)?;
+        let wrong = |member: &str, why: &str| {
+            Problem::invalid(
+                format!("{at}/{member}"),
+                "invalid",
+                format!("`{member}` of {} {why}", self.user_id),
+            )
+        };
+        let bytes = self.embedding.as_ref().map(Embedding::bytes).transpose();
+        let bytes = bytes.map_err(|why| wrong("embedding", &why))?;
+        let dim = bytes.as_ref().map_or(0, |bytes| bytes.len() / 4);
+        if list == FACES && !FACE_DIMENSIONS.contains(&dim) {
+            let (least, most) = FACE_DIMENSIONS.into_inner();
+            return Err(wrong(
+                "embedding",
+                &format!("has {dim} numbers, and a face has {least} to {most}"),
+            ));
+        }
+        if self.dim.is_some_and(|said| said != dim) {
+            return Err(wrong(
+                "dim",
+                &format!("is not {dim}, the number of float32 in its embedding"),
+            ));
+        }
+        match &self.model {
+            Some(model) => checked_id(&format!("{at}/model"), model)?,
+            None if list == FACES => {
+                return Err(wrong(
+                    "model",
+                    "is missing: what made the embedding, like ArcFace",
+                ));
+            },
+            None => {},
+        }
+        self.embedding = bytes
+            .as_ref()
+            .map(|bytes| Embedding::Base64(STANDARD.encode(bytes)));
+        self.dim = bytes.as_ref().map(|_| dim);
+        let body = String::from_utf8_lossy(&body::bytes(&self)).into_owned();
+        if body.len() > ENTRY_BYTES_MAX {
+            let detail = format!(
+                "{} has {} bytes, and an entry has at most {ENTRY_BYTES_MAX}",
+                self.user_id,
+                body.len()
+            );
+            return Err(Problem::new(Kind::TooLarge).with_detail(detail));
+        }
+        let data = self.data.as_deref().map_or("", RawValue::get).as_bytes();
+        let digest = digest(&SHA256, bytes.as_deref().unwrap_or(data));
+        let digest = digest.as_ref().try_into().expect("SHA-256 has 32 bytes");
+        Ok(Entry {
+            content: Content {
+                model: self.model,
+                digest,
+            },
+            body,
+        })
+    }
+}

@@ -1,0 +1,127 @@
+//! `POST /api/v1/enrollments/publish`: has all devices that should hold an entry get it again, and soon.
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    response::{IntoResponse, Response},
+};
+use futures_util::{StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use umbel_core::list_sync::ListId;
+use utoipa::ToSchema;
+
+use super::{WhichList, check_reach, list_name, lists, status};
+use crate::{
+    api::{
+        Context,
+        body::{self, Shape},
+        docs::OnChange,
+        input::Parameters,
+    },
+    audit::Change,
+    guard::Scope,
+    limits::PAGE_MAX,
+    problem::Problem,
+};
+
+/// Devices that one request looks at. Others get the entry when they ask by themselves.
+const DEVICES_MAX: usize = 10_000;
+
+/// Which entry.
+#[derive(Deserialize, ToSchema)]
+pub(super) struct EnrollmentToPublish {
+    /// Its `user_id`.
+    employee_id: String,
+}
+
+/// An entry is published.
+#[derive(Serialize, ToSchema)]
+struct EnrollmentPublished {
+    success: bool,
+    message: String,
+    data: Notified,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Notified {
+    employee_id: String,
+    /// Devices that have fetched the list before, and whose shadow now asks them to do so again.
+    devices_notified: usize,
+}
+
+/// Gives an entry a new version at every site that has it, and asks the devices there to sync.
+#[utoipa::path(
+    post,
+    path = "/api/v1/enrollments/publish",
+    operation_id = "publishEnrollment",
+    tag = "enrollments",
+    params(WhichList),
+    request_body = EnrollmentToPublish,
+    responses(
+        (status = 200, description = "It is published", body = EnrollmentPublished),
+        OnChange,
+    )
+)]
+pub(super) async fn publish(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+    Shape(EnrollmentToPublish { employee_id }): Shape<EnrollmentToPublish>,
+) -> Result<Response, Problem> {
+    super::checked_id("#/employee_id", &employee_id)?;
+    let (lists, name) = (lists(&context)?, list_name(&parameters)?);
+    let mut holding = lists.holding(&employee_id).await?;
+    holding.retain(|list| list.name == name && check_reach(&scope, &list.site).is_ok());
+    if holding.is_empty() {
+        return Err(Problem::not_found("enrollment", &employee_id));
+    }
+    let (mut budget, mut devices_notified) = (DEVICES_MAX, 0);
+    for list in &holding {
+        let version = lists.touch(list, employee_id.clone()).await?;
+        devices_notified += notify(&context, list, version, &mut budget).await;
+    }
+    let sites: Vec<_> = holding.into_iter().map(|list| list.site).collect();
+    let message = format!("{employee_id} is published at {}", sites.join(", "));
+    let data = Notified {
+        employee_id,
+        devices_notified,
+    };
+    let audited = Extension(Change::created(&body::members(&data)));
+    Ok((
+        audited,
+        Json(EnrollmentPublished {
+            success: true,
+            message,
+            data,
+        }),
+    )
+        .into_response())
+}
+
+/// How many were reached. The entry has its version already, so a failure here only costs time.
+async fn notify(context: &Context, list: &ListId, version: u64, budget: &mut usize) -> usize {
+    let (mut after, mut notified) = (None, 0);
+    while *budget > 0 {
+        let page = context
+            .backend
+            .devices(status::devices_of(list), after, PAGE_MAX.min(*budget));
+        let Ok(page) = page.await else { break };
+        *budget = budget.saturating_sub(page.devices.len());
+        let ids = page
+            .devices
+            .iter()
+            .filter_map(|device| device.id.as_device());
+        let prompts: Vec<_> = ids
+            .map(|id| status::prompt(context, id, &list.name, version))
+            .collect();
+        let mut prompts = stream::iter(prompts).buffer_unordered(status::AT_ONCE);
+        while let Some(prompted) = prompts.next().await {
+            notified += usize::from(matches!(prompted, Ok(true)));
+        }
+        after = page.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    notified
+}

@@ -1,0 +1,277 @@
+//! How far devices are with a list. It stands in a shadow of each: `enrollment-` and the name of the list.
+
+use axum::{Json, extract::State, response::Response};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Serialize;
+use serde_json::{Value, json};
+use umbel_actors::{DeviceView, Filter};
+use umbel_core::{
+    ids::{DeviceId, ShadowName},
+    list_sync::{Delivery, ListId, Source, Status},
+    shadow::{Origin, Reply, Request, ShadowKind, Verb},
+};
+use utoipa::ToSchema;
+
+use super::{SiteList, WhichList, list_name, lists};
+use crate::{
+    api::{
+        Context, body,
+        docs::OnChange,
+        input::{DevicePath, Paging, Parameters, Segments, SitePath},
+    },
+    problem::{Kind, Problem},
+};
+
+/// The attribute that has a device told the names of people.
+const DEV_MODE: &str = "dev-mode";
+/// Shadows that are asked at once.
+pub(super) const AT_ONCE: usize = 32;
+
+/// How far a device is.
+#[derive(Serialize, ToSchema)]
+pub(super) struct SyncState {
+    device_id: String,
+    /// `never`; `synced` if its last answer had the present version; otherwise `pending`.
+    status: &'static str,
+    /// The version of its last answer.
+    sync_version: u64,
+    /// The version that it said it had then.
+    since_version: u64,
+    last_sync_at: Option<String>,
+}
+
+/// How far a device is, and what it lacks.
+#[derive(Serialize, ToSchema)]
+pub(super) struct DeviceSyncState {
+    #[serde(flatten)]
+    state: SyncState,
+    /// How many entries it should hold.
+    enrolled_count: u64,
+    /// Of these.
+    checksum: String,
+    /// Whether it has to begin anew.
+    full_sync_required: bool,
+    pending_additions: Vec<String>,
+    pending_removals: Vec<String>,
+    /// Its last ten answers that brought something, the latest first: `version`, `synced_at`, `additions`, `removals`, `full`.
+    #[schema(value_type = Vec<Object>)]
+    sync_history: Vec<Delivery>,
+}
+
+/// A page of the devices of a site.
+#[derive(Serialize, ToSchema)]
+struct SyncStates {
+    items: Vec<SyncState>,
+    /// Cursor of the next page, absent on the last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+impl SyncState {
+    fn new(id: &DeviceId, told: &Status, source: &Source, version: u64) -> Self {
+        let has_asked = !told.sync_history.is_empty();
+        let status = match (
+            has_asked,
+            told.source == *source && told.sync_version == version,
+        ) {
+            (false, _) => "never",
+            (true, true) => "synced",
+            (true, false) => "pending",
+        };
+        Self {
+            device_id: id.to_string(),
+            status,
+            sync_version: told.sync_version,
+            since_version: told.since_version,
+            last_sync_at: has_asked.then(|| told.last_sync_at.clone()),
+        }
+    }
+}
+
+/// How far a device is with a list of its site, and what it lacks.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/enrollment-status",
+    operation_id = "getDeviceEnrollmentStatus",
+    tag = "enrollments",
+    params(DevicePath, WhichList),
+    responses(
+        (status = 200, description = "How far it is", body = DeviceSyncState),
+        OnChange,
+    )
+)]
+pub(super) async fn of_device(
+    State(context): State<Context>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    parameters: Parameters,
+) -> Result<Json<DeviceSyncState>, Problem> {
+    let name = list_name(&parameters)?;
+    let device = context.backend.device(&id).await?;
+    let device = device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
+    let told = read(&context, &id, &name).await?;
+    let source = source(&device, told.source.model.clone())?;
+    let since = (told.source == source || told.sync_version == 0).then_some(told.sync_version);
+    let list = ListId {
+        site: source.site.clone(),
+        name,
+    };
+    let (diff, summary) = lists(&context)?
+        .diff(&list, since, source.model.clone())
+        .await?;
+    Ok(Json(DeviceSyncState {
+        state: SyncState::new(&id, &told, &source, diff.version),
+        enrolled_count: summary.total,
+        checksum: summary.checksum,
+        full_sync_required: diff.is_full,
+        pending_additions: diff.additions,
+        pending_removals: diff.removals,
+        sync_history: told.sync_history,
+    }))
+}
+
+/// How far each device of a site is with a list.
+#[utoipa::path(
+    get,
+    path = "/api/v1/sites/{name}/enrollment-status",
+    operation_id = "listEnrollmentStatus",
+    tag = "enrollments",
+    params(SitePath, WhichList, Paging),
+    responses(
+        (status = 200, description = "A page of its devices", body = SyncStates),
+        OnChange,
+    )
+)]
+pub(super) async fn of_site(
+    State(context): State<Context>,
+    list: SiteList,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let after = parameters.after(|key| DeviceId::parse(key).ok())?;
+    let page = context
+        .backend
+        .devices(devices_of(&list.id), after, parameters.limit()?)
+        .await?;
+    let version = list.lists.page(&list.id, String::new(), 0).await?.1.version;
+    let (context, name) = (&context, &list.id.name);
+    let mut states = Vec::new();
+    for device in page.devices {
+        let Some(id) = device.id.as_device() else {
+            continue;
+        };
+        states.push(async move {
+            let told = read(context, &id, name).await?;
+            source(&device, told.source.model.clone())
+                .map(|source| SyncState::new(&id, &told, &source, version))
+        });
+    }
+    let items = stream::iter(states).buffered(AT_ONCE).try_collect().await?;
+    Ok(
+        parameters.page(page.next.as_ref().map(DeviceId::as_str), |next| {
+            SyncStates { items, next }
+        }),
+    )
+}
+
+/// The devices that a list is for.
+pub(super) fn devices_of(list: &ListId) -> Filter {
+    Filter {
+        site: Some(list.site.clone()),
+        ..Filter::default()
+    }
+}
+
+/// What a device is to hold a copy of.
+pub(super) fn source(device: &DeviceView, model: Option<String>) -> Result<Source, Problem> {
+    let said = &device.record.attributes;
+    let site = said.site.clone().ok_or_else(|| {
+        Problem::new(Kind::Conflict).with_detail(format!(
+            "lists belong to sites, and the device `{}` has no `site`",
+            device.id
+        ))
+    })?;
+    let dev_mode = said
+        .free
+        .get(DEV_MODE)
+        .is_some_and(|mode| mode.eq_ignore_ascii_case("true"));
+    Ok(Source {
+        site,
+        model,
+        dev_mode,
+    })
+}
+
+/// What a device was told last; nothing, if its shadow does not say.
+pub(super) async fn read(context: &Context, id: &DeviceId, list: &str) -> Result<Status, Problem> {
+    let Reply::Accepted(answer) = context
+        .backend
+        .shadow(id, request(list, Verb::Get, Bytes::new()))
+        .await?
+    else {
+        return Ok(Status::default());
+    };
+    let mut answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
+    let reported = answer
+        .pointer_mut("/state/reported")
+        .map(Value::take)
+        .unwrap_or_default();
+    Ok(serde_json::from_value(reported).unwrap_or_default())
+}
+
+/// Notes what a device is told. Whoever asked it to sync has what they wanted.
+pub(super) async fn write(
+    context: &Context,
+    id: &DeviceId,
+    list: &str,
+    status: &Status,
+) -> Result<(), Problem> {
+    update(
+        context,
+        id,
+        list,
+        json!({ "desired": null, "reported": status }),
+    )
+    .await
+}
+
+/// Asks a device to sync: one that speaks MQTT gets a delta. False if it never fetched this list.
+pub(super) async fn prompt(
+    context: &Context,
+    id: DeviceId,
+    list: &str,
+    version: u64,
+) -> Result<bool, Problem> {
+    let holds_it = !read(context, &id, list).await?.sync_history.is_empty();
+    if holds_it {
+        update(
+            context,
+            &id,
+            list,
+            json!({ "desired": { "sync_version": version } }),
+        )
+        .await?;
+    }
+    Ok(holds_it)
+}
+
+async fn update(context: &Context, id: &DeviceId, list: &str, state: Value) -> Result<(), Problem> {
+    let request = request(list, Verb::Update, body::bytes(&json!({ "state": state })));
+    match context.backend.shadow(id, request).await? {
+        Reply::Accepted(_) => Ok(()),
+        Reply::Rejected(why) => Err(Problem::new(Kind::Conflict).with_detail(format!(
+            "the shadow `enrollment-{list}` of {id}: {}",
+            why.error
+        ))),
+    }
+}
+
+fn request(list: &str, verb: Verb, payload: Bytes) -> Request {
+    let name = ShadowName::parse(&format!("enrollment-{list}"))
+        .expect("the name of a list fits that of a shadow");
+    Request {
+        shadow: ShadowKind::Named(name),
+        verb,
+        payload,
+        origin: Origin::Http,
+    }
+}

@@ -1,0 +1,247 @@
+//! `GET /api/v1/enrollments/sync`: a device says which version of a list it has, and gets what it lacks.
+
+use std::io;
+
+use axum::{
+    Extension,
+    body::Body,
+    extract::State,
+    http::{HeaderMap, header},
+    response::{IntoResponse, Response},
+};
+use futures_util::{StreamExt as _, stream};
+use serde::Serialize;
+use umbel_actors::{DeviceView, Lists};
+use umbel_core::{
+    access::{Area, Reach, Verb},
+    ids::DeviceId,
+    list_sync::{FACES, ListId, Source, is_for},
+};
+use utoipa::ToSchema;
+
+use super::{WhichList, entry::Enrollment, list_name, lists, status};
+use crate::{
+    api::{Context, body, docs::OnChange, input::Parameters},
+    guard::{Asker, Scope},
+    problem::{Kind, Problem},
+    time::Moment,
+};
+
+/// How an answer ends, after its additions.
+const END: &[u8] = b"]}";
+
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `sync` reads")]
+struct Having {
+    /// Which device asks; otherwise the header `X-Device-ID` or its certificate says so.
+    #[param(required = false, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
+    device_id: String,
+    /// The `sync_version` that it has; 0 if it holds nothing.
+    #[param(required = false, default = 0)]
+    since_version: u64,
+    /// Whether it wants to begin anew.
+    #[param(required = false, default = false)]
+    force_full: bool,
+    /// Leaves out the entries of other models.
+    #[param(required = false, min_length = 1, max_length = 128)]
+    model: String,
+}
+
+/// What a device lacks.
+#[derive(Serialize, ToSchema)]
+struct EnrollmentSync {
+    /// What to ask with next time.
+    sync_version: u64,
+    /// The device drops all that it holds first.
+    full_sync_required: bool,
+    /// How many entries it holds afterwards.
+    total_enrolled: u64,
+    /// Of what it holds afterwards.
+    checksum: String,
+    synced_at: Moment,
+    /// Ids of entries to drop.
+    removals: Vec<String>,
+    /// Entries to add or replace.
+    // Last, because they are written into the text as they are read.
+    additions: Vec<Enrollment>,
+}
+
+/// What a device lacks of a list of its site. Whoever asks speaks as the device: it is noted as its last sync.
+#[utoipa::path(
+    get,
+    path = "/api/v1/enrollments/sync",
+    operation_id = "syncEnrollments",
+    tag = "enrollments",
+    params(Having, WhichList),
+    responses(
+        (status = 200, description = "What it lacks", body = EnrollmentSync),
+        OnChange,
+    )
+)]
+pub(super) async fn sync(
+    State(context): State<Context>,
+    Extension(asker): Extension<Asker>,
+    parameters: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let (id, device) = who(&context, &asker, &parameters, &headers).await?;
+    let (lists, name) = (lists(&context)?, list_name(&parameters)?);
+    let since: u64 = parameters
+        .one("since_version")
+        .unwrap_or("0")
+        .parse()
+        .map_err(|_no_number| {
+            Problem::invalid(
+                "query:since_version",
+                "type",
+                "`since_version` must be a whole number from 0",
+            )
+        })?;
+    let source = status::source(&device, parameters.text("model")?)?;
+    let list = ListId {
+        site: source.site.clone(),
+        name,
+    };
+    let before = status::read(&context, &id, &list.name).await?;
+    let is_forced = match parameters.one("force_full") {
+        // As Python writes them.
+        Some("True") => true,
+        Some("False") => false,
+        _ => parameters.flag("force_full")?,
+    };
+    let continues = !is_forced && before.continues(&source, since);
+    let (diff, summary) = lists
+        .diff(&list, continues.then_some(since), source.model.clone())
+        .await?;
+    let now = context.backend.now();
+    let after = before.after(source.clone(), since, &diff, now);
+    let answer = body::bytes(&EnrollmentSync {
+        sync_version: diff.version,
+        full_sync_required: diff.is_full,
+        total_enrolled: summary.total,
+        checksum: summary.checksum,
+        synced_at: now.into(),
+        removals: diff.removals,
+        additions: Vec::new(),
+    });
+    let mut additions = Additions {
+        lists,
+        list,
+        source,
+        ids: diff.additions.into_iter(),
+        is_begun: false,
+    };
+    let first = [
+        answer.strip_suffix(END).unwrap_or_default(),
+        &additions.part().await?,
+    ]
+    .concat();
+    // Asking for lists that nobody made must not fill a device with shadows.
+    let is_made =
+        additions.list.name == FACES || summary.total > 0 || !before.sync_history.is_empty();
+    let noted = if is_made {
+        status::write(&context, &id, &additions.list.name, &after).await
+    } else {
+        Ok(())
+    };
+    // Removals reach a device even while nothing can be written, unless the next answer depends on this note.
+    if after.source != before.source || after.reset {
+        noted?;
+    }
+    let headers = [
+        (header::CONTENT_TYPE, "application/json"),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    Ok((headers, additions.after(first)).into_response())
+}
+
+/// The device for which somebody asks, if they may.
+async fn who(
+    context: &Context,
+    asker: &Asker,
+    parameters: &Parameters,
+    headers: &HeaderMap,
+) -> Result<(DeviceId, DeviceView), Problem> {
+    let own = asker.device();
+    let reach = if own.is_some() {
+        Reach::Everything
+    } else {
+        asker.reach(Area::Enrollments, Verb::Read)?
+    };
+    let named = parameters
+        .one("device_id")
+        .or_else(|| headers.get("x-device-id")?.to_str().ok());
+    let named = named.or_else(|| own.map(DeviceId::as_str));
+    let named = named.ok_or_else(|| {
+        Problem::invalid(
+            "query:device_id",
+            "required",
+            "`device_id` must say which device asks",
+        )
+    })?;
+    let id = DeviceId::parse(named)
+        .map_err(|why| Problem::invalid("query:device_id", "invalid", why.to_string()))?;
+    if own.is_some_and(|own| *own != id) {
+        return Err(Problem::new(Kind::Forbidden)
+            .with_detail("`device_id` is not the device of the certificate"));
+    }
+    let device = context
+        .backend
+        .device(&id)
+        .await?
+        .filter(|device| Scope(reach).has(device));
+    Ok((
+        id,
+        device.ok_or_else(|| Problem::not_found("device", named))?,
+    ))
+}
+
+/// The additions of an answer, read a part at a time: a whole list has tens of megabytes, and all devices of a site ask at once.
+/// An entry that changes meanwhile goes as it is by then, and comes again with the next sync.
+struct Additions {
+    lists: Lists,
+    list: ListId,
+    source: Source,
+    ids: std::vec::IntoIter<String>,
+    is_begun: bool,
+}
+
+impl Additions {
+    async fn part(&mut self) -> Result<Vec<u8>, Problem> {
+        let ids = self.ids.by_ref().take(Lists::READ_MAX).collect();
+        let mut part = Vec::new();
+        for stored in self.lists.read(&self.list, ids).await? {
+            let mut entry = Enrollment::stored(&stored)?;
+            if !is_for(entry.model.as_deref(), self.source.model.as_deref()) {
+                continue;
+            }
+            entry.display_name = entry.display_name.filter(|_| self.source.dev_mode);
+            if std::mem::replace(&mut self.is_begun, true) {
+                part.push(b',');
+            }
+            part.extend_from_slice(&body::bytes(&entry));
+        }
+        if self.ids.len() == 0 {
+            part.extend_from_slice(END);
+        }
+        Ok(part)
+    }
+
+    /// The whole answer. If a later part cannot be read the connection breaks, and what came is no JSON.
+    fn after(self, first: Vec<u8>) -> Body {
+        if self.ids.len() == 0 {
+            return first.into();
+        }
+        let rest = stream::try_unfold(self, |mut this| async move {
+            if this.ids.len() == 0 {
+                return Ok(None);
+            }
+            match this.part().await {
+                Ok(part) => Ok(Some((part, this))),
+                Err(problem) => Err(io::Error::other(problem.kind.title())),
+            }
+        });
+        Body::from_stream(stream::iter([Ok(first)]).chain(rest))
+    }
+}

@@ -1,0 +1,121 @@
+//! The zones of a site, with the numbers of their devices.
+
+use std::collections::BTreeMap;
+
+use axum::{Extension, Json, extract::State};
+use serde::{Deserialize, Serialize};
+use umbel_actors::{Filter, Refused};
+use umbel_core::{
+    access::{Area, Verb},
+    catalog::{Kind, Name},
+    device::Presence,
+};
+use utoipa::ToSchema;
+
+use super::{
+    Context,
+    docs::OnOne,
+    input::{Segments, SitePath},
+};
+use crate::{
+    guard::{Asker, Scope},
+    problem::Problem,
+};
+
+/// A room, hall or yard.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+struct ZoneCount {
+    name: String,
+    /// As the site defines them.
+    floors: Vec<serde_json::Value>,
+    /// False if only devices name it.
+    defined: bool,
+    device_count: u64,
+    /// How many of them are online.
+    online: u64,
+}
+
+/// The zones of a site.
+#[derive(Serialize, ToSchema)]
+pub(super) struct ZoneCounts {
+    /// By name.
+    items: Vec<ZoneCount>,
+    /// All devices of the site.
+    device_count: u64,
+    /// Those in no zone.
+    without: u64,
+}
+
+#[derive(Deserialize)]
+struct Site {
+    #[serde(default)]
+    zones: Vec<ZoneCount>,
+}
+
+/// The zones that a site defines or its devices name, and how many devices are in each.
+#[utoipa::path(
+    get,
+    path = "/api/v1/sites/{name}/zones",
+    operation_id = "listZones",
+    tag = "devices",
+    params(SitePath),
+    responses((status = 200, description = "Its zones", body = ZoneCounts), OnOne)
+)]
+pub(super) async fn list(
+    State(context): State<Context>,
+    Extension(asker): Extension<Asker>,
+    Segments(SitePath { name }): Segments<SitePath>,
+) -> Result<Json<ZoneCounts>, Problem> {
+    let mut site: Option<Site> = None;
+    context.backend.catalog().read(&mut |catalog| {
+        let found = Name::parse(&name)
+            .ok()
+            .and_then(|name| catalog.get(Kind::Site, &name));
+        site = found.and_then(|site| serde_json::from_str(&site.spec).ok());
+    });
+    let scope = Scope(asker.reach(Area::Devices, Verb::Read)?);
+    let count = |presences| {
+        let filter = Filter {
+            site: Some(name.clone()),
+            presences,
+            ..Filter::default()
+        };
+        context
+            .backend
+            .tally(scope.narrow(filter), Some("zone".to_owned()))
+    };
+    let (all, online) = (
+        count(Vec::new()).await?,
+        count(vec![Presence::Online]).await?,
+    );
+    if !(all.missing.is_empty() && online.missing.is_empty()) {
+        return Err(Refused::Unavailable.into());
+    }
+    if site.is_none() && all.tally.count == 0 {
+        return Err(Problem::not_found("site", &name));
+    }
+    let defined = site.into_iter().flat_map(|site| site.zones);
+    let mut zones: BTreeMap<_, _> = defined
+        .map(|zone| {
+            (
+                zone.name.clone(),
+                ZoneCount {
+                    defined: true,
+                    ..zone
+                },
+            )
+        })
+        .collect();
+    for (name, devices) in all.tally.values {
+        let zone = zones.entry(name.clone()).or_default();
+        zone.online = online.tally.values.get(&name).copied().unwrap_or_default();
+        zone.device_count = devices;
+        zone.name = name;
+    }
+    Ok(Json(ZoneCounts {
+        items: zones.into_values().collect(),
+        device_count: all.tally.count,
+        without: all.tally.without,
+    }))
+}

@@ -1,0 +1,61 @@
+//! Numbers of devices by group. Owners know only the groups that devices were put into; those with a query are counted by it.
+
+use futures_util::{StreamExt as _, stream};
+use umbel_actors::{Counted, Filter, Refused};
+use umbel_core::{
+    catalog::Name,
+    query::{Field, Query},
+};
+
+use super::Api;
+
+/// Groups that are counted at once.
+const AT_ONCE: usize = 8;
+
+impl Api {
+    /// How many devices a filter takes, and how many of them have each value of a field.
+    pub(super) async fn tally_now(
+        &self,
+        filter: Filter,
+        by: Option<String>,
+    ) -> Result<Counted, Refused> {
+        let catalog = &self.instruments.catalog;
+        let mut names: Vec<Name> = Vec::new();
+        if by.as_deref().map(Field::parse) == Some(Ok(Field::Group)) {
+            catalog.read(&mut |catalog| {
+                names.extend(catalog.groups_with_query().map(|(name, _)| name.clone()));
+            });
+        }
+        let mut counted = self.router.tally(filter.clone(), by).await?;
+        let Some(mut in_any) = Query::parse("group:*").ok().filter(|_| !names.is_empty()) else {
+            return Ok(counted);
+        };
+        let mut counts = Vec::new();
+        for name in names {
+            let members =
+                Query::parse(&format!("group:\"{name}\"")).and_then(|query| catalog.asked(&query));
+            // A group that cannot be asked for has no members.
+            let Ok(members) = members else { continue };
+            in_any = in_any.or(&members);
+            let count = self.router.tally(filter.clone().among(&members), None);
+            counts.push(async move { (name, count.await) });
+        }
+        let mut counts = stream::iter(counts).buffered(AT_ONCE);
+        while let Some((name, members)) = counts.next().await {
+            let members = members?;
+            counted.missing.extend(members.missing);
+            if members.tally.count > 0 {
+                counted
+                    .tally
+                    .values
+                    .insert(name.to_string(), members.tally.count);
+            }
+        }
+        let grouped = self.router.tally(filter.among(&in_any), None).await?;
+        counted.tally.without = counted.tally.count.saturating_sub(grouped.tally.count);
+        counted.missing.extend(grouped.missing);
+        counted.missing.sort_unstable();
+        counted.missing.dedup();
+        Ok(counted)
+    }
+}

@@ -1,0 +1,186 @@
+//! `umbel ctl enrollments`: the lists that the devices of a site hold.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use serde_json::{Deserializer, value::RawValue};
+use umbel_core::{json::write_value, list_sync::FACES, text};
+
+use super::{
+    Printed,
+    catalog::files,
+    client::{Client, Method, read_json},
+    failure::Failure,
+    list, noted,
+    show::{self, Style},
+};
+
+/// What one request carries, well within what the API takes: bytes, JSON values, and entries.
+const BATCH_BYTES: usize = 192 << 10;
+const BATCH_VALUES: usize = 12_000;
+const BATCH_ENTRIES: usize = 500;
+
+/// Which list, and what to do with it.
+#[derive(Clone, Debug, Args)]
+pub struct EnrollmentArgs {
+    /// Which of the site's lists.
+    #[arg(long, global = true, default_value = FACES)]
+    list: String,
+    #[command(subcommand)]
+    command: EnrollmentCommand,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum EnrollmentCommand {
+    /// List the entries, without what they hold.
+    List {
+        /// The site.
+        site: String,
+    },
+    /// Add or replace the entries of a file. Others stay; the same again changes nothing.
+    Import {
+        /// The site.
+        site: String,
+        /// A JSON array of entries, or one on each line; `-` is standard input.
+        file: PathBuf,
+    },
+    /// Remove an entry.
+    Remove {
+        /// The site.
+        site: String,
+        /// The entry.
+        user_id: String,
+    },
+    /// Show how far each device of a site is.
+    Status {
+        /// The site.
+        site: String,
+    },
+}
+
+pub(super) async fn run(
+    client: &Client,
+    args: EnrollmentArgs,
+    style: Style,
+) -> Result<Printed, Failure> {
+    let query = vec![("list", args.list)];
+    let (site, route, wanted) = match args.command {
+        EnrollmentCommand::Import { site, file } => {
+            return import(client, &site, &query, &file).await;
+        },
+        EnrollmentCommand::Remove { site, user_id } => {
+            let path = ["api", "v1", "sites", &site, "enrollments", &user_id];
+            client
+                .send(Method::DELETE, &path, &query, None, None)
+                .await?;
+            return Ok(noted(format!(
+                "{user_id} is removed; devices drop it with their next sync\n"
+            )));
+        },
+        EnrollmentCommand::List { site } => (
+            site,
+            "enrollments",
+            [
+                ("ID", "user_id"),
+                ("MODEL", "model"),
+                ("VERSION", "sync_version"),
+                ("CHANGED", "changed_at"),
+            ],
+        ),
+        EnrollmentCommand::Status { site } => (
+            site,
+            "enrollment-status",
+            [
+                ("DEVICE", "device_id"),
+                ("STATUS", "status"),
+                ("VERSION", "sync_version"),
+                ("LAST SYNC", "last_sync_at"),
+            ],
+        ),
+    };
+    let all = list(
+        client,
+        &["api", "v1", "sites", &site, route],
+        query,
+        usize::MAX,
+    )
+    .await?;
+    Ok(all.print(style, |all, style| show::members(all, &wanted, style)))
+}
+
+async fn import(
+    client: &Client,
+    site: &str,
+    query: &[(&'static str, String)],
+    file: &Path,
+) -> Result<Printed, Failure> {
+    let (file, bytes) = files::bytes(file)?;
+    let entries = entries(&bytes).map_err(|why| Failure::Usage(format!("{file}: {why}")))?;
+    let path = ["api", "v1", "sites", site, "enrollments"];
+    let (mut rest, mut added, mut replaced) = (entries.as_slice(), 0, 0);
+    while !rest.is_empty() {
+        let (batch, later) = rest.split_at(batch_length(rest));
+        let body = format!(r#"{{"additions":[{}]}}"#, batch.join(","));
+        let changed = client
+            .send(Method::POST, &path, query, Some(body), None)
+            .await;
+        let changed = changed.inspect_err(|_| {
+            let done = entries.len() - rest.len();
+            crate::output::complain(format!(
+                "{file}: the first {done} of {} entries are imported",
+                entries.len()
+            ));
+        })?;
+        added += show::items(&changed, "added").count();
+        replaced += show::items(&changed, "replaced").count();
+        rest = later;
+    }
+    let same = entries.len().saturating_sub(added + replaced);
+    Ok(noted(format!(
+        "{added} added, {replaced} replaced, {same} unchanged\n"
+    )))
+}
+
+/// The entries of a file, each as JSON without blanks.
+fn entries(bytes: &[u8]) -> anyhow::Result<Vec<String>> {
+    let text = text::decode(bytes)?;
+    let entries: Vec<&RawValue> = if text.trim_start().starts_with('[') {
+        serde_json::from_str(&text)?
+    } else {
+        Deserializer::from_str(&text)
+            .into_iter()
+            .collect::<Result<_, _>>()?
+    };
+    anyhow::ensure!(!entries.is_empty(), "there is no entry in it");
+    let mut ids = std::collections::BTreeSet::new();
+    let entries = entries
+        .into_iter()
+        .zip(1..)
+        .map(|(entry, number): (_, usize)| {
+            let entry = read_json(entry.get().as_bytes())?;
+            let id = entry
+                .members()
+                .and_then(|entry| entry.get("user_id")?.text());
+            let id = id
+                .ok_or_else(|| anyhow::anyhow!("entry {number} has no `user_id` that is a text"))?;
+            anyhow::ensure!(
+                ids.insert(id.to_owned()),
+                "entry {number}: {id} stands twice in it"
+            );
+            let mut short = String::new();
+            write_value(&mut short, &entry);
+            Ok(short)
+        });
+    entries.collect()
+}
+
+/// How many of the first entries go together; at least one.
+fn batch_length(entries: &[String]) -> usize {
+    let (mut bytes, mut values) = (0, 0);
+    let fitting = entries.iter().take(BATCH_ENTRIES).take_while(|entry| {
+        bytes += entry.len();
+        values += entry.matches([',', '[', '{', ':']).count();
+        bytes <= BATCH_BYTES && values <= BATCH_VALUES
+    });
+    fitting.count().max(1)
+}

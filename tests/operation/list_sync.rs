@@ -1,0 +1,207 @@
+//! Enrolment sync as devices and people see it.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use umbel_tests::Served;
+
+use super::{
+    configurations::ask,
+    enrolment::{done, doors},
+    registry::{column, get, send, write},
+};
+
+const HQ: &str = "sites/hq/enrollments";
+
+fn face(id: &str) -> Value {
+    json!({"user_id": id, "embedding": vec![0.5; 128], "model": "ArcFace", "display_name": "Anna"})
+}
+
+/// A node with `cam-7` at the site `hq`, where `a` and `b` are enrolled.
+fn site() -> Served {
+    let node = doors();
+    done(&node, "umbel ca --dir ca issue cam-7 --out .");
+    write(&node, "PUT", "devices/cam-7", &json!({"site": "hq"}));
+    write(
+        &node,
+        "POST",
+        HQ,
+        &json!({"additions": [face("a"), face("b")]}),
+    );
+    node
+}
+
+fn sync(node: &Served, query: &str) -> Value {
+    let (status, answer) = ask(
+        node,
+        "cam-7",
+        &format!("/api/v1/enrollments/sync?device_id=cam-7&model=ArcFace&{query}"),
+        "",
+    );
+    assert_eq!(status, 200, "{answer}");
+    answer
+}
+
+/// Version, whether it is full, additions, removals.
+fn gist(answer: &Value) -> Value {
+    json!([
+        answer["sync_version"],
+        answer["full_sync_required"],
+        column(&answer["additions"], "user_id"),
+        answer["removals"]
+    ])
+}
+
+#[test]
+fn a_device_gets_what_it_lacks_however_often_it_asks() {
+    let node = site();
+    let status = || get(&node, "devices/cam-7/enrollment-status");
+    assert_eq!(status()["status"], "never");
+    let first = sync(&node, "since_version=0&force_full=false");
+    assert_eq!(gist(&first), json!([2, false, ["a", "b"], []]));
+    assert_eq!(
+        (
+            &first["additions"][0]["dim"],
+            first["additions"][0].get("display_name")
+        ),
+        (&json!(128), None)
+    );
+    assert_eq!(
+        [(); 2].map(|()| send(&node, "PUT", &format!("{HQ}/c"), &face("c")).0),
+        [201, 200]
+    );
+    done(&node, "umbel ctl enrollments remove hq a");
+    assert_eq!(status()["pending_removals"], json!(["a"]));
+    assert!(done(&node, "umbel ctl enrollments status hq").contains("pending"));
+    for _ in 0..2 {
+        assert_eq!(
+            gist(&sync(&node, "since_version=2")),
+            json!([4, false, ["c"], ["a"]])
+        );
+    }
+    assert_eq!(status()["status"], "synced");
+    assert_eq!(column(&status()["sync_history"], "version"), json!([4, 2]));
+
+    let full = sync(&node, "since_version=4&force_full=true");
+    assert_eq!(gist(&full), json!([4, true, ["b", "c"], []]));
+    let embedding = full["additions"][0]["embedding"].as_str().unwrap();
+    let own = format!(
+        r"for id in b c; do printf '%s\0' $id; echo {embedding} | base64 -d | openssl sha256 -binary; done | sha256sum"
+    );
+    assert_eq!(
+        full["checksum"],
+        format!("sha256:{}", &done(&node, &own)[..64])
+    );
+
+    let json = [("content-type", "application/json")];
+    let published = node.http(
+        "POST",
+        "/data/enrollment/publish",
+        &json,
+        br#"{"employee_id":"b"}"#,
+    );
+    assert_eq!(published.json()["data"]["devices_notified"], 1);
+    assert_eq!(
+        get(&node, "devices/cam-7/shadows/enrollment-faces")["delta"],
+        json!({"sync_version": 5})
+    );
+    assert_eq!(
+        gist(&sync(&node, "since_version=4")),
+        json!([5, false, ["b"], []])
+    );
+    assert_eq!(
+        send(
+            &node,
+            "POST",
+            "enrollments/publish",
+            &json!({"employee_id": "a"})
+        )
+        .0,
+        404
+    );
+    let log = done(&node, "umbel ctl audit -o json");
+    assert!(log.contains("enrollment") && !log.contains("Anna"), "{log}");
+}
+
+#[test]
+fn a_device_that_is_moved_gets_the_whole_imported_list_of_its_new_site() {
+    let node = site();
+    sync(&node, "since_version=0");
+    let lines: Vec<_> = (0..150)
+        .map(|n| face(&format!("Zoë {n}")).to_string())
+        .collect();
+    let text = format!("\u{feff}{}", lines.join("\r\n"));
+    let saved: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(node.folder().join("faces.jsonl"), saved).unwrap();
+    for outcome in ["150 added", "150 unchanged"] {
+        assert!(done(&node, "umbel ctl enrollments import lab faces.jsonl 2>&1").contains(outcome));
+    }
+    write(
+        &node,
+        "PATCH",
+        "devices/cam-7",
+        &json!({"site": "lab", "attributes": {"dev-mode": "true"}}),
+    );
+    // The first answer may have been lost.
+    for _ in 0..2 {
+        let answer = sync(&node, "since_version=2");
+        assert_eq!(answer["full_sync_required"], true);
+        assert_eq!(
+            column(&answer["additions"], "display_name"),
+            json!(vec!["Anna"; 150])
+        );
+    }
+    assert_eq!(
+        gist(&sync(&node, "since_version=150")),
+        json!([150, false, [], []])
+    );
+    write(
+        &node,
+        "PUT",
+        "sites/lab/enrollments/B-UM-1?list=plates",
+        &json!({"data": {"gate": 2}}),
+    );
+    assert_eq!(
+        sync(&node, "list=plates")["additions"],
+        json!([{"user_id": "B-UM-1", "data": {"gate": 2}}])
+    );
+}
+
+#[test]
+fn bad_entries_stay_out_and_lists_open_only_to_those_with_the_right() {
+    let node = site();
+    for (member, value) in [
+        ("embedding", json!([1, 2])),
+        ("embedding", json!("no base64!")),
+        ("embedding", json!(vec![1e300; 128])),
+        ("dim", json!(512)),
+        ("model", Value::Null),
+        ("user_id", json!("")),
+    ] {
+        let mut bad = face("y");
+        bad[member] = value;
+        let (_, refused) = send(&node, "POST", HQ, &json!({"additions": [face("x"), bad]}));
+        assert_eq!(
+            refused["errors"][0]["pointer"],
+            format!("#/additions/1/{member}")
+        );
+    }
+    assert_eq!(get(&node, HQ)["total_enrolled"], 2);
+    for path in ["enrollments/sync?device_id=cam-8", HQ] {
+        assert_eq!(ask(&node, "cam-7", &format!("/api/v1/{path}"), "").0, 403);
+    }
+    for (name, rights, statuses) in [
+        ("viewer", "viewer", "403 403"),
+        ("other", "operator --devices site:lab", "403 404"),
+        ("one", "operator --devices id:cam-7", "403 200"),
+        ("here", "operator --devices site:hq", "200 200"),
+    ] {
+        let line = format!(
+            "token=$(umbel token create {name} --user admin --role {rights})
+             for path in {HQ}/a enrollments/sync; do
+               curl -sS --cacert ca/ca.pem --oauth2-bearer $token -H 'X-Device-ID: cam-7' -o /dev/null -w '%{{http_code}} ' $API/api/v1/$path
+             done"
+        );
+        assert_eq!(done(&node, &line).trim(), statuses, "{name}");
+    }
+}
