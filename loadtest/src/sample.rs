@@ -1,6 +1,6 @@
 //! Latencies of one kind, measured by many tasks.
 
-use std::{sync::Mutex, time::Duration};
+use std::{fmt, sync::Mutex, time::Duration};
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
@@ -22,6 +22,21 @@ pub(crate) struct Summary {
     pub p99_ms: f64,
     /// Largest.
     pub(crate) max_ms: f64,
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            count,
+            p50_ms,
+            p99_ms,
+            max_ms,
+        } = self;
+        write!(
+            f,
+            "p50 {p50_ms:.2} ms, p99 {p99_ms:.2} ms, longest of {count} {max_ms:.2} ms"
+        )
+    }
 }
 
 impl Latencies {

@@ -18,13 +18,17 @@ use std::{
 use anyhow::Result;
 use clap::Args;
 use rand::{Rng, seq::IndexedRandom};
-use rumqttc::mqttbytes::{QoS, v4::LastWill};
+use rumqttc::mqttbytes::{
+    QoS,
+    v4::{LastWill, Packet},
+};
 use serde::{Deserialize, Serialize};
 use tokio::{
     task::{JoinSet, spawn_blocking},
     time::{Instant, sleep, sleep_until},
 };
 
+use super::configure::report;
 use crate::{
     backoff::Backoff,
     client::{Client, Target},
@@ -59,6 +63,9 @@ pub(crate) struct DevicesArgs {
     /// Second part of the source addresses: 127.here.x.y.
     #[arg(long)]
     source: u8,
+    /// They take their configuration, and report it.
+    #[arg(long)]
+    follow: bool,
 }
 
 /// How it stands.
@@ -187,7 +194,14 @@ impl Fleet {
         let source = SocketAddr::from((Ipv4Addr::new(127, self.args.source, high, low), 0));
         let keep_alive = Duration::from_secs(self.args.keep_alive);
         let will = LastWill::new(format!("{WILLS}/{id}"), "gone", QoS::AtLeastOnce, false);
-        Client::connect_with_will(&target, source, &id, keep_alive, Some(will)).await
+        let mut client =
+            Client::connect_with_will(&target, source, &id, keep_alive, Some(will)).await?;
+        if self.args.follow {
+            client
+                .subscribe(&format!("$aws/things/{id}/shadow/name/config/update/delta"))
+                .await?;
+        }
+        Ok(client)
     }
 
     /// Until the connection is lost; why it was.
@@ -196,7 +210,10 @@ impl Fleet {
         let mut next = Instant::now() + every.mul_f64(rand::rng().random_range(0.5..1.0));
         loop {
             let done = tokio::select! {
-                packet = client.next() => packet.map(drop),
+                packet = client.next() => match packet {
+                    Ok(Packet::Publish(delta)) => report(&mut client, &delta).await,
+                    other => other.map(drop),
+                },
                 () = sleep_until(next) => {
                     next += every;
                     client.ping().await

@@ -2,9 +2,12 @@
 //!
 //! Everything is seen from outside: ports, `/proc`, `/metrics`. Nodes are started with their defaults.
 
+mod api;
+mod configure;
 mod cross;
 mod devices;
 mod idle;
+mod index;
 pub(crate) mod nodes;
 mod reconnect;
 mod write;
@@ -30,7 +33,11 @@ pub(crate) enum Verb {
     Cross(cross::CrossArgs),
     /// A node is killed, and its devices come back to the others.
     Reconnect(reconnect::ReconnectArgs),
-    /// The devices of one node, played by a process of their own (used by `reconnect`).
+    /// A registry of many devices: memory of the index, lists, counts, and the time to start.
+    Index(index::IndexArgs),
+    /// A configuration reaches connected devices and comes back reported.
+    Configure(configure::ConfigureArgs),
+    /// The devices of one node, played by a process of their own (used by `reconnect` and `configure`).
     #[command(hide = true)]
     Devices(devices::DevicesArgs),
 }
@@ -56,6 +63,8 @@ pub(crate) async fn run(verb: Verb) -> Result<()> {
         Verb::Write(args) => write::run(args).await,
         Verb::Cross(args) => cross::run(args).await,
         Verb::Reconnect(args) => reconnect::run(args).await,
+        Verb::Index(args) => index::run(args).await,
+        Verb::Configure(args) => configure::run(args).await,
         Verb::Devices(args) => devices::run(args).await,
     }
 }

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs,
+    net::SocketAddr,
     path::Path,
     time::{Duration, Instant},
 };
@@ -32,7 +33,7 @@ pub(crate) struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    fn launcher(&self, n: usize, links: &[String]) -> Result<Launcher> {
+    fn launcher(&self, n: usize, links: &[String], settings: &str) -> Result<Launcher> {
         let folder = self.folder.join(format!("node-{n}"));
         fs::create_dir(&folder)?;
         let link = links.get(n).context("no such node")?;
@@ -51,7 +52,7 @@ impl Plan<'_> {
         } else {
             "roles = [\"gateway\"]\n"
         };
-        let launcher = Launcher::new(self.umbel, &folder, &(config.config() + roles))?;
+        let launcher = Launcher::new(self.umbel, &folder, &(config.config() + roles + settings))?;
         if !crowd::is_one(self.gateways) {
             return Ok(launcher);
         }
@@ -76,6 +77,11 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// Makes a cluster and waits until it serves with all its copies.
     pub(crate) async fn start(plan: &Plan<'_>) -> Result<Self> {
+        Self::start_with(plan, "").await
+    }
+
+    /// The same, with more tables in the configuration of the nodes that keep shards.
+    pub(crate) async fn start_with(plan: &Plan<'_>, settings: &str) -> Result<Self> {
         let all = plan.nodes + plan.gateways;
         let links = (0..all).map(|_| link_address(None));
         let links: Vec<String> = links.collect::<Result<_>>()?;
@@ -84,7 +90,7 @@ impl Nodes {
             shards: plan.shards,
         };
         for n in 0..plan.nodes {
-            let launcher = plan.launcher(n, &links)?;
+            let launcher = plan.launcher(n, &links, settings)?;
             match this.nodes.first().zip(links.first()) {
                 None => launcher.init()?,
                 Some((first, seed)) => {
@@ -107,7 +113,7 @@ impl Nodes {
     /// They start side by side, since there may be dozens.
     async fn add_gateways(&mut self, plan: &Plan<'_>, links: &[String]) -> Result<()> {
         for n in plan.nodes..plan.nodes + plan.gateways {
-            let launcher = plan.launcher(n, links)?;
+            let launcher = plan.launcher(n, links, "")?;
             let token = launcher.token(self.node(0)?.at("http")?)?;
             let seed = links.first().context("no first node")?;
             let began = Instant::now();
@@ -257,6 +263,26 @@ impl Nodes {
     /// How many nodes there are.
     pub(crate) const fn count(&self) -> usize {
         self.nodes.len()
+    }
+
+    /// Where a node has its API.
+    pub(crate) fn api(&self, n: usize) -> Result<SocketAddr> {
+        self.node(n)?.at("http")
+    }
+
+    /// Kills all nodes at once and starts them on their data; when they were started.
+    pub(crate) fn restart(&mut self, plan: &Plan<'_>) -> Result<Instant> {
+        self.nodes.iter_mut().try_for_each(Process::kill)?;
+        let began = Instant::now();
+        for (n, node) in self.nodes.iter_mut().enumerate() {
+            let folder = plan.folder.join(format!("node-{n}"));
+            let config = fs::read_to_string(folder.join("umbel.toml"))?;
+            *node = Launcher::new(plan.umbel, &folder, &config)?.spawn()?;
+        }
+        for node in &mut self.nodes {
+            ensure!(node.listens()?, "a node has ended");
+        }
+        Ok(began)
     }
 
     /// Where a node takes MQTT connections.

@@ -247,7 +247,7 @@ fn since(report: &Report, devices: usize, share: f64) -> Option<u64> {
     back.get(due.checked_sub(1)?).copied()
 }
 
-async fn states(fleets: &mut [Process]) -> Result<Vec<State>> {
+pub(super) async fn states(fleets: &mut [Process]) -> Result<Vec<State>> {
     let mut states = Vec::new();
     for fleet in fleets {
         states.push(fleet.ask("state").await?);
@@ -354,7 +354,7 @@ async fn listen(mut client: Client, heard: Arc<Mutex<Heard>>) -> Result<()> {
 }
 
 /// A process that plays the devices of one node.
-struct Process {
+pub(super) struct Process {
     child: Child,
     questions: ChildStdin,
     answers: Lines<BufReader<ChildStdout>>,
@@ -366,15 +366,28 @@ impl Process {
             .filter(|other| *other != n)
             .map(|other| Ok(nodes.target(other)?.address.to_string()))
             .collect::<Result<_>>()?;
+        let arguments = [
+            format!("--others={}", others.join(",")),
+            format!("--connect-rate={}", args.connect_rate),
+            format!("--keep-alive={}", args.keep_alive),
+        ];
+        Self::spawn(nodes, n, args.devices, &arguments)
+    }
+
+    /// Plays so many devices at a node.
+    pub(super) fn spawn(
+        nodes: &Nodes,
+        n: usize,
+        devices: usize,
+        arguments: &[String],
+    ) -> Result<Self> {
         let mut child = Command::new(env::current_exe()?)
             .args(["cluster", "devices"])
             .args(["--server", &nodes.target(n)?.address.to_string()])
-            .args(["--others", &others.join(",")])
-            .args(["--devices", &args.devices.to_string()])
+            .args(["--devices", &devices.to_string()])
             .args(["--prefix", &format!("device-{n}-")])
-            .args(["--connect-rate", &args.connect_rate.to_string()])
-            .args(["--keep-alive", &args.keep_alive.to_string()])
             .args(["--source", &(10 + n).to_string()])
+            .args(arguments)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true)
@@ -398,7 +411,7 @@ impl Process {
     }
 
     /// Waits until so many are connected.
-    async fn until(&mut self, open: u64, within: Duration) -> Result<()> {
+    pub(super) async fn until(&mut self, open: u64, within: Duration) -> Result<()> {
         let began = Instant::now();
         loop {
             let state: State = self.ask("state").await?;

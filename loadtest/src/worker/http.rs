@@ -28,7 +28,7 @@ pub(super) fn write_post(out: &mut Vec<u8>, host: &str, path: &str, subject: &st
 }
 
 /// Reads an answer and says how long it is; `None` if there is less than one. Whatever is no success is an error.
-pub(super) fn read(bytes: &[u8]) -> Result<Option<usize>> {
+pub(crate) fn read(bytes: &[u8]) -> Result<Option<usize>> {
     let mut headers = [EMPTY_HEADER; HEADERS_MAX];
     let mut response = Response::new(&mut headers);
     let Status::Complete(head) = response.parse(bytes)? else {

@@ -21,7 +21,7 @@ mod connect;
 mod desired;
 mod hear;
 mod heartbeats;
-mod http;
+pub(crate) mod http;
 mod names;
 mod pace;
 mod packet;

@@ -1,0 +1,101 @@
+//! Requests to the API of a node over one connection that stays open: a million of them would use up the ports otherwise.
+
+use std::{net::SocketAddr, time::Duration};
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{client::PATIENCE, worker::http};
+
+/// Before a request that was refused is sent again.
+const AGAIN: Duration = Duration::from_millis(100);
+
+/// The API of one node.
+pub(super) struct Api {
+    server: SocketAddr,
+    stream: Option<TcpStream>,
+}
+
+impl Api {
+    pub(super) const fn new(server: SocketAddr) -> Self {
+        Self {
+            server,
+            stream: None,
+        }
+    }
+
+    /// The body of the answer to a request below `/api/v1/`. One that fails is sent again for a while, which counts as its time.
+    pub(super) async fn send(&mut self, method: &str, path: &str, body: &str) -> Result<Vec<u8>> {
+        let request = format!(
+            "{method} /api/v1/{path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n\
+             Content-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        let began = Instant::now();
+        loop {
+            let answer = timeout(PATIENCE, self.exchange(&request)).await;
+            match answer.context("no answer").flatten() {
+                Err(_) if began.elapsed() < PATIENCE => sleep(AGAIN).await,
+                answer => return answer.with_context(|| format!("{method} {path}")),
+            }
+        }
+    }
+
+    /// How many devices a query wants; `+` stands for a blank.
+    pub(super) async fn count(&mut self, query: &str) -> Result<usize> {
+        let answer: Value = serde_json::from_slice(
+            &self
+                .send("GET", &format!("devices/count?q={query}"), "")
+                .await?,
+        )?;
+        Ok(answer
+            .get("count")
+            .and_then(Value::as_u64)
+            .context("no count")?
+            .try_into()?)
+    }
+
+    /// Asks so often until a query wants so many devices. Gives up when their number has not changed for two minutes.
+    pub(super) async fn until(
+        &mut self,
+        query: &str,
+        devices: usize,
+        every: Duration,
+    ) -> Result<()> {
+        let (mut last, mut since) = (0, Instant::now());
+        loop {
+            let now = self.count(query).await?;
+            if now == devices {
+                return Ok(());
+            }
+            if now != last {
+                (last, since) = (now, Instant::now());
+            }
+            ensure!(
+                since.elapsed() < 4 * PATIENCE,
+                "{query}: {now} devices, and not {devices}"
+            );
+            sleep(every).await;
+        }
+    }
+
+    async fn exchange(&mut self, request: &str) -> Result<Vec<u8>> {
+        let mut stream = match self.stream.take() {
+            Some(stream) => stream,
+            None => TcpStream::connect(self.server).await?,
+        };
+        stream.write_all(request.as_bytes()).await?;
+        let mut answer = Vec::with_capacity(4 << 10);
+        while http::read(&answer)?.is_none() {
+            ensure!(stream.read_buf(&mut answer).await? > 0, "the node hung up");
+        }
+        self.stream = Some(stream);
+        let head = answer.windows(4).position(|end| end == b"\r\n\r\n");
+        Ok(answer.split_off(head.context("no head")? + 4))
+    }
+}

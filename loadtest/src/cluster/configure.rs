@@ -1,0 +1,217 @@
+//! A new version of a configuration reaches connected devices and comes back reported, without a rate limit. Beside them others
+//! send heartbeats, before and meanwhile.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    num::NonZeroUsize,
+    time::Duration,
+};
+
+use anyhow::Result;
+use clap::Args;
+use rumqttc::mqttbytes::{
+    QoS,
+    v4::{Packet, Publish},
+};
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    Common, Folder,
+    api::Api,
+    conclude, load,
+    nodes::{Nodes, Plan},
+    reconnect::{Process, states},
+};
+use crate::{
+    client::{Client, PATIENCE},
+    limits,
+    sample::{Latencies, Summary},
+};
+
+const NODES: usize = 3;
+/// Connections of one process: it may open 20,000 files. More devices get gateways.
+const EACH_MAX: usize = 17_000;
+/// Between the answer to one heartbeat and the next.
+const BEAT_EVERY: Duration = Duration::from_millis(10);
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// `umbel-loadtest cluster configure`
+#[derive(Args)]
+pub(crate) struct ConfigureArgs {
+    /// Connected devices in all.
+    #[arg(long, default_value = "100000")]
+    devices: NonZeroUsize,
+    /// Shards.
+    #[arg(long, default_value_t = 64)]
+    shards: u16,
+    /// Connections opened each second, in all.
+    #[arg(long, default_value = "2000")]
+    connect_rate: NonZeroUsize,
+    /// `configurations.devices_per_second` of each node; 0 is no limit.
+    #[arg(long, default_value_t = 0)]
+    devices_per_second: u32,
+    /// How long heartbeats are timed before anything changes.
+    #[arg(long, default_value_t = 10)]
+    rest_seconds: u64,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Serialize)]
+struct Configured {
+    devices: usize,
+    at_rest: Heartbeats,
+    /// The first version makes the shadows, the second changes them.
+    versions: Vec<Followed>,
+    connections_lost: u64,
+}
+
+#[derive(Serialize)]
+struct Followed {
+    seconds: f64,
+    a_second: f64,
+    meanwhile: Heartbeats,
+}
+
+#[derive(Serialize)]
+struct Heartbeats {
+    mqtt: Summary,
+    http: Summary,
+}
+
+/// Measures and prints.
+pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
+    let (folder, before, devices) = (Folder::new(&args.common)?, load()?, args.devices.get());
+    let processes = devices.div_ceil(EACH_MAX).max(NODES);
+    limits::check(devices, devices.div_ceil(processes))?;
+    let gateways = if processes > NODES { processes } else { 0 };
+    let plan = Plan {
+        umbel: &args.common.umbel,
+        folder: &folder.part("configure")?,
+        nodes: NODES,
+        gateways,
+        shards: args.shards,
+    };
+    let settings = format!(
+        "[configurations]\ndevices_per_second = {}\n",
+        args.devices_per_second
+    );
+    let nodes = Nodes::start_with(&plan, &settings).await?;
+    let mut fleets = connect(&nodes, processes, &args).await?;
+    println!("{devices} devices are connected; at rest");
+    let rest = async {
+        sleep(Duration::from_secs(args.rest_seconds)).await;
+        Ok(())
+    };
+    let at_rest = beside(&nodes, rest).await?.1;
+    let (mut api, mut versions) = (Api::new(nodes.api(0)?), Vec::new());
+    for minor in 0..2 {
+        let version = format!("v1.{minor}");
+        let body = json!({"interval": 30 + minor, "recognition": {"threshold": 0.85, "liveness": minor > 0}});
+        let definition = json!({"spec": {"versions": {&version: body}}}).to_string();
+        println!("{version}");
+        let followed = async {
+            api.send("PUT", "configurations/all", &definition).await?;
+            api.until(&format!("config_version:{version}"), devices, LOOK_EVERY)
+                .await
+        };
+        let (seconds, meanwhile) = beside(&nodes, followed).await?;
+        let a_second = devices as f64 / seconds;
+        println!("  all have reported it after {seconds:.1} s: {a_second:.0} devices/s");
+        versions.push(Followed {
+            seconds,
+            a_second,
+            meanwhile,
+        });
+    }
+    let connections_lost = states(&mut fleets)
+        .await?
+        .iter()
+        .map(|state| state.lost)
+        .sum();
+    println!("{connections_lost} connections were lost");
+    nodes.end()?;
+    conclude(
+        &args.common,
+        before,
+        Configured {
+            devices,
+            at_rest,
+            versions,
+            connections_lost,
+        },
+    )
+}
+
+/// Spreads the devices over the last nodes.
+async fn connect(nodes: &Nodes, processes: usize, args: &ConfigureArgs) -> Result<Vec<Process>> {
+    let (devices, rate) = (args.devices.get(), args.connect_rate.get() as f64);
+    let share = |n: usize| (n..devices).step_by(processes).len();
+    let arguments = [
+        format!("--connect-rate={}", rate / processes as f64),
+        "--keep-alive=300".to_owned(),
+        "--follow".to_owned(),
+    ];
+    let fleets =
+        (0..processes).map(|n| Process::spawn(nodes, nodes.count() - 1 - n, share(n), &arguments));
+    let mut fleets: Vec<_> = fleets.collect::<Result<_>>()?;
+    let patience = Duration::from_secs_f64(devices as f64 / rate) * 4 + PATIENCE;
+    for (n, fleet) in fleets.iter_mut().enumerate() {
+        fleet.until(share(n) as u64, patience).await?;
+    }
+    Ok(fleets)
+}
+
+/// The seconds that something takes, and the heartbeats of other devices meanwhile.
+async fn beside(
+    nodes: &Nodes,
+    work: impl Future<Output = Result<()>>,
+) -> Result<(f64, Heartbeats)> {
+    let last = nodes.count() - 1;
+    let source = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let client = Client::connect(&nodes.target(last)?, source, "bystander", 2 * PATIENCE).await?;
+    let mut api = Api::new(nodes.api(last)?);
+    // The first one is a commit.
+    api.send("POST", "devices/poller/heartbeat", "{}").await?;
+    let (mqtt, http, began) = (Latencies::new(), Latencies::new(), Instant::now());
+    tokio::select! {
+        done = work => done?,
+        failed = beat((client, &mqtt), (api, &http)) => failed?,
+    }
+    let (mqtt, http) = (mqtt.summary(), http.summary());
+    println!("  PINGREQ of another device: {mqtt}\n  heartbeat over HTTP: {http}");
+    Ok((began.elapsed().as_secs_f64(), Heartbeats { mqtt, http }))
+}
+
+async fn beat(
+    (mut client, mqtt): (Client, &Latencies),
+    (mut api, http): (Api, &Latencies),
+) -> Result<()> {
+    loop {
+        let began = Instant::now();
+        client.ping().await?;
+        while timeout(PATIENCE, client.next()).await?? != Packet::PingResp {}
+        mqtt.record(began.elapsed());
+        let began = Instant::now();
+        api.send("POST", "devices/poller/heartbeat", "{}").await?;
+        http.record(began.elapsed());
+        sleep(BEAT_EVERY).await;
+    }
+}
+
+/// What a device does with a delta: it reports that it is so.
+pub(super) async fn report(client: &mut Client, delta: &Publish) -> Result<()> {
+    if delta.qos != QoS::AtMostOnce {
+        client.acknowledge(delta.pkid).await?;
+    }
+    if let Some(topic) = delta.topic.strip_suffix("/delta") {
+        let delta: Value = serde_json::from_slice(&delta.payload)?;
+        let reported = json!({"state": {"reported": delta.get("state")}}).to_string();
+        client
+            .publish(topic, QoS::AtLeastOnce, reported.as_bytes())
+            .await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,198 @@
+//! A registry of many devices on three nodes: what its index costs, how fast it answers, and how long it takes to come back.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::{task::JoinSet, time::sleep};
+
+use super::{
+    Common, Folder,
+    api::Api,
+    conclude, load,
+    nodes::{Nodes, Plan},
+};
+use crate::sample::{Latencies, Summary};
+
+const NODES: usize = 3;
+/// Devices that are registered at a time.
+const AT_ONCE: usize = 384;
+/// Values of the attributes. They have no common factor, so that every combination is there.
+const SITES: usize = 101;
+const TYPES: usize = 5;
+const PAGE: usize = 100;
+
+/// `umbel-loadtest cluster index`
+#[derive(Args)]
+pub(crate) struct IndexArgs {
+    /// Devices in all, each with an id of 20 bytes and five attributes.
+    #[arg(long, default_value = "1000000")]
+    devices: std::num::NonZeroUsize,
+    /// Shards.
+    #[arg(long, default_value_t = 64)]
+    shards: u16,
+    /// Requests of each kind that are timed, one after the other.
+    #[arg(long, default_value_t = 500)]
+    requests: usize,
+    /// Rest after the devices are registered, so that their snapshots are not measured.
+    #[arg(long, default_value_t = 15)]
+    rest_seconds: u64,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Serialize)]
+struct Indexed {
+    devices: usize,
+    /// As the nodes count them: without the ids, which their tables of devices hold anyway.
+    index_bytes_each: f64,
+    latencies: BTreeMap<&'static str, Summary>,
+    /// From the start of all nodes, after they were killed, until every device is counted again.
+    start_seconds: f64,
+}
+
+/// Measures and prints.
+pub(super) async fn run(args: IndexArgs) -> Result<()> {
+    let (folder, before, devices) = (Folder::new(&args.common)?, load()?, args.devices.get());
+    let plan = Plan {
+        umbel: &args.common.umbel,
+        folder: &folder.part("index")?,
+        nodes: NODES,
+        gateways: 0,
+        shards: args.shards,
+    };
+    let mut nodes = Nodes::start(&plan).await?;
+    register(&nodes, devices).await?;
+    sleep(Duration::from_secs(args.rest_seconds)).await;
+    let index_bytes_each = nodes.counter("umbel_fleet_index_bytes").await? / devices as f64;
+    let resident: Vec<_> = nodes
+        .usage()?
+        .iter()
+        .map(|usage| usage.resident >> 20)
+        .collect();
+    println!(
+        "index: {index_bytes_each:.0} bytes a device, without its id; the nodes have {resident:?} MiB"
+    );
+    let latencies = ask(&nodes, devices, args.requests).await?;
+    for (what, latency) in &latencies {
+        println!("{what}: {latency}");
+    }
+    let began = nodes.restart(&plan)?;
+    Api::new(nodes.api(0)?)
+        .until("*", devices, Duration::from_millis(100))
+        .await?;
+    let start_seconds = began.elapsed().as_secs_f64();
+    println!(
+        "all nodes killed and started at once: every device is found again after {start_seconds:.1} s"
+    );
+    nodes.end()?;
+    conclude(
+        &args.common,
+        before,
+        Indexed {
+            devices,
+            index_bytes_each,
+            latencies,
+            start_seconds,
+        },
+    )
+}
+
+fn path(n: usize) -> String {
+    format!("devices/device-{n:013}")
+}
+
+async fn register(nodes: &Nodes, devices: usize) -> Result<()> {
+    let (mut tasks, began) = (JoinSet::new(), Instant::now());
+    for first in 0..AT_ONCE {
+        let mut api = Api::new(nodes.api(first % NODES)?);
+        tasks.spawn(async move {
+            for n in (first..devices).step_by(AT_ONCE) {
+                let said = json!({
+                    "type": format!("type-{}", n % TYPES),
+                    "site": format!("site-{}", n % SITES),
+                    "region": format!("region-{}", n % SITES % 8),
+                    "attributes": {"model": format!("x{}", 200 + n % 23), "batch": (n % 14).to_string()},
+                });
+                api.send("PUT", &path(n), &said.to_string()).await?;
+                if n > 0 && n.is_multiple_of(100_000) {
+                    println!("about {n} registered after {:.0?}", began.elapsed());
+                }
+            }
+            anyhow::Ok(())
+        });
+    }
+    while let Some(done) = tasks.join_next().await {
+        done??;
+    }
+    println!("{devices} devices registered in {:.1?}", began.elapsed());
+    Ok(())
+}
+
+/// Times each kind of request, and compares each answer with what was registered.
+async fn ask(
+    nodes: &Nodes,
+    devices: usize,
+    requests: usize,
+) -> Result<BTreeMap<&'static str, Summary>> {
+    let (mut api, mut other) = (Api::new(nodes.api(0)?), Api::new(nodes.api(1)?));
+    let [pages, counts, sites, changes] = [(); 4].map(|()| Latencies::new());
+    for round in 0..requests {
+        let query = format!(
+            "site:site-{}+type:type-{}+state:never",
+            round % SITES,
+            round % TYPES
+        );
+        let wanted = (round % (SITES * TYPES)..devices)
+            .step_by(SITES * TYPES)
+            .len();
+        for (latencies, path, wanted) in [
+            (
+                &pages,
+                format!("devices?limit={PAGE}&q={query}"),
+                wanted.min(PAGE),
+            ),
+            (&counts, format!("devices/count?q={query}"), wanted),
+            (&sites, "devices/counts?by=site".to_owned(), devices),
+        ] {
+            let began = Instant::now();
+            let answer = api.send("GET", &path, "").await?;
+            latencies.record(began.elapsed());
+            let answer: Value = serde_json::from_slice(&answer)?;
+            let listed = || Some(answer.get("items")?.as_array()?.len() as u64);
+            let found = answer
+                .get("count")
+                .and_then(Value::as_u64)
+                .or_else(listed)
+                .context("no devices")?;
+            ensure!(
+                found == wanted as u64,
+                "{path}: {found} devices, and not {wanted}"
+            );
+        }
+        let (change, began) = (
+            json!({"tags": {"round": round.to_string()}}),
+            Instant::now(),
+        );
+        api.send("PATCH", &path(round % devices), &change.to_string())
+            .await?;
+        other
+            .until(&format!("tags.round:{round}"), 1, Duration::from_millis(1))
+            .await?;
+        changes.record(began.elapsed());
+    }
+    let all = [
+        ("filtered page", pages),
+        ("filtered count", counts),
+        ("counts by site", sites),
+        ("change visible", changes),
+    ];
+    Ok(all
+        .map(|(what, latencies)| (what, latencies.summary()))
+        .into())
+}

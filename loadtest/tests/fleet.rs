@@ -1,0 +1,33 @@
+//! `umbel-loadtest cluster index` and `cluster configure`, a little of each. Both fail by themselves on a wrong count.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use std::{path::Path, process::Command};
+
+use serde_json::Value;
+
+fn measured(verb: &[&str]) -> Value {
+    let program = Path::new(env!("CARGO_BIN_EXE_umbel-loadtest"));
+    let report = tempfile::NamedTempFile::new().unwrap();
+    let mut command = Command::new(program);
+    command
+        .arg("cluster")
+        .args(verb)
+        .args(["--devices=40", "--shards=3", "--rest-seconds=0"]);
+    command.arg("--umbel").arg(program.with_file_name("umbel"));
+    let output = command.arg("--json").arg(report.path()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    serde_json::from_reader(report).unwrap()
+}
+
+#[test]
+fn every_registered_device_is_found_also_after_a_restart() {
+    let report = measured(&["index", "--requests=5"]);
+    assert_eq!(report["result"]["latencies"]["change visible"]["count"], 5);
+    assert!(report["result"]["start_seconds"].as_f64() > Some(0.0));
+}
+
+#[test]
+fn every_connected_device_reports_both_versions() {
+    let report = measured(&["configure"]);
+    assert!(report["result"]["versions"][1]["a_second"].as_f64() > Some(0.0));
+}
