@@ -19,6 +19,7 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// A drain that takes longer is looked at by hand: nothing is lost when the command ends.
 const DRAIN_MAX: Duration = Duration::from_hours(1);
 
+#[expect(clippy::too_many_lines, reason = "a table: it names every command")]
 pub(super) async fn run(
     client: &Client,
     command: Command,

@@ -122,6 +122,10 @@ async fn execute(args: &CtlArgs, style: Style) -> Result<Printed, Failure> {
     ask(&Client::of(said)?, args.command.clone(), style).await
 }
 
+#[expect(
+    clippy::cognitive_complexity,
+    reason = "a table: one arm for each command"
+)]
 async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed, Failure> {
     match command {
         // They need no server, or another one.
