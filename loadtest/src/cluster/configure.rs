@@ -35,6 +35,9 @@ const NODES: usize = 3;
 const EACH_MAX: usize = 17_000;
 /// Between the answer to one heartbeat and the next.
 const BEAT_EVERY: Duration = Duration::from_millis(10);
+/// An update after which a shadow publishes its delta, if it has one.
+const NO_CHANGE: &[u8] = br#"{"state":{"reported":{}}}"#;
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// `umbel-loadtest cluster configure`
@@ -201,10 +204,26 @@ async fn beat(
     }
 }
 
-/// What a device does with a delta: it reports that it is so.
+/// Has a device hear of its configuration. One that was away may have missed a delta, or lost its report.
+pub(super) async fn follow(client: &mut Client, id: &str, was_away: bool) -> Result<()> {
+    let update = format!("$aws/things/{id}/shadow/name/config/update");
+    for answer in ["rejected", "delta"] {
+        client.subscribe(&format!("{update}/{answer}")).await?;
+    }
+    if was_away {
+        client.publish(&update, QoS::AtLeastOnce, NO_CHANGE).await?;
+    }
+    Ok(())
+}
+
+/// What a device does with a delta: it reports that it is so. After a rejection it asks for the delta again.
 pub(super) async fn report(client: &mut Client, delta: &Publish) -> Result<()> {
     if delta.qos != QoS::AtMostOnce {
         client.acknowledge(delta.pkid).await?;
+    }
+    if let Some(topic) = delta.topic.strip_suffix("/rejected") {
+        sleep(RETRY_AFTER).await;
+        client.publish(topic, QoS::AtLeastOnce, NO_CHANGE).await?;
     }
     if let Some(topic) = delta.topic.strip_suffix("/delta") {
         let delta: Value = serde_json::from_slice(&delta.payload)?;

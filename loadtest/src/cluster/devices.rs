@@ -28,7 +28,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::configure::report;
+use super::configure::{follow, report};
 use crate::{
     backoff::Backoff,
     client::{Client, Target},
@@ -159,7 +159,7 @@ impl Fleet {
         let mut backoff = Backoff::new();
         let (mut server, mut was_lost) = (self.args.server, false);
         loop {
-            match self.connect(n, server).await {
+            match self.connect(n, server, was_lost).await {
                 Ok(client) => {
                     backoff.succeeded();
                     if was_lost {
@@ -183,7 +183,7 @@ impl Fleet {
         }
     }
 
-    async fn connect(&self, n: usize, server: SocketAddr) -> Result<Client> {
+    async fn connect(&self, n: usize, server: SocketAddr, was_lost: bool) -> Result<Client> {
         let id = format!("{}{n:05}", self.args.prefix);
         let target = Target {
             address: server,
@@ -197,9 +197,7 @@ impl Fleet {
         let mut client =
             Client::connect_with_will(&target, source, &id, keep_alive, Some(will)).await?;
         if self.args.follow {
-            client
-                .subscribe(&format!("$aws/things/{id}/shadow/name/config/update/delta"))
-                .await?;
+            follow(&mut client, &id, was_lost).await?;
         }
         Ok(client)
     }
