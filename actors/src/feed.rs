@@ -61,6 +61,17 @@ pub enum FleetEventKind {
         /// When.
         ends_at: Timestamp,
     },
+    /// An execution on the device has another status.
+    Execution {
+        /// The name of its rollout, or the id of its command.
+        name: String,
+        /// Which of the two.
+        is_rollout: bool,
+        /// The status.
+        status: &'static str,
+        /// Why.
+        reason: Option<String>,
+    },
     /// The device was removed from the fleet.
     Deleted,
     /// The device's actor failed too often.

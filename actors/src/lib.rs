@@ -13,6 +13,7 @@
 //! | `bookkeeping` | small bounded tables of what a node remembers beside the records |
 //! | `device`, `shard` | the actor of a device, and the table of the shard that wakes it: they know each other |
 //! | `upkeep` | what the owner of shards does unasked: recovery, timers, clean-up |
+//! | `executions` | what becomes of rollouts and commands on each device: one writer for a shard |
 //! | `fleet` | the devices of this node: commands, reads, answers to other nodes |
 //! | `router` | the devices of the cluster, and the connections of this node |
 //!
@@ -21,6 +22,7 @@
 mod bookkeeping;
 mod config;
 mod device;
+mod executions;
 mod feed;
 mod fleet;
 mod heartbeat;
@@ -51,5 +53,8 @@ pub use model::{
     Counts, DeviceView, EditError, EntryPage, Filter, NamedPage, Page, Quarantined, Refused,
     visible,
 };
-pub use router::{FleetRouter, Opened, Pulse, Rounds, Superseded, Timing, list_sync::Lists};
+pub use router::{
+    Executions, FleetRouter, Opened, Pulse, RolloutProgress, Rounds, Superseded, Timing,
+    list_sync::Lists,
+};
 pub use upkeep::recover::Recovered;

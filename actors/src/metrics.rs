@@ -74,6 +74,10 @@ pub const CONFIGURATIONS: &str = "umbel_configurations_devices";
 pub const HEARTBEATS: &str = "umbel_fleet_heartbeats_total";
 /// Changes of enrolment lists that met a bound.
 pub const LISTS_FULL: &str = "umbel_fleet_lists_full_total";
+/// Executions of rollouts and commands that came into a status.
+pub const EXECUTIONS: &str = "umbel_executions_total";
+/// Rollouts by state; the same on every node.
+pub const ROLLOUTS: &str = "umbel_rollouts";
 /// Shards whose devices live on this node.
 pub const SHARDS_SERVED: &str = "umbel_fleet_shards_served";
 
@@ -100,6 +104,8 @@ pub fn describe() {
     describe_counter!(SESSIONS_OPENED, "Sessions opened");
     describe_counter!(TAKEOVERS, "Sessions that took over from a live connection");
     describe_counter!(WILLS, "Wills published");
+    describe_counter!(EXECUTIONS, "Executions that came into a status");
+    describe_gauge!(ROLLOUTS, "Rollouts by state");
     describe_counter!(LOST, "Connections called lost with their gateway");
     describe_counter!(
         PHANTOMS,

@@ -15,6 +15,8 @@ pub(crate) enum Concern {
     Queue(u16),
     /// Where the publisher of queue `n` goes.
     Publisher(u16),
+    /// Where device `n` of rollouts goes; 0 is their operator.
+    Rollouts(u16),
 }
 
 /// The stream of one concern.
@@ -25,6 +27,7 @@ pub(crate) fn stream(seed: u64, concern: Concern) -> StdRng {
         Concern::Queue(n) => 2 << 16 | u64::from(n),
         Concern::Caller(n) => 4 << 16 | u64::from(n),
         Concern::Publisher(n) => 3 << 16 | u64::from(n),
+        Concern::Rollouts(n) => 5 << 16 | u64::from(n),
     };
     StdRng::seed_from_u64(seed ^ lane.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }

@@ -96,6 +96,20 @@ impl Sub for Tick {
     }
 }
 
+/// The units in which people write spans of time, with their milliseconds.
+pub const SPANS: [(&str, u64); 5] = [
+    ("ms", 1),
+    ("s", 1000),
+    ("m", 60_000),
+    ("h", 3_600_000),
+    ("d", 86_400_000),
+];
+
+/// Reads `250ms`, `30s`, `10m`, `1h` or `7d`.
+pub fn parse_span(text: &str) -> Option<Duration> {
+    crate::text::quantity(text, &SPANS).map(Duration::from_millis)
+}
+
 fn millis_of(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }

@@ -18,6 +18,7 @@ use crate::{
     authorities::Signers,
     configurations,
     people::{PasswordChecks, Records, prepared, with_signing_key},
+    rollouts,
 };
 
 /// What people define.
@@ -71,6 +72,10 @@ impl Definitions for Defined {
                     fits.await.map_err(Refused::Rejected)?;
                     Ok(prepared)
                 },
+                Kind::Rollout => {
+                    rollouts::check(&self.store, &self.shadow_fields, &prepared.change, now)?;
+                    Ok(prepared)
+                },
                 Kind::Token => with_signing_key(self.store.as_ref(), prepared).await,
                 Kind::Site
                 | Kind::Group
@@ -79,7 +84,8 @@ impl Definitions for Defined {
                 | Kind::User
                 | Kind::Session
                 | Kind::Template
-                | Kind::Type => Ok(prepared),
+                | Kind::Type
+                | Kind::Command => Ok(prepared),
             }
         })
     }

@@ -31,6 +31,7 @@ mod private;
 mod provisioning;
 mod recover;
 mod renewal;
+mod rollouts;
 pub mod run;
 mod systemd;
 pub mod telemetry;

@@ -36,11 +36,13 @@ pub enum Table {
     Revocation = 13,
     /// Lists that the devices of a site hold: key = kind of row, site, 0, list, 0, id of the entry (see `actors`). Since 0.2.
     List = 14,
+    /// Executions of rollouts and commands, and their counts: key = kind of row, then its name (see `actors`). Since 0.2.
+    Execution = 15,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Device,
         Self::Shadow,
         Self::Subscription,
@@ -55,6 +57,7 @@ impl Table {
         Self::CertificateOf,
         Self::Revocation,
         Self::List,
+        Self::Execution,
     ];
 
     /// The table of a number on disk.

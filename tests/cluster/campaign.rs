@@ -8,10 +8,19 @@ fn campaign(arguments: &[&str]) {
     umbel_tests::campaign("cluster", &[&patient[..], &folder, arguments].concat());
 }
 
-/// F1, G1 to G4, G6: the history of every client is that of one copy.
+/// F1, G1 to G4, G6: the history of every client is that of one copy, and rollouts end with exact counts.
 #[test]
 fn nothing_acknowledged_is_lost_when_owners_are_killed_again_and_again() {
-    campaign(&["--cycles", "6", "--seed", "7", "--faults", "kill-owner"]);
+    campaign(&[
+        "--cycles",
+        "6",
+        "--seed",
+        "7",
+        "--faults",
+        "kill-owner",
+        "--rollouts",
+        "12",
+    ]);
 }
 
 /// F2, F5, F8, F27.

@@ -31,6 +31,7 @@ mod people;
 mod pressure;
 mod renewal;
 mod revocation;
+mod rollouts;
 mod sessions;
 mod settings;
 mod slow;

@@ -30,5 +30,6 @@ mod provisioning;
 mod proxy;
 mod registry;
 mod reload;
+mod rollouts;
 mod start;
 mod stop;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use umbel_core::{
     device::{DeviceRecord, Effect, EvictReason, Kind, Known, RecordChange},
+    execution::Activity,
     shadow::{Shadow, ShadowKind},
     time::Timestamp,
 };
@@ -53,11 +54,13 @@ pub(crate) fn record(
                 common.configurations.changed(slot.id());
             }
             meet(shard, slot, before, next);
+            shard.executions.notice(slot.id(), activity(before, next));
         },
         RecordChange::Remove => {
             shard.set_volatile(slot.id(), None);
             shard.last_words.forget(slot.id());
             shard.uncount(slot);
+            shard.executions.notice(slot.id(), Activity::Record);
             if before.is_some() {
                 common
                     .feed
@@ -110,6 +113,15 @@ fn is_described_anew(before: Option<&DeviceRecord>, next: &DeviceRecord) -> bool
     next.kind == Kind::Device && before.is_none_or(is_other)
 }
 
+/// What a change of a record means for executions.
+fn activity(before: Option<&DeviceRecord>, next: &DeviceRecord) -> Activity {
+    match before.filter(|before| before.epoch == next.epoch) {
+        None if next.is_connected() => Activity::Connected,
+        Some(before) if next.is_connected() && !before.is_connected() => Activity::Reachable,
+        _ => Activity::Record,
+    }
+}
+
 /// A session was opened: its gateway is known to have this client.
 fn meet(shard: &Shard, slot: &Slot, before: Option<&DeviceRecord>, next: &DeviceRecord) {
     if next.is_connected() && before.is_none_or(|before| before.epoch != next.epoch) {
@@ -135,6 +147,7 @@ pub(crate) fn shadow(
     if shard.common.config.rules.configuration.is_carrier(kind) {
         shard.common.configurations.changed(slot.id());
     }
+    shard.executions.notice(slot.id(), Activity::Shadow);
     let kind = FleetEventKind::Shadow {
         name: kind.name().map(str::to_owned),
         version: shadow.version(),

@@ -146,7 +146,7 @@ pub(crate) fn devices(
 }
 
 /// A device as it is now, on behalf of who has looked at the term.
-pub(super) fn look(shard: &Shard, device: DeviceId) -> Result<Option<DeviceView>, Refused> {
+pub(crate) fn look(shard: &Shard, device: DeviceId) -> Result<Option<DeviceView>, Refused> {
     let client = ClientId::from(device);
     view(shard, &client, shard.find(&client).as_deref())
 }

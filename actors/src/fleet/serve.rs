@@ -11,6 +11,7 @@ use umbel_core::{
 use super::{LocalFleet, certificates, heartbeats, list_sync, lists, query, resync, tally};
 use crate::{
     device::{Work, telling::Telling},
+    executions,
     metrics::{self, CommandKind},
     model::{DeviceView, EditError, Refused},
     remote::{self, Answer, Call, Edit, Opening, Verb},
@@ -99,6 +100,7 @@ async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
         },
         Verb::Entries(look) => Answer::of(fleet.entries_of(*look).await, Answer::Entries),
         Verb::Certificates(ask) => of_certificates(fleet, *ask).await,
+        Verb::Executions(ask) => of_executions(fleet, *ask).await,
         Verb::Configured { shards } => Answer::of(fleet.configured_of(&shards), Answer::Configured),
         Verb::Heartbeats(ask) => of_heartbeats(fleet, *ask).await,
         Verb::Lists(ask) => Answer::of(list_sync::serve(fleet, *ask).await, Answer::Lists),
@@ -110,6 +112,12 @@ fn named(fleet: &LocalFleet, device: DeviceId, after: Option<&ShadowName>, limit
         Ok(page) => Answer::Named(page),
         Err(why) => refuse(fleet.shard(&device.into()), why),
     }
+}
+
+async fn of_executions(fleet: &LocalFleet, ask: remote::executions::Ask) -> Answer {
+    Answer::of(executions::serve(fleet, ask).await, |told| {
+        Answer::Executions(Box::new(told))
+    })
 }
 
 async fn of_certificates(fleet: &LocalFleet, ask: remote::certificates::Ask) -> Answer {
@@ -205,6 +213,7 @@ fn subject(fleet: &LocalFleet, verb: &Verb) -> Option<Arc<Shard>> {
         Verb::Resync(part) => fleet.numbered(part.shard),
         Verb::Certificates(ask) => certificates::subject(fleet, ask),
         Verb::Lists(ask) => list_sync::subject(fleet, ask),
+        Verb::Executions(ask) => ask.device().and_then(of),
         Verb::Glance { .. }
         | Verb::Devices { .. }
         | Verb::Find(_)

@@ -4,6 +4,7 @@
 //! together with a new format number of the link.
 
 pub mod certificates;
+pub mod executions;
 pub mod heartbeats;
 pub mod list_sync;
 mod view;
@@ -317,6 +318,8 @@ pub enum Verb {
     Heartbeats(Box<heartbeats::Ask>),
     /// Something about the lists that devices hold. Since 0.2.
     Lists(Box<list_sync::Ask>),
+    /// Something about executions of rollouts and commands. Since 0.2.
+    Executions(Box<executions::Ask>),
 }
 
 /// What a gateway says of a connection that is recorded as its own.
@@ -384,6 +387,8 @@ pub enum Answer {
     Heartbeats(Box<heartbeats::Told>),
     /// What is known of lists that devices hold. Since 0.2.
     Lists(Box<list_sync::Told>),
+    /// What is known of executions. Since 0.2.
+    Executions(Box<executions::Told>),
 }
 
 impl Verb {
@@ -413,6 +418,7 @@ impl Verb {
             | Self::Note { .. }
             | Self::Entries(_)
             | Self::Certificates(_)
+            | Self::Executions(_)
             | Self::Count(_)
             | Self::Configured { .. }
             | Self::Heartbeats(_) => {},
@@ -427,6 +433,7 @@ impl Verb {
             Self::Shadow { request, .. } => request.verb != Shadow::Get,
             Self::Certificates(ask) => ask.is_change(),
             Self::Lists(ask) => ask.is_change(),
+            Self::Executions(ask) => ask.is_change(),
             Self::Ended { .. }
             | Self::Lost { .. }
             | Self::Glance { .. }
@@ -478,6 +485,7 @@ impl Verb {
             Self::Note { .. } => "note",
             Self::Entries(_) => "entries",
             Self::Certificates(_) => "certificates",
+            Self::Executions(_) => "executions",
             Self::Count(_) => "count",
             Self::Configured { .. } => "configured",
             Self::Heartbeats(_) => "heartbeats",

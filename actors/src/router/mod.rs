@@ -9,6 +9,7 @@ pub(crate) mod certificate_upkeep;
 mod certificates;
 mod concurrency;
 mod edits;
+mod executions;
 mod gateway;
 mod heartbeats;
 mod held_connections;
@@ -39,6 +40,7 @@ use umbel_core::{
 };
 use umbel_storage::nodes::Nodes;
 
+pub use executions::{Executions, RolloutProgress};
 pub use pulse::{Opened, Pulse};
 pub use reconciliation::Rounds;
 

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use umbel_core::{
     cluster::Release,
     device::{Input, Rules},
+    rollout::Rollouts,
     time::Tick,
 };
 use umbel_storage::{ledger::Ledger, nodes::Nodes};
@@ -69,6 +70,8 @@ pub(crate) struct Common {
     pub(crate) take_overs: TakeOvers,
     pub(crate) wills: Wills,
     pub(crate) configurations: Configurations,
+    /// None until the catalog was read.
+    pub(crate) rollouts: watch::Sender<Option<Arc<Rollouts>>>,
     /// Changes whenever a shard begins or ends to be served here.
     pub(crate) moves: watch::Sender<u64>,
     pub(crate) feed: Arc<Feed>,
@@ -112,6 +115,7 @@ impl Common {
             take_overs: TakeOvers::default(),
             wills: Wills::default(),
             configurations: Configurations::new(&config.rules.configuration),
+            rollouts: watch::Sender::new(None),
             moves: watch::Sender::new(0),
             config,
             ledger,

@@ -45,6 +45,7 @@ use crate::{
         quarantine::Troubles,
         unsettled::Unsettled,
     },
+    executions::inbox::Inbox,
     model::Refused,
     records::Rows,
 };
@@ -63,6 +64,8 @@ pub(crate) struct Shard {
     pub(crate) in_flight: Arc<Places>,
     /// Commands of other nodes that were applied lately.
     pub(crate) applied: Arc<Applied>,
+    /// What waits for the writer of its executions.
+    pub(crate) executions: Inbox,
     /// Gateways whose clients are called.
     pub(crate) rolls: Rolls,
     /// Devices that wait to learn what became of a change.
@@ -103,6 +106,7 @@ impl Shard {
             volatile: Mutex::default(),
             in_flight: Places::new(common.config.shard_in_flight_max),
             applied: Arc::default(),
+            executions: Inbox::default(),
             rolls: Rolls::default(),
             unsettled: Unsettled::default(),
             index: RwLock::default(),

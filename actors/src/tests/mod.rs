@@ -3,6 +3,7 @@
 mod bounds;
 mod configurations;
 mod crash;
+mod executions;
 mod heartbeats;
 mod list_sync;
 mod lists;

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Context as _, Result};
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
-use super::{Options, caller::Caller, nodes::Nodes};
+use super::{Options, caller::Caller, nodes::Nodes, rollouts};
 use crate::{
     history::History,
     queue::{Queue, Readers},
@@ -43,6 +43,9 @@ impl Load {
             clients.spawn(worker.work(nodes.sites.clone(), stopped.clone()));
             let caller = Caller::new(n, options.devices, seed, Arc::clone(history));
             clients.spawn(caller.work(nodes.sites.clone(), stopped.clone()));
+        }
+        if let Some(devices) = options.rollouts {
+            clients.spawn(rollouts::run(devices, seed, nodes.sites.clone(), stopped));
         }
         Ok(Self {
             stop,

@@ -16,6 +16,7 @@ mod nodes;
 mod plan;
 mod points;
 mod resource_faults;
+mod rollouts;
 mod schedule;
 mod starved;
 
@@ -75,6 +76,9 @@ pub(crate) struct Options {
     /// Message queues with a persistent reader.
     #[arg(long, default_value_t = 2)]
     queues: u16,
+    /// Devices that get one rollout after the other; none, if not given.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(2..))]
+    rollouts: Option<u16>,
     /// Points of `crash-point`, taken in turn; all, if none is named.
     #[arg(long, value_delimiter = ',', value_parser = points::known)]
     points: Vec<&'static str>,
@@ -164,7 +168,7 @@ fn announce(options: &Options, seed: u64, folder: &std::path::Path) {
         .map(|kind| kind.get_name().to_owned())
         .collect();
     println!(
-        "cluster: --seed {seed} --cycles {} --faults {} --nodes {} --shards {} --workers {} --devices {} --queues {} in {}",
+        "cluster: --seed {seed} --cycles {} --faults {} --nodes {} --shards {} --workers {} --devices {} --queues {}{} in {}",
         options.cycles,
         names.join(","),
         options.nodes,
@@ -172,6 +176,10 @@ fn announce(options: &Options, seed: u64, folder: &std::path::Path) {
         options.workers,
         options.devices,
         options.queues,
+        options
+            .rollouts
+            .map(|devices| format!(" --rollouts {devices}"))
+            .unwrap_or_default(),
         folder.display()
     );
 }

@@ -75,7 +75,13 @@ impl Area {
             | Self::Enrollments
             | Self::Cluster
             | Self::Catalog(
-                Kind::Site | Kind::Group | Kind::Policy | Kind::Type | Kind::Configuration,
+                Kind::Site
+                | Kind::Group
+                | Kind::Policy
+                | Kind::Type
+                | Kind::Configuration
+                | Kind::Command
+                | Kind::Rollout,
             ) => Audience::Local,
             Self::Catalog(Kind::Role | Kind::Template) => Audience::Known,
             Self::Audit

@@ -1,7 +1,7 @@
 //! What a change of the catalog hands out. Nobody gives what they do not have: whoever may make users or tokens, and no more,
 //! could otherwise make themselves an administrator.
 
-use super::Rights;
+use super::{Area, Rights};
 use crate::{
     catalog::{Catalog, Change, Kind, Name, Verb, members, merged},
     json::{Json, Members},
@@ -19,7 +19,7 @@ impl Rights {
             Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => said(spec),
             Verb::Merge(patch) => merged(&before, &said(patch)),
             // Whoever takes somebody's keys away has to be able to give them.
-            Verb::Delete | Verb::Revise(_) => Members::default(),
+            Verb::Delete | Verb::Revise(_) | Verb::Steer(_) => Members::default(),
         };
         let given = |spec| given(catalog, change.kind, spec);
         given(&before).and(given(&after))
@@ -48,7 +48,9 @@ fn given(catalog: &Catalog, kind: Kind, spec: &Members) -> Rights {
                 Some(Err(_)) | None => rights,
             }
         },
+        Kind::Rollout => used_by_rollout(spec),
         Kind::Site
+        | Kind::Command
         | Kind::Group
         | Kind::Policy
         | Kind::Session
@@ -57,6 +59,21 @@ fn given(catalog: &Catalog, kind: Kind, spec: &Members) -> Rights {
         | Kind::Type
         | Kind::Configuration => Rights::none(),
     }
+}
+
+/// A rollout does to devices what its author could do to each. A webhook has a node call any address, its own among them.
+fn used_by_rollout(spec: &Members) -> Rights {
+    let member = |of: Option<&Json>, name: &str| of?.members()?.get(name).cloned();
+    let stages = spec.get("stages").map_or(&[][..], Json::one_or_more);
+    let mut gates = stages.iter().map(|stage| member(Some(stage), "gate"));
+    let calls = gates.any(|gate| member(gate.as_ref(), "webhook").is_some());
+    let changed = match member(spec.get("action"), "shadow") {
+        Some(_) => Some(Area::Shadows),
+        None => spec.get("action").map(|_| Area::Devices),
+    };
+    Rights::that(|area, verb| {
+        verb == super::Verb::Write && (Some(area) == changed || calls && area == Area::Cluster)
+    })
 }
 
 fn roles(spec: &Members) -> Vec<Name> {

@@ -13,7 +13,7 @@ use crate::{
 pub const ROLES_MAX: usize = 50;
 
 /// What operators change.
-const FOR_OPERATORS: [&str; 8] = [
+const FOR_OPERATORS: [&str; 10] = [
     "devices",
     "enrollments",
     "shadows",
@@ -22,6 +22,8 @@ const FOR_OPERATORS: [&str; 8] = [
     "sites",
     "groups",
     "types",
+    "commands",
+    "rollouts",
 ];
 
 /// The rights of somebody. What is not in it is refused.
@@ -104,7 +106,7 @@ impl Rights {
         }
     }
 
-    fn that(has: impl Fn(Area, Verb) -> bool) -> Self {
+    pub(super) fn that(has: impl Fn(Area, Verb) -> bool) -> Self {
         let all = Area::all().flat_map(|area| Verb::ALL.map(|verb| (area, verb)));
         let given = all.filter(|(area, verb)| has(*area, *verb));
         Self(given.map(|right| (right, Reach::Everything)).collect())

@@ -12,10 +12,10 @@ use super::{
     group::{self, Group},
     kind::{Kind, Name},
     merge::merged,
-    policy, secret,
+    policy, rollout, secret,
     session::{self, Session},
     spec::{Fault, Use},
-    template,
+    status, template,
     token::{self, Token},
     user::{self, User},
     versions::{self, Revise},
@@ -23,6 +23,7 @@ use super::{
 use crate::{
     json::{self, Json, Members},
     policy::Subject,
+    rollout::Steer,
     time::Timestamp,
 };
 
@@ -44,6 +45,8 @@ pub enum Verb {
     Found(String),
     /// Do this to a policy and its versions.
     Revise(Revise),
+    /// Do this to a rollout.
+    Steer(Steer),
 }
 
 /// Revisions that a condition names.
@@ -174,6 +177,9 @@ pub enum Rejected {
         /// The oldest release.
         oldest: String,
     },
+    /// The resource is in no state for it.
+    #[error("{0}")]
+    State(String),
 }
 
 fn in_use(by: &[(Kind, Name)], all: usize) -> String {
@@ -201,7 +207,9 @@ pub fn decide(
     let is_in_the_way = match &change.verb {
         Verb::Create(_) => current.is_some(),
         Verb::Found(_) => current.is_some() || is_founded(catalog, kind),
-        Verb::Replace(_) | Verb::Merge(_) | Verb::Delete | Verb::Revise(_) => false,
+        Verb::Replace(_) | Verb::Merge(_) | Verb::Delete | Verb::Revise(_) | Verb::Steer(_) => {
+            false
+        },
     };
     if is_in_the_way {
         return Err(Rejected::Exists(kind, name.clone()));
@@ -212,18 +220,21 @@ pub fn decide(
     }
     check_conditions(&change.conditions, current.map(|one| one.revision))?;
     let before = current.map(|current| said_of(kind, current));
-    let (said, mut wanted) = match &change.verb {
+    let (mut wanted, said) = match &change.verb {
         Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => {
             let said = read(spec)?;
-            let wanted = merged(&Members::default(), &said);
-            (said, wanted)
+            (merged(&Members::default(), &said), said)
         },
         Verb::Merge(patch) => {
             let said = read(patch)?;
             let wanted = merged(before.as_ref().ok_or_else(not_found)?, &said);
-            (said, wanted)
+            (wanted, said)
         },
         Verb::Delete => return free(catalog, kind, name).map(|()| Decision::Delete),
+        Verb::Steer(steer) => {
+            let wanted = rollout::steered(catalog, change, steer, now)?;
+            return stored(catalog, change, wanted, (revision, now));
+        },
         Verb::Revise(how) => {
             let current = current.ok_or_else(not_found)?;
             let wanted = revised(catalog, change, current, (how, now))?;
@@ -233,21 +244,29 @@ pub fn decide(
     secret::keep(kind, before.as_ref(), &said, &mut wanted);
     configuration::keep(kind, before.as_ref(), &said, &mut wanted)?;
     template::keep_versions(kind, before.as_ref(), &said, &mut wanted);
-    let uses = kind.check(name, &wanted).map_err(Rejected::Invalid)?;
-    check_uses(catalog, kind, &uses)?;
-    check_users(catalog, kind, name, &wanted)?;
-    if kind == Kind::Group {
-        group::check_place(catalog, name, &wanted).map_err(Rejected::Invalid)?;
-    }
+    rollout::keep(kind, &said, &mut wanted);
+    check(catalog, kind, name, &wanted)?;
     if kind == Kind::Policy {
         wanted = versions::replaced(current.map(AsRef::as_ref), wanted, now);
     }
+    status::attach(catalog, change, &mut wanted, (revision, now))?;
     stored(catalog, change, wanted, (revision, now))
+}
+
+/// Checks a spec by itself, and beside the other resources.
+fn check(catalog: &Catalog, kind: Kind, name: &Name, wanted: &Members) -> Result<(), Rejected> {
+    let uses = kind.check(name, wanted).map_err(Rejected::Invalid)?;
+    check_uses(catalog, kind, &uses)?;
+    check_users(catalog, kind, name, wanted)?;
+    if kind == Kind::Group {
+        group::check_place(catalog, name, wanted).map_err(Rejected::Invalid)?;
+    }
+    Ok(())
 }
 
 /// What people said of a resource, without what is counted beside it.
 fn said_of(kind: Kind, resource: &Resource) -> Members {
-    let stored = resource.members();
+    let stored = resource.said();
     if kind == Kind::Policy {
         versions::document(&stored)
     } else {
@@ -293,7 +312,10 @@ fn stored(
         changed_at: now,
         changed_by: change.by.clone(),
     };
-    check_room(catalog, kind, name, &resource)?;
+    // A status has a bound of its own, and a full catalog must not keep anybody from stopping a rollout.
+    if !matches!(change.verb, Verb::Steer(_)) {
+        check_room(catalog, kind, name, &resource)?;
+    }
     Ok(Decision::Put(resource))
 }
 

@@ -7,11 +7,12 @@ use super::{
     copy::Resource,
     kind::Kind,
     spec::{Fault, Spec},
+    status::STATUS,
 };
 use crate::{
     configuration::{RESERVED, Version, escaped, schema},
     device::FACT_BYTES_MAX,
-    json::{DEPTH_MAX, Json, Members},
+    json::{DEPTH_MAX, Json, Members, Number},
     shadow::Patch,
 };
 
@@ -27,6 +28,8 @@ pub struct Configuration {
     pub site: Option<String>,
     /// The version that they should have.
     pub active: Version,
+    /// The revision of the catalog since which that is the active one.
+    pub activation: u64,
     /// What each version says.
     pub versions: BTreeMap<Version, Members>,
 }
@@ -34,8 +37,24 @@ pub struct Configuration {
 impl Configuration {
     /// What a stored resource says.
     pub fn of(resource: &Resource) -> Option<Self> {
-        read(&Spec::new(&resource.members())).ok()
+        let mut said = resource.members();
+        let activation = match said.remove(STATUS) {
+            Some(Json::Number(revision)) => revision.as_u64()?,
+            _ => 0,
+        };
+        let read = read(&Spec::new(&said)).ok()?;
+        Some(Self { activation, ..read })
     }
+}
+
+/// What is kept beside a spec: [`Configuration::activation`].
+pub(super) fn status(current: Option<&Resource>, wanted: &Members, revision: u64) -> Option<Json> {
+    let active = read(&Spec::new(wanted)).ok()?.active;
+    let same = current
+        .and_then(Configuration::of)
+        .filter(|current| current.active == active);
+    let activation = same.map_or(revision, |same| same.activation);
+    (activation > 0).then(|| Json::Number(Number::Plain(activation.into())))
 }
 
 pub(super) fn check(spec: &Spec<'_>) -> Result<(), Fault> {
@@ -82,6 +101,7 @@ fn read(spec: &Spec<'_>) -> Result<Configuration, Fault> {
         device_type: only("type")?,
         site: only("site")?,
         active,
+        activation: 0,
         versions,
     })
 }

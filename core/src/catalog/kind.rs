@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{
-    authority, configuration, device_type, group, policy, role, session, site,
+    authority, command, configuration, device_type, group, policy, role, rollout, session, site,
     spec::{Fault, Spec, Use},
     template, token, user,
 };
@@ -38,11 +38,15 @@ pub enum Kind {
     Type,
     /// What devices should run.
     Configuration,
+    /// What devices can be told to do.
+    Command,
+    /// One action for many devices.
+    Rollout,
 }
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::Site,
         Self::Group,
         Self::Policy,
@@ -54,6 +58,8 @@ impl Kind {
         Self::Template,
         Self::Type,
         Self::Configuration,
+        Self::Command,
+        Self::Rollout,
     ];
 
     /// Whether people write it down. The others are made by nodes; people look at them and take them away.
@@ -75,6 +81,8 @@ impl Kind {
             Self::Template => "template",
             Self::Type => "type",
             Self::Configuration => "configuration",
+            Self::Command => "command",
+            Self::Rollout => "rollout",
         }
     }
 
@@ -92,6 +100,8 @@ impl Kind {
             Self::Template => "templates",
             Self::Type => "types",
             Self::Configuration => "configurations",
+            Self::Command => "commands",
+            Self::Rollout => "rollouts",
         }
     }
 
@@ -115,6 +125,8 @@ impl Kind {
             Self::Template => 9,
             Self::Type => 10,
             Self::Configuration => 11,
+            Self::Command => 12,
+            Self::Rollout => 13,
         }
     }
 
@@ -126,7 +138,13 @@ impl Kind {
     /// The kinds that a resource of it may need, and those that these may need.
     pub const fn needs(self) -> &'static [Self] {
         match self {
-            Self::Site | Self::Group | Self::Policy | Self::Type | Self::Configuration => &[],
+            Self::Site
+            | Self::Group
+            | Self::Policy
+            | Self::Type
+            | Self::Configuration
+            | Self::Command => &[],
+            Self::Rollout => &[Self::Group, Self::Type, Self::Configuration, Self::Command],
             Self::Authority => &[Self::Site, Self::Policy],
             Self::Role | Self::Template => &[Self::Policy],
             Self::User => &[Self::Policy, Self::Role],
@@ -149,6 +167,8 @@ impl Kind {
             Self::Template => template::check(name, &spec),
             Self::Type => device_type::check(&spec).map(|()| Vec::new()),
             Self::Configuration => configuration::check(&spec).map(|()| Vec::new()),
+            Self::Command => command::check(&spec).map(|()| Vec::new()),
+            Self::Rollout => rollout::check(name, &spec).map(|()| Vec::new()),
         }
     }
 }

@@ -1,13 +1,14 @@
 //! What people define for their fleet: small named resources, and every rule for changing them.
 //!
 //! A resource has a [`Kind`], a [`Name`] and a *spec*, a JSON object that its kind checks ([`site`], [`group`], [`policy`],
-//! [`role`], [`user`], [`token`], [`session`], [`authority`], [`template`], [`device_type`], [`configuration`]). Some members are secret: [`Kind::secrets`]. [`Catalog`] is a copy
+//! [`role`], [`user`], [`token`], [`session`], [`authority`], [`template`], [`device_type`], [`configuration`], [`command`], [`rollout`]). Some members are secret: [`Kind::secrets`]. [`Catalog`] is a copy
 //! of all of them; [`decide()`] says what a [`Change`] makes of one, or why it must not be, and [`gone_with()`] what goes with it.
 //! Who orders changes, stores rows and carries them to other nodes is not known here. A new kind is a number in [`Kind`] and
 //! a file with its check. What a policy has beside its document is in [`Versions`].
 
 mod authority;
 mod change;
+mod command;
 mod configuration;
 mod copy;
 mod device_type;
@@ -19,10 +20,12 @@ mod membership;
 mod merge;
 mod policy;
 mod role;
+mod rollout;
 mod secret;
 mod session;
 mod site;
 mod spec;
+mod status;
 mod template;
 #[cfg(test)]
 mod tests;

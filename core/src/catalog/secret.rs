@@ -6,6 +6,7 @@ use super::{
     copy::members,
     kind::Kind,
     spec::{Fault, Spec},
+    status::STATUS,
     versions,
 };
 use crate::json::{Json, Members, write_value};
@@ -29,7 +30,9 @@ impl Kind {
             | Self::Role
             | Self::Template
             | Self::Type
-            | Self::Configuration => &[],
+            | Self::Configuration
+            | Self::Command
+            | Self::Rollout => &[],
         }
     }
 
@@ -38,11 +41,12 @@ impl Kind {
         if self == Self::Policy {
             return versions::shown(spec);
         }
-        if self.secrets().is_empty() {
+        if self.secrets().is_empty() && !self.has_status() {
             return spec.into();
         }
         // What cannot be read is not shown.
         let mut members = members(spec).unwrap_or_default();
+        members.remove(STATUS);
         for secret in self.secrets() {
             if members
                 .get(secret)

@@ -1,12 +1,14 @@
 //! Reading a spec member by member: what is wrong is named by its place.
 
+use std::{fmt::Display, ops::RangeInclusive, time::Duration};
+
 use serde::{Deserialize, Serialize};
 
 use super::kind::{Kind, Name};
 use crate::{
     json::{self, Json, Members},
     spelling::nearest,
-    time::Timestamp,
+    time::{Timestamp, parse_span},
 };
 
 /// Longest text without a limit of its own.
@@ -127,6 +129,77 @@ impl<'a> Spec<'a> {
         let read = Timestamp::parse(text);
         let read = read.ok_or_else(|| self.fault(member, "must be like `2027-01-31T12:00:00Z`"))?;
         Ok(Some(read))
+    }
+
+    /// What `read` finds of a member that has to be there.
+    pub(super) fn needed<T>(
+        &self,
+        member: &str,
+        read: impl FnOnce(&Self, &str) -> Result<Option<T>, Fault>,
+    ) -> Result<T, Fault> {
+        read(self, member)?.ok_or_else(|| self.fault(member, "is needed"))
+    }
+
+    /// An object, if it is there.
+    pub(super) fn object(&self, member: &str) -> Result<Option<Self>, Fault> {
+        match self.members.get(member) {
+            None => Ok(None),
+            Some(Json::Object(members)) => Ok(Some(Self {
+                members,
+                pointer: self.pointer(member),
+            })),
+            Some(_) => Err(self.fault(member, "must be an object")),
+        }
+    }
+
+    /// A whole number in a range, if it is there.
+    pub(super) fn whole<T: TryFrom<u64> + PartialOrd + Display>(
+        &self,
+        member: &str,
+        range: RangeInclusive<T>,
+    ) -> Result<Option<T>, Fault> {
+        let number = match self.members.get(member) {
+            None => return Ok(None),
+            Some(Json::Number(number)) => number.as_u64().and_then(|number| number.try_into().ok()),
+            Some(_) => None,
+        };
+        let number = number.filter(|number| range.contains(number));
+        let (min, max) = range.into_inner();
+        let wrong = || {
+            self.fault(
+                member,
+                format!("must be a whole number from {min} to {max}"),
+            )
+        };
+        number.map(Some).ok_or_else(wrong)
+    }
+
+    /// A span of time that is not zero, if it is there.
+    pub(super) fn span(&self, member: &str) -> Result<Option<Duration>, Fault> {
+        let read = self.members.get(member).map(|value| {
+            let span = value
+                .text()
+                .and_then(parse_span)
+                .filter(|span| !span.is_zero());
+            span.ok_or_else(|| self.fault(member, "must be like `30s`, `10m`, `2h` or `7d`"))
+        });
+        read.transpose()
+    }
+
+    /// What one of some words stands for, if it is there.
+    pub(super) fn choice<T: Copy>(
+        &self,
+        member: &str,
+        known: &[(&str, T)],
+    ) -> Result<Option<T>, Fault> {
+        let read = self.members.get(member).map(|value| {
+            let found = known.iter().find(|(word, _)| value.text() == Some(*word));
+            found.map(|(_, meant)| *meant).ok_or_else(|| {
+                let words: Vec<_> = known.iter().map(|(word, _)| *word).collect();
+                self.fault(member, format!("must be one of {}", words.join(", ")))
+            })
+        });
+        read.transpose()
     }
 
     /// The name of another resource, if it is there.

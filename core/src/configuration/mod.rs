@@ -7,11 +7,13 @@
 //! known here.
 
 mod desired;
+pub(crate) mod failure;
 #[cfg(test)]
 mod laws;
 mod merge;
 mod plan;
 pub(crate) mod schema;
+pub(crate) mod staged;
 #[cfg(test)]
 mod tests;
 mod version;

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use thiserror::Error;
 
 use super::{
-    Layer, Merged, Origin, Version, merge,
+    Layer, Merged, Origin, Version, merge, staged,
     wish::{self, OWN, PIN, Pins},
 };
 use crate::{
@@ -182,7 +182,8 @@ impl Plan {
             let Some((_, Some(one))) = self.known.get(name) else {
                 continue;
             };
-            let version = pins.version(name, one);
+            let pinned = pins.version(name, one);
+            let version = pinned.unwrap_or_else(|| staged::version(said, name, one));
             let Some(body) = one.versions.get(&version) else {
                 return Err(Misfit::NotThere(format!("{name}/{version}")));
             };
@@ -203,6 +204,28 @@ impl Plan {
             origins,
             issued: said.derived.issued.get(&version).copied(),
         }))
+    }
+
+    /// A configuration whose version a rollout may choose for this device, or why it may not.
+    pub(crate) fn stageable(
+        &self,
+        said: &Attributes,
+        name: &Name,
+    ) -> Result<&Configuration, String> {
+        let Some((_, Some(one))) = self.known.get(name) else {
+            return Err(format!("there is no configuration `{name}`"));
+        };
+        let reach = (one.device_type.clone(), one.site.clone());
+        if !reaches(said.device_type.as_deref(), said.site.as_deref()).contains(&reach) {
+            return Err(format!("`{name}` is for another type or site"));
+        }
+        if wish::is_left_out(said, name) {
+            return Err(format!("it is excluded from `{name}`"));
+        }
+        match Pins::of(said).ok().and_then(|pins| pins.version(name, one)) {
+            Some(version) => Err(format!("it is pinned to {version}")),
+            None => Ok(one),
+        }
     }
 
     /// Whether a shadow can hold it, and its version.

@@ -259,7 +259,7 @@ fn changed(specs: &[&str]) -> Result<String, (String, String)> {
         };
         match catalog::decide(&catalog, &change, revision, Timestamp::from_millis(1)) {
             Ok(Decision::Put(made)) => {
-                last.clone_from(&made.spec);
+                last = Kind::Configuration.shown(&made.spec).into_owned();
                 catalog.put(Kind::Configuration, &name("c"), Some(made));
             },
             Ok(_) => {},

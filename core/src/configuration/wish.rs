@@ -1,6 +1,6 @@
 //! What is said of one device alone: attributes of its record with reserved names.
 
-use super::{Misfit, Origin, RESERVED, Version};
+use super::{Misfit, Origin, RESERVED, Version, staged::STAGED};
 use crate::{
     catalog::{self, Configuration, Name},
     device::Attributes,
@@ -16,7 +16,7 @@ pub const LEFT_OUT: &str = "config-exclude";
 
 /// Whether nothing is said of a device alone: others of its type and site have the same.
 pub fn is_ordinary(said: &Attributes) -> bool {
-    [OWN, PIN, LEFT_OUT]
+    [OWN, PIN, LEFT_OUT, STAGED]
         .iter()
         .all(|name| !said.free.contains_key(*name))
 }
@@ -65,14 +65,14 @@ impl<'a> Pins<'a> {
         Ok(Self(pins.collect::<Result<_, _>>()?))
     }
 
-    /// The version of a configuration that is for the device: a version without a name is meant where it is there.
-    pub(super) fn version(&self, name: &Name, one: &Configuration) -> Version {
+    /// The version of a configuration at which the device stays: a version without a name is meant where it is there.
+    pub(super) fn version(&self, name: &Name, one: &Configuration) -> Option<Version> {
         let named = self.0.iter().find(|(of, _)| *of == Some(name.as_str()));
         let any = || {
             let mut any = self.0.iter();
             any.find(|(of, version)| of.is_none() && one.versions.contains_key(version))
         };
-        named.or_else(any).map_or(one.active, |(_, pin)| *pin)
+        named.or_else(any).map(|(_, pin)| *pin)
     }
 
     /// Whether each pin holds something.

@@ -7,6 +7,7 @@ use super::{
     Timer, expiry, heartbeat, registry,
 };
 use crate::{
+    configuration::failure,
     ids::{ClientId, SessionEpoch},
     message::Message,
     shadow::{self, Origin, Shadow, ShadowError, Verb},
@@ -172,11 +173,16 @@ impl<'a> Scene<'a> {
                 ..Change::default()
             };
         }
-        let outcome = shadow::handle(&device, current, request, self.now, limits);
+        let mut outcome = shadow::handle(&device, current, request, self.now, limits);
         let kind = request.shadow.clone();
         let mut effects = Vec::with_capacity(2 + outcome.messages.len());
         let mut adopt = None;
         if let Some(next) = outcome.next {
+            if self.rules.configuration.is_carrier(&kind) && failure::is_given_up(current, &next) {
+                outcome
+                    .messages
+                    .retain(|one| !one.topic.ends_with("/delta"));
+            }
             let write = RecordWrite::Shadow {
                 kind: kind.clone(),
                 stored: next.to_stored(),

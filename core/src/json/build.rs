@@ -25,6 +25,13 @@ pub enum Json {
 }
 
 impl Json {
+    /// The value written without blanks.
+    pub fn to_text(&self) -> String {
+        let mut text = String::new();
+        super::write_value(&mut text, self);
+        text
+    }
+
     /// The text, if it is one.
     pub fn text(&self) -> Option<&str> {
         if let Self::Text(text) = self {

@@ -35,7 +35,7 @@ fn is_answer(level: &str) -> bool {
     matches!(
         level,
         "accepted" | "rejected" | "delta" | "documents" | "notify" | "notify-next"
-    )
+    ) || level.starts_with("notify-namespace-")
 }
 
 fn last_level(text: &str) -> &str {
@@ -80,6 +80,7 @@ mod tests {
             "$aws/things/t/shadow/name/s/get/accepted",
             "$aws/things/t/jobs/notify",
             "$aws/things/t/jobs/notify-next",
+            "$aws/things/t/jobs/notify-namespace-n",
             "$aws/things/t/jobs/j/update/rejected",
             "$aws/commands/things/t/executions/e/request/json",
             "$aws/commands/things/t/executions/e/response/accepted",

@@ -58,6 +58,9 @@ pub(crate) struct ConfigureArgs {
     /// How long heartbeats are timed before anything changes.
     #[arg(long, default_value_t = 10)]
     rest_seconds: u64,
+    /// The second version goes out as a rollout, which has an execution for each device.
+    #[arg(long)]
+    rollout: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -116,6 +119,9 @@ pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
         let definition = json!({"spec": {"versions": {&version: body}}}).to_string();
         println!("{version}");
         let followed = async {
+            if args.rollout && minor > 0 {
+                return roll_out(&mut api, &body, devices).await;
+            }
             api.send("PUT", "configurations/all", &definition).await?;
             api.until(&format!("config_version:{version}"), devices, LOOK_EVERY)
                 .await
@@ -146,6 +152,28 @@ pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
             connections_lost,
         },
     )
+}
+
+/// Has v1.1 rolled out, until every execution has succeeded.
+async fn roll_out(api: &mut Api, body: &Value, devices: usize) -> Result<()> {
+    let patch = json!({"spec": {"active": "v1.0", "versions": {"v1.1": body}}});
+    api.send("PATCH", "configurations/all", &patch.to_string())
+        .await?;
+    let action = json!({"configuration": {"name": "all", "version": "v1.1"}});
+    let spec = json!({"targets": {"query": "config_version:v1.0"}, "action": action, "rate": "unlimited", "timeout": "10m", "expires": "10m"});
+    api.send("PUT", "rollouts/all", &json!({"spec": spec}).to_string())
+        .await?;
+    loop {
+        let status: Value =
+            serde_json::from_slice(&api.send("GET", "rollouts/all/status", "").await?)?;
+        if status.get("state") == Some(&json!("done"))
+            && let Some(succeeded) = status.pointer("/counts/succeeded")
+        {
+            anyhow::ensure!(*succeeded == devices, "not all succeeded: {status}");
+            return Ok(());
+        }
+        sleep(LOOK_EVERY).await;
+    }
 }
 
 /// Spreads the devices over the last nodes.

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use umbel_actors::{
-    AuditPage, ConfigurationProgress, Counted, Delivery, DeviceView, EditError, Events, Filter,
-    FleetRouter, LastWords, Lists, NamedPage, Noted, Page, Quarantined, Refused, ports::Clock,
+    AuditPage, ConfigurationProgress, Counted, Delivery, DeviceView, EditError, Events, Executions,
+    Filter, FleetRouter, LastWords, Lists, NamedPage, Noted, Page, Quarantined, Refused,
+    ports::Clock,
 };
 use umbel_core::{
     audit::{self, Entry, Stamp},
@@ -362,6 +363,10 @@ impl Backend for Api {
 
     fn configured(&self) -> BoxFuture<'_, Result<ConfigurationProgress, Refused>> {
         self.router.configured().boxed()
+    }
+
+    fn executions(&self) -> Result<Executions, Refused> {
+        self.router.executions()
     }
 
     fn certificates(&self) -> &dyn Certificates {

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use futures_util::Stream;
 pub use umbel_actors::ports::BoxFuture;
 use umbel_actors::{
-    AuditPage, ConfigurationProgress, Counted, DeviceView, EditError, Filter, LastWords, Lists,
-    NamedPage, Noted, Page, Quarantined, Refused,
+    AuditPage, ConfigurationProgress, Counted, DeviceView, EditError, Executions, Filter,
+    LastWords, Lists, NamedPage, Noted, Page, Quarantined, Refused,
 };
 use umbel_core::{
     audit::{self, Entry, Stamp},
@@ -207,6 +207,10 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
+    /// Executions of rollouts and commands.
+    fn executions(&self) -> Result<Executions, Refused> {
+        Err(Refused::Unavailable)
+    }
     /// Certificates of devices.
     fn certificates(&self) -> &dyn Certificates;
     /// What people define.

@@ -50,7 +50,7 @@ pub(crate) use self::{
 pub use self::{endpoints::Endpoints, error::StartError};
 use crate::{
     authorities::Desk, cautions, clock::SystemClock, config::Config, configurations, datadir,
-    identity::RevocationList, membership, provisioning, renewal,
+    identity::RevocationList, membership, provisioning, renewal, rollouts,
 };
 
 /// Share of the drain in which connections are sent away; the rest is for their sessions and the disk.
@@ -72,8 +72,8 @@ pub struct Node {
     services: Services,
     edges: Edges,
     health: Arc<Health>,
-    /// What follows people, policies, certificates, configurations and the readiness of a start.
-    _followers: [AbortOnDropHandle<()>; 7],
+    /// What follows people, policies, certificates, configurations, rollouts and the readiness of a start.
+    _followers: [AbortOnDropHandle<()>; 8],
     /// Ends last; none in a cluster of one.
     _raft_runtime: Option<RaftRuntime>,
 }
@@ -91,12 +91,11 @@ impl Node {
         people::known(&cluster, &access).await;
         access.refuse(Arc::clone(&cluster.revocations) as Arc<dyn RevocationList>);
         let services = Services::start(config, &disk, &mut cluster, (&clock, &access)).await?;
-        let broker = Arc::clone(&services.broker);
         access.attach(Arc::new(Arc::downgrade(&services.router)));
         let readiness = cluster.readiness(disk.shards.shards());
-        let health = Health::new(&disk, readiness, &broker, metrics, config.http);
-        sys_topics::start(&health, &broker, config.mqtt.sys_interval);
-        let judging = (&clock, &access);
+        let health = Health::new(&disk, readiness, &services.broker, metrics, config.http);
+        sys_topics::start(&health, &services.broker, config.mqtt.sys_interval);
+        let (broker, judging) = (Arc::clone(&services.broker), (&clock, &access));
         let operations = cluster.operations(&disk, &broker, services.router.local(), judging);
         let signers = people::signers(&cluster.catalog, &clock, &access);
         let (people, defined) = people::start(config, &cluster, checks, &clock, &signers);
@@ -136,6 +135,7 @@ impl Node {
             revocations::follow(&access, &cluster.revocations, &services.broker, listeners),
             revocations::look_after(&access, certificates),
             configurations::follow(&cluster.catalog, services.router.local()),
+            rollouts::start(&cluster.catalog, &services.router, system),
             people::found(config, &people, &signers, &cluster).await,
             health.tell_when_it_serves(),
         ];

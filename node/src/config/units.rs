@@ -6,6 +6,10 @@ use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{Error, Unexpected, Visitor},
 };
+use umbel_core::{
+    text::quantity,
+    time::{SPANS, parse_span},
+};
 
 /// A span of time: `250ms`, `30s`, `10m`, `1h`, `7d`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,13 +38,6 @@ impl Words {
 
 const OFF: &str = "off";
 
-const SPANS: [(&str, u64); 5] = [
-    ("ms", 1),
-    ("s", 1000),
-    ("m", 60_000),
-    ("h", 3_600_000),
-    ("d", 86_400_000),
-];
 const SIZES: [(&str, u64); 5] = [
     ("KiB", 1 << 10),
     ("MiB", 1 << 20),
@@ -53,20 +50,9 @@ const SIZES: [(&str, u64); 5] = [
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Bind(pub(super) Option<SocketAddr>);
 
-/// Splits a text into its number and the factor of its unit, and multiplies.
-fn quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let text = text.trim();
-    let digits = text
-        .find(|c: char| !c.is_ascii_digit())
-        .unwrap_or(text.len());
-    let (number, unit) = text.split_at_checked(digits)?;
-    let factor = units.iter().find(|(name, _)| *name == unit.trim())?.1;
-    number.parse::<u64>().ok()?.checked_mul(factor)
-}
-
 impl Span {
     pub(super) fn parse(text: &str) -> Option<Self> {
-        quantity(text, &SPANS).map(|millis| Self(Duration::from_millis(millis)))
+        parse_span(text).map(Self)
     }
 }
 

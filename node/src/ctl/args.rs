@@ -10,6 +10,7 @@ use super::{
     config::ConfigArgs,
     list_sync::EnrollmentArgs,
     provisioning::ProvisioningCommand,
+    rollouts::FleetCommand,
     target::Connection,
 };
 
@@ -104,7 +105,7 @@ pub enum Command {
         #[arg(long)]
         shadows: bool,
     },
-    /// Show what people defined: sites, groups, types, configurations, policies, roles, users, tokens, authorities and templates.
+    /// Show what people defined: sites, groups, types, configurations, rollouts, commands, policies, roles, users, tokens, authorities and templates.
     Get(Selection),
     /// Make the catalog say what these files say. What is not in them stays as it is; the same again changes nothing.
     Apply(Files),
@@ -206,6 +207,9 @@ pub enum Command {
         /// The site.
         site: String,
     },
+    /// Rollouts, commands and bulk edits.
+    #[command(flatten)]
+    Fleet(FleetCommand),
     /// Who changed what, and who was refused: the latest first.
     Audit(AuditFilter),
     /// List the certificates of devices that are known, or count when they end.

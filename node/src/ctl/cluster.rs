@@ -86,6 +86,7 @@ pub(super) async fn run(
         | Command::Enrollments(_)
         | Command::Zones { .. }
         | Command::Provisioning { .. }
+        | Command::Fleet(_)
         | Command::Audit(_)
         | Command::Certificates(_)
         | Command::Certificate { .. }

@@ -51,6 +51,14 @@ pub(crate) enum Failure {
         /// Why not the rest.
         refused: String,
     },
+    /// A rollout or a command did not succeed.
+    #[error("{why}")]
+    Unsuccessful {
+        /// How it ended, ready to print.
+        shown: String,
+        /// The same in a few words.
+        why: String,
+    },
     /// The node cannot serve.
     #[error("the node is not ready")]
     NotReady {
@@ -77,9 +85,10 @@ impl Failure {
     /// What goes to standard output all the same.
     pub(super) fn shown(&self) -> &str {
         match self {
-            Self::NotReady { shown } | Self::Different { shown } | Self::Partly { shown, .. } => {
-                shown
-            },
+            Self::Unsuccessful { shown, .. }
+            | Self::NotReady { shown }
+            | Self::Different { shown }
+            | Self::Partly { shown, .. } => shown,
             Self::Usage(_) | Self::NoAnswer { .. } | Self::Refused { .. } => "",
         }
     }
@@ -88,7 +97,7 @@ impl Failure {
         match self {
             Self::Usage(_) => 2,
             Self::NoAnswer { .. } | Self::NotReady { .. } => 1,
-            Self::Different { .. } => 3,
+            Self::Different { .. } | Self::Unsuccessful { .. } => 3,
             Self::Refused { status, .. } | Self::Partly { status, .. } => match status {
                 404 | 409 | 412 => 3,
                 400 | 413 | 415 => 2,

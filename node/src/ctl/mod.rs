@@ -24,6 +24,7 @@ mod list_sync;
 mod login;
 pub mod people;
 mod provisioning;
+mod rollouts;
 mod settings;
 mod show;
 mod show_cluster;
@@ -170,6 +171,7 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
         Command::Enrollments(args) => list_sync::run(client, args, style).await,
         Command::Zones { site } => counts::zones(client, &site, style).await,
         Command::Config(args) => config::run(client, args, style).await,
+        Command::Fleet(command) => Box::pin(rollouts::run(client, command, style)).await,
         Command::Certificates(filter) => certificates::list_all(client, filter, style).await,
         Command::Certificate { command } => certificates::run(client, command, style).await,
         Command::Provisioning { command } => provisioning::run(client, command, style).await,

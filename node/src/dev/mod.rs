@@ -3,6 +3,7 @@
 //! It writes an ordinary configuration file and starts an ordinary node from it, so that what is tried out is what
 //! will run.
 
+mod agent;
 mod many;
 pub mod simulate;
 mod watch;

@@ -3,13 +3,17 @@
 use std::{net::SocketAddr, time::Duration};
 
 use rand::Rng;
-use rumqttc::{AsyncClient, Event, EventLoop, MqttOptions, Packet, QoS};
+use rumqttc::{AsyncClient, Event, EventLoop, MqttOptions, Packet, Publish, QoS, SubscribeFilter};
 use serde_json::{Map, Value, json};
 use tokio::{task::JoinSet, time};
+
+use super::agent;
 
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 const RECONNECT_AFTER: Duration = Duration::from_secs(2);
+/// Room for the longest job document.
+const PACKET_BYTES_MAX: usize = 128 << 10;
 /// Time over which the devices appear, so that the first page already shows a fleet.
 const ARRIVAL: Duration = Duration::from_secs(2);
 
@@ -43,7 +47,11 @@ pub fn start(devices: usize, brokers: &[SocketAddr]) -> JoinSet<()> {
 async fn play(device: &mut Device, broker: SocketAddr) {
     let mut options = MqttOptions::new(&device.id, broker.ip().to_string(), broker.port());
     options.set_keep_alive(KEEP_ALIVE).set_clean_session(true);
+    options.set_max_packet_size(PACKET_BYTES_MAX, PACKET_BYTES_MAX);
     let (client, mut events) = AsyncClient::new(options, 16);
+    let publish = |topic: String, body: Value| {
+        drop(client.try_publish(topic, QoS::AtLeastOnce, false, body.to_string()));
+    };
     let mut reports = time::interval(REPORT_EVERY);
     // A connection that is being made would be given up for a report.
     let mut is_connected = false;
@@ -53,25 +61,39 @@ async fn play(device: &mut Device, broker: SocketAddr) {
             event = next(&mut events) => match event {
                 Heard::Connected => {
                     is_connected = true;
+                    let filters = agent::filters(&device.id).into_iter().chain([device.topic("update/delta")]);
+                    let filters = filters.map(|filter| SubscribeFilter::new(filter, QoS::AtLeastOnce));
                     // A full queue means the event loop is behind; the next connection tries again.
-                    drop(client.try_subscribe(device.topic("update/delta"), QoS::AtLeastOnce));
+                    drop(client.try_subscribe_many(filters));
                     Some(device.report())
                 },
-                Heard::Delta(payload) => device.obey(&payload),
+                Heard::Subscribed => {
+                    for topic in agent::questions(&device.id) {
+                        publish(topic, json!({}));
+                    }
+                    None
+                },
+                Heard::Message(delta) if delta.topic == device.topic("update/delta") => device.obey(&delta.payload),
+                Heard::Message(message) => {
+                    if let Some((topic, answer)) = agent::answer(&device.id, &message.topic, &message.payload) {
+                        publish(topic, answer);
+                    }
+                    None
+                },
                 Heard::Nothing => None,
                 Heard::Lost => return,
             },
         };
         if let Some(report) = told {
-            let topic = device.topic("update");
-            drop(client.try_publish(topic, QoS::AtLeastOnce, false, report.to_string()));
+            publish(device.topic("update"), report);
         }
     }
 }
 
 enum Heard {
     Connected,
-    Delta(Vec<u8>),
+    Subscribed,
+    Message(Publish),
     Nothing,
     Lost,
 }
@@ -79,7 +101,8 @@ enum Heard {
 async fn next(events: &mut EventLoop) -> Heard {
     match events.poll().await {
         Ok(Event::Incoming(Packet::ConnAck(_))) => Heard::Connected,
-        Ok(Event::Incoming(Packet::Publish(message))) => Heard::Delta(message.payload.to_vec()),
+        Ok(Event::Incoming(Packet::Publish(message))) => Heard::Message(message),
+        Ok(Event::Incoming(Packet::SubAck(_))) => Heard::Subscribed,
         Ok(_) => Heard::Nothing,
         Err(_) => Heard::Lost,
     }

@@ -55,7 +55,9 @@ pub(crate) fn check(
         | Kind::Session
         | Kind::Template
         | Kind::Type
-        | Kind::Configuration => Ok(()),
+        | Kind::Configuration
+        | Kind::Command
+        | Kind::Rollout => Ok(()),
     }
 }
 
@@ -101,7 +103,9 @@ pub(crate) async fn prepared(
             | Kind::Authority
             | Kind::Template
             | Kind::Type
-            | Kind::Configuration => {},
+            | Kind::Configuration
+            | Kind::Command
+            | Kind::Rollout => {},
         }
         if kind == Kind::User || secret.is_some() {
             spec.clear();

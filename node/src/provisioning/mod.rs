@@ -11,7 +11,6 @@ mod journal;
 mod pace;
 mod refusal;
 mod token;
-mod wire;
 
 use std::{
     collections::BTreeMap,
@@ -25,6 +24,7 @@ use umbel_actors::ports::BoxFuture;
 use umbel_core::{
     catalog::{Kind, Name, Template},
     certificate::{Certificate, CertificateId, Status},
+    payload,
     provisioning::{PARAMETER_BYTES_MAX, PARAMETERS_MAX, Said},
     topic::aws::{ProvisioningTopic, Step},
 };
@@ -75,7 +75,7 @@ impl Office {
         topic: &ProvisioningTopic,
         payload: &Bytes,
     ) -> Provisioned {
-        let done = match wire::read(topic.format, payload) {
+        let done = match payload::read(topic.format, payload) {
             Ok(said) => self.serve(asker, &topic.step, &said).await,
             Err(why) => Err(Refusal::bad_payload(&why)),
         };
@@ -86,7 +86,7 @@ impl Office {
         });
         Provisioned {
             is_accepted,
-            payload: wire::write(topic.format, &answer),
+            payload: payload::write(topic.format, &answer),
         }
     }
 
@@ -302,7 +302,7 @@ impl Provisioning for Counter {
             let refusal = Refusal::new(500, "InternalError", "this node stops; try again");
             Provisioned {
                 is_accepted: false,
-                payload: wire::write(topic.format, &refusal.body()),
+                payload: payload::write(topic.format, &refusal.body()),
             }
         })
     }

@@ -47,7 +47,7 @@ const PAGE_BYTES_MAX: usize = 4 << 20;
 pub(super) struct ResourcePath {
     /// Its name.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$", example = "hq")]
-    name: Name,
+    pub(super) name: Name,
 }
 
 /// Whether to change anything.
@@ -311,7 +311,7 @@ fn made(
     })
 }
 
-fn read<T>(context: &Context, read: impl FnOnce(&Catalog) -> T) -> T {
+pub(super) fn read<T>(context: &Context, read: impl FnOnce(&Catalog) -> T) -> T {
     let (mut read, mut found) = (Some(read), None);
     context.backend.catalog().read(&mut |catalog| {
         found = read.take().map(|read| read(catalog));
@@ -344,6 +344,7 @@ pub(super) fn problem(refused: Refused, conditions: &Conditions) -> Problem {
             Rejected::Exists(..)
             | Rejected::InUse { .. }
             | Rejected::Full { .. }
+            | Rejected::State(_)
             | Rejected::TooOld { .. } => Trouble::Conflict,
         },
         Refused::NoQuorum => Trouble::NoQuorum,

@@ -42,7 +42,7 @@ struct Filter {
     /// Only of this kind.
     #[param(
         required = false,
-        pattern = "^(presence|shadow|attributes|expiring|deleted|quarantined|released)$"
+        pattern = "^(presence|shadow|attributes|expiring|execution|deleted|quarantined|released)$"
     )]
     kind: String,
     /// Only of this device or application.

@@ -39,6 +39,7 @@ mod devices;
 mod docs;
 mod enrolment;
 mod events;
+mod executions;
 mod health;
 mod heartbeat;
 mod input;
@@ -48,6 +49,7 @@ mod operations;
 mod provider;
 mod quarantine;
 mod revocation_list;
+mod rollouts;
 mod security;
 mod sessions;
 mod shadows;
@@ -99,6 +101,7 @@ struct Context {
         (name = "clients", description = "MQTT sessions"),
         (name = "certificates", description = "Certificates of devices, and who is refused"),
         (name = "catalog", description = "What people define: sites, groups, types, policies, roles, users, tokens and authorities"),
+        (name = "rollouts", description = "Rollouts and commands, and what became of them on each device"),
         (name = "audit", description = "Who changed what, and who was refused"),
         (name = "people", description = "Who asks, and their sessions"),
         (name = "cluster", description = "Nodes and shards"),
@@ -227,6 +230,8 @@ fn described() -> OpenApiRouter<Context> {
         .merge(of_new_and_broken_devices())
         .routes(routes!(events::stream))
         .merge(catalog::routes())
+        .merge(rollouts::routes())
+        .merge(executions::routes())
         .merge(of_certificates())
         .merge(of_configurations())
         .merge(of_the_cluster())

@@ -22,7 +22,7 @@ pub(super) struct Act {
 }
 
 /// Routes that say in words of their own what they do: method and route, kind, verb.
-const SPECIAL: [(&str, &str, &str); 28] = [
+const SPECIAL: [(&str, &str, &str); 36] = [
     (
         "POST /api/v1/certificates/{id}/revoke",
         "certificate",
@@ -57,6 +57,22 @@ const SPECIAL: [(&str, &str, &str); 28] = [
         "POST /api/v1/devices/{id}/certificates/readmit",
         "device",
         "readmit",
+    ),
+    ("POST /api/v1/rollouts/{name}/start", "rollout", "start"),
+    ("POST /api/v1/rollouts/{name}/pause", "rollout", "pause"),
+    ("POST /api/v1/rollouts/{name}/resume", "rollout", "resume"),
+    ("POST /api/v1/rollouts/{name}/advance", "rollout", "advance"),
+    ("POST /api/v1/rollouts/{name}/abort", "rollout", "abort"),
+    (
+        "POST /api/v1/rollouts/{name}/rollback",
+        "rollout",
+        "rollback",
+    ),
+    ("POST /api/v1/devices/{id}/commands", "execution", "create"),
+    (
+        "POST /api/v1/devices/{id}/commands/{execution}/cancel",
+        "execution",
+        "cancel",
     ),
     ("DELETE /api/v1/clients/{id}", "client", "disconnect"),
     ("DELETE /api/v1/quarantine/{id}", "device", "release"),

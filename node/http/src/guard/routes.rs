@@ -207,6 +207,25 @@ const MORE: &[Route] = &[
     ),
     // The device is named in the query, so the handler judges.
     ("/api/v1/enrollments/sync", &[("get", Login)]),
+    (
+        "/api/v1/devices/{id}/commands",
+        &[
+            ("get", Device(Devices, Read)),
+            ("post", Device(Devices, Write)),
+        ],
+    ),
+    (
+        "/api/v1/devices/{id}/commands/{execution}",
+        &[("get", Device(Devices, Read))],
+    ),
+    (
+        "/api/v1/devices/{id}/commands/{execution}/cancel",
+        &[("post", Device(Devices, Write))],
+    ),
+    (
+        "/api/v1/devices/{id}/executions",
+        &[("get", Device(Devices, Read))],
+    ),
     ("/api/v1/audit", &[("get", Right(Area::Audit, Read))]),
     ("/api/v1/login", &[("post", Nothing)]),
     ("/api/v1/login/oidc", &[("get", Nothing)]),

@@ -29,7 +29,8 @@ pub(crate) struct AnyResource {
     /// Only in the answer that made a token, and nowhere ever again: the token itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) token: Option<String>,
-    /// Of a site: how many devices say that they are there. Absent while not all owners of devices answer.
+    /// Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
+    /// while not all owners of devices answer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) device_count: Option<u64>,
     /// Of a user or a policy: the configuration that defines the same name, and wins over this on its node.

@@ -57,6 +57,17 @@ impl From<&FleetEvent> for Event {
                 certificate: certificate.to_string(),
                 ends_at: (*ends_at).into(),
             },
+            FleetEventKind::Execution {
+                name,
+                is_rollout,
+                status,
+                reason,
+            } => Change::Execution {
+                rollout: is_rollout.then(|| name.clone()),
+                command: (!is_rollout).then(|| name.clone()),
+                status: (*status).to_owned(),
+                reason: reason.clone(),
+            },
             FleetEventKind::Deleted => Change::Deleted,
             FleetEventKind::Quarantined => Change::Quarantined,
             FleetEventKind::Released => Change::Released,
@@ -106,6 +117,17 @@ pub enum Change {
         /// When it ends.
         ends_at: Moment,
     },
+    /// An execution on the device has another status.
+    Execution {
+        /// Its rollout, if it has one.
+        rollout: Option<String>,
+        /// Else the id of its command.
+        command: Option<String>,
+        /// The status.
+        status: String,
+        /// Why.
+        reason: Option<String>,
+    },
     /// The device was deleted.
     Deleted,
     /// The device's actor failed too often.
@@ -115,11 +137,12 @@ pub enum Change {
 }
 
 /// The names of [`Change`].
-pub const CHANGES: [&str; 7] = [
+pub const CHANGES: [&str; 8] = [
     "presence",
     "shadow",
     "attributes",
     "expiring",
+    "execution",
     "deleted",
     "quarantined",
     "released",
@@ -133,6 +156,7 @@ impl Change {
             Self::Shadow { .. } => "shadow",
             Self::Attributes { .. } => "attributes",
             Self::Expiring { .. } => "expiring",
+            Self::Execution { .. } => "execution",
             Self::Deleted => "deleted",
             Self::Quarantined => "quarantined",
             Self::Released => "released",

@@ -10,6 +10,7 @@ mod device;
 mod event;
 mod inventory;
 mod people;
+mod rollout;
 mod shadow;
 
 use serde::Serialize;
@@ -36,6 +37,9 @@ pub use device::{
 pub use event::{CHANGES, Change, Event};
 pub use inventory::Inventory;
 pub(crate) use people::{LoginSession, LoginSessions, Me, UserSessions};
+pub(crate) use rollout::{
+    CommandSpec, Execution, Executions, NewCommand, RolloutOrder, RolloutSpec, RolloutStatus,
+};
 pub(crate) use shadow::CLASSIC;
 pub use shadow::{Shadow, ShadowSections, ShadowWritten, Shadows};
 

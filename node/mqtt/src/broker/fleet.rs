@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Weak};
 
-use umbel_actors::{Refused, ports::BoxFuture};
+use umbel_actors::{Executions, Refused, ports::BoxFuture};
 use umbel_core::{
     device::{Connect, DisconnectReason},
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
@@ -118,6 +118,11 @@ pub trait FleetPort: Send + Sync + 'static {
         Known::Unclear
     }
 
+    /// Jobs and commands, if the cluster has them.
+    fn executions(&self) -> Option<Executions> {
+        None
+    }
+
     /// A request to a shadow; the answer is published. Requests that are polled once, one after the other, are worked
     /// on in that order. One that `is_patient` waits longer for an owner.
     fn shadow(
@@ -200,6 +205,10 @@ impl<T: FleetPort> FleetPort for Weak<T> {
 
     fn current_epoch(&self, client: &ClientId) -> Option<SessionEpoch> {
         self.upgrade()?.current_epoch(client)
+    }
+
+    fn executions(&self) -> Option<Executions> {
+        self.upgrade()?.executions()
     }
 
     fn known(&self, client: &ClientId) -> Known {

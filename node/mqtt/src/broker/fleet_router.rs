@@ -1,6 +1,6 @@
 //! The fleet of the whole cluster, as the broker uses it.
 
-use umbel_actors::{FleetRouter, Superseded, ports::BoxFuture};
+use umbel_actors::{Executions, FleetRouter, Superseded, ports::BoxFuture};
 use umbel_core::{
     device::Connect,
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
@@ -71,6 +71,10 @@ impl FleetPort for FleetRouter {
     fn current_epoch(&self, client: &ClientId) -> Option<SessionEpoch> {
         let view = self.local().client(client).ok()??;
         Some(view.record.session.as_ref()?.epoch)
+    }
+
+    fn executions(&self) -> Option<Executions> {
+        Self::executions(self).ok()
     }
 
     fn known(&self, client: &ClientId) -> Known {

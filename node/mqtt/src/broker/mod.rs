@@ -26,6 +26,7 @@ mod common;
 mod config;
 mod connections;
 mod delivery;
+mod executions;
 mod fleet;
 mod fleet_router;
 pub(crate) mod lifetime;

@@ -15,8 +15,8 @@ use utoipa_axum::{
 
 use super::super::Context;
 use crate::model::{
-    AuthoritySpec, ConfigurationSpec, GroupSpec, PolicySpec, RoleSpec, SessionSpec, SiteSpec,
-    TemplateSpec, TokenSpec, TypeSpec, UserSpec,
+    AuthoritySpec, CommandSpec, ConfigurationSpec, GroupSpec, PolicySpec, RoleSpec, RolloutSpec,
+    SessionSpec, SiteSpec, TemplateSpec, TokenSpec, TypeSpec, UserSpec,
 };
 
 type Schemas = Vec<(String, RefOr<Schema>)>;
@@ -81,5 +81,7 @@ fn spec(kind: Kind) -> Schemas {
         Kind::Template => with_parts::<TemplateSpec>(),
         Kind::Type => with_parts::<TypeSpec>(),
         Kind::Configuration => with_parts::<ConfigurationSpec>(),
+        Kind::Command => with_parts::<CommandSpec>(),
+        Kind::Rollout => with_parts::<RolloutSpec>(),
     }
 }

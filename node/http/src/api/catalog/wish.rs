@@ -17,6 +17,7 @@ use super::{
     super::{
         Context,
         input::{Parameters, Segments},
+        rollouts::count_targets,
     },
     Definition, ResourcePath, conditions, made, problem, read,
 };
@@ -144,7 +145,7 @@ impl Wish {
         let prepared = prepared.map_err(|refused| problem(refused, &conditions))?;
         let Prepared { change, secret } = prepared;
         if self.is_trial {
-            let tried = tried(context, &change);
+            let tried = tried(context, &change).await;
             return tried.map_err(|rejected| problem(rejected.into(), &conditions));
         }
         let changed = catalog.change(change).await;
@@ -163,7 +164,7 @@ impl Wish {
 }
 
 /// What a change would come to, as far as this node knows.
-fn tried(context: &Context, change: &Change) -> Result<Response, Rejected> {
+async fn tried(context: &Context, change: &Change) -> Result<Response, Rejected> {
     let (kind, name, now) = (change.kind, &change.name, context.backend.now());
     let (current, decided) = read(context, |catalog| {
         let current = catalog.get(kind, name).cloned();
@@ -183,5 +184,9 @@ fn tried(context: &Context, change: &Change) -> Result<Response, Rejected> {
     } else {
         StatusCode::OK
     };
-    Ok((status, Json(AnyResource::new(kind, name, &made))).into_response())
+    let mut shown = AnyResource::new(kind, name, &made);
+    if let Some(rollout) = read(context, |catalog| catalog.rollout_of(name, &made)) {
+        shown.device_count = count_targets(context, &rollout).await;
+    }
+    Ok((status, Json(shown)).into_response())
 }

@@ -68,6 +68,7 @@ async fn judge(next: Feed, reader: Reader, backend: Arc<dyn Backend>) -> (Feed, 
         Change::Expiring { .. } => Area::Certificates,
         Change::Presence { .. }
         | Change::Attributes { .. }
+        | Change::Execution { .. }
         | Change::Deleted
         | Change::Quarantined
         | Change::Released => Area::Devices,

@@ -413,6 +413,7 @@ fn refused(refused: Refused) -> AwsError {
             | Rejected::Invalid(_)
             | Rejected::TooLarge { .. }
             | Rejected::Full { .. }
+            | Rejected::State(_)
             | Rejected::TooOld { .. } => Exception::InvalidRequest,
         },
         Refused::NoQuorum | Refused::StorageFull | Refused::Busy(_) => {

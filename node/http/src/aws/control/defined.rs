@@ -160,9 +160,10 @@ impl Sort {
                     AwsError::invalid(format!("{member}: {}", fault.detail))
                 },
                 Rejected::InUse { .. } => AwsError::new(Exception::DeleteConflict, why),
-                Rejected::TooLarge { .. } | Rejected::Full { .. } | Rejected::TooOld { .. } => {
-                    AwsError::invalid(why)
-                },
+                Rejected::TooLarge { .. }
+                | Rejected::Full { .. }
+                | Rejected::State(_)
+                | Rejected::TooOld { .. } => AwsError::invalid(why),
             },
             Refused::NoQuorum | Refused::StorageFull | Refused::Busy(_) => {
                 AwsError::new(Exception::ServiceUnavailable, why)

@@ -391,7 +391,7 @@ fn told(refused: &Refused) -> AwsError {
             },
             Rejected::TooLarge { .. } | Rejected::Full { .. } => Exception::LimitExceeded,
             Rejected::InUse { .. } => Exception::DeleteConflict,
-            Rejected::Exists(..) | Rejected::Condition { .. } => {
+            Rejected::Exists(..) | Rejected::State(_) | Rejected::Condition { .. } => {
                 Exception::ConflictingResourceUpdate
             },
             Rejected::TooOld { .. } => Exception::ServiceUnavailable,

@@ -40,7 +40,12 @@ impl Connections {
             Patience::Never
         };
         let Some((device, request)) = request else {
-            return self.routing.route(message, patience);
+            let executed = self.execute(&message);
+            let routed = self.routing.route(message, patience);
+            return match executed {
+                Some(executed) => routed.and(executed),
+                None => routed,
+            };
         };
         let asked = Asked {
             client: message.publisher.clone(),

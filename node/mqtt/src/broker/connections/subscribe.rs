@@ -42,6 +42,7 @@ impl Connections {
             if outcome.is_done() {
                 let granted = granted.get().map(Vec::as_slice);
                 connections.announce(&mailbox, &filters, granted, LifecycleEvent::Subscribed);
+                connections.listens(mailbox.client(), &filters);
             }
             outcome
         });

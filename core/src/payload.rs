@@ -1,25 +1,28 @@
 //! What devices say and are told, in JSON and in CBOR.
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use minicbor::{Decoder, Encoder, data::Type, decode, encode};
 use serde_json::{Map, Value};
-use umbel_core::{
+
+use crate::{
     json::{self, JsonLimits},
     topic::aws::Format,
 };
 
-/// What a device may say: parameters of a template, one of which may be a signing request.
+/// What a device may say: parameters of a template, one of which may be a signing request, or the result of a command, whose
+/// bytes some SDKs write as a list of numbers.
 const LIMITS: JsonLimits = JsonLimits {
     bytes: 64 << 10,
-    depth: 3,
-    nodes: 256,
+    depth: 4,
+    nodes: 16 << 10,
     key_bytes: 1024,
     wide_numbers: false,
     repeated_keys: true,
 };
 
 /// Reads a request. A device that has nothing to say may send nothing.
-pub(super) fn read(format: Format, payload: &Bytes) -> Result<Map<String, Value>, String> {
+pub fn read(format: Format, payload: &Bytes) -> Result<Map<String, Value>, String> {
     if payload.iter().all(u8::is_ascii_whitespace) {
         return Ok(Map::new());
     }
@@ -42,14 +45,12 @@ pub(super) fn read(format: Format, payload: &Bytes) -> Result<Map<String, Value>
 }
 
 /// Writes an answer: in CBOR a map whose length is known, with texts as keys, as small clients need it.
-pub(super) fn write(format: Format, answer: &Value) -> Bytes {
+pub fn write(format: Format, answer: &Value) -> Bytes {
     match format {
         Format::Json => answer.to_string().into(),
         Format::Cbor => {
             let mut bytes = Vec::new();
-            if let Err(error) = encoded(&mut Encoder::new(&mut bytes), answer) {
-                tracing::error!(%error, "an answer cannot be written");
-            }
+            encoded(&mut Encoder::new(&mut bytes), answer).expect("a vector takes all bytes");
             bytes.into()
         },
     }
@@ -61,12 +62,21 @@ fn decoded(decoder: &mut Decoder<'_>, depth: usize) -> Result<Value, decode::Err
     if kind == Type::String {
         return Ok(decoder.str()?.into());
     }
+    if kind == Type::Bool {
+        return Ok(decoder.bool()?.into());
+    }
+    if kind == Type::Bytes {
+        // As JSON has them.
+        return Ok(STANDARD.encode(decoder.bytes()?).into());
+    }
     if kind == Type::Null {
         return decoder.null().map(|()| Value::Null);
     }
     if !matches!(kind, Type::Map | Type::MapIndef) || depth == 0 {
         let wrong = decode::Error::type_mismatch(kind);
-        return Err(wrong.with_message("only texts and maps of them may stand here"));
+        return Err(
+            wrong.with_message("only texts, bytes, booleans and maps of them may stand here")
+        );
     }
     let mut members = Map::new();
     let mut left = decoder.map()?;
@@ -137,7 +147,7 @@ mod tests {
                 &[0xbb, 255, 255, 255, 255, 255, 255, 255, 255],
             ),
             (Format::Cbor, &[0x81; 4000]),
-            (Format::Cbor, &[0xa1, 0x61, b'a', 0x41, 0]),
+            (Format::Cbor, &[0xa1, 0x61, b'a', 0x81, 0]),
         ] {
             assert!(
                 read(format, &Bytes::copy_from_slice(payload)).is_err(),

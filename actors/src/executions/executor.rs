@@ -1,0 +1,365 @@
+//! The one writer of a shard's executions: decide a batch, commit it, then tell devices, watchers and askers.
+
+use std::{collections::VecDeque, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+
+use futures_util::{FutureExt as _, future::join_all};
+use metrics::counter;
+use tokio::{
+    task::{JoinSet, spawn_blocking, yield_now},
+    time::{Instant, sleep},
+};
+use umbel_core::{
+    device::Input,
+    execution::{
+        Applied, Batch, COMMAND_RETENTION, Changes, Context, Effect, Key, Reply, Tracker, jobs,
+    },
+    ids::Term,
+    rollout::Rollouts,
+    shadow::{self, Origin},
+};
+use umbel_storage::{ledger::Refusal, table::Write};
+
+use super::{
+    inbox::{Asker, Outcome, Work},
+    rows,
+};
+use crate::{
+    feed::FleetEventKind,
+    fleet::LocalFleet,
+    metrics::{EXECUTIONS, PANICS},
+    model::{EditError, Refused},
+    shard::Shard,
+};
+
+/// Requests in one batch.
+const REQUESTS_MAX: usize = 256;
+/// Devices of one shard whose actors work for rollouts at once.
+const EFFECTS_MAX: usize = 64;
+/// Before another try, when the shard's log is busy; and how many there are.
+const BUSY_PAUSE: Duration = Duration::from_millis(50);
+const BUSY_TRIES: usize = 20;
+/// Before the next look at a shard that could not be written.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// Longest sleep: deadlines are in wall time, which may jump.
+const SLEEP_MAX: Duration = Duration::from_secs(30);
+/// How often commands are looked through for those that are not kept any more.
+const SWEEP_EVERY: Duration = Duration::from_hours(1);
+
+/// Serves a shard whenever this node owns it.
+pub(super) async fn run(fleet: LocalFleet, shard: Arc<Shard>) {
+    loop {
+        let executor = Executor {
+            fleet: &fleet,
+            shard: &shard,
+            is_in_doubt: false,
+            sweep: (Instant::now() + SWEEP_EVERY, None),
+        };
+        // Nothing of an executor outlives it: the next one begins with the rows.
+        drop(AssertUnwindSafe(executor.run()).catch_unwind().await);
+        counter!(PANICS).increment(1);
+        tracing::error!(shard = %shard.id, "the executor of rollouts panicked, and starts again");
+        shard.executions.refuse_all(Refused::Restarting);
+        sleep(10 * RETRY_AFTER).await;
+    }
+}
+
+struct Executor<'a> {
+    fleet: &'a LocalFleet,
+    shard: &'a Arc<Shard>,
+    /// A batch may still be on its way into the log.
+    is_in_doubt: bool,
+    /// When commands are swept next, and after which key.
+    sweep: (Instant, Option<String>),
+}
+
+/// What holds as long as every batch is committed in one term.
+struct Tenure {
+    term: Term,
+    tracker: Tracker,
+    effects: VecDeque<(Key, Effect)>,
+    applying: JoinSet<(Key, Applied)>,
+}
+
+impl Executor<'_> {
+    async fn run(mut self) {
+        let (shard, common) = (self.shard, &self.shard.common);
+        let (mut moves, mut rollouts) = (common.moves.subscribe(), common.rollouts.subscribe());
+        let mut tenure = None;
+        loop {
+            let known = rollouts.borrow_and_update().clone();
+            let idle = self.turn(&mut tenure, known.as_deref()).await;
+            let idle = idle.unwrap_or_else(|why| {
+                shard.executions.refuse_all(why);
+                shard.shown().map_or(SLEEP_MAX, |_| RETRY_AFTER)
+            });
+            shard
+                .executions
+                .watch(tenure.as_ref().is_some_and(|one| one.tracker.is_watching()));
+            yield_now().await;
+            if !idle.is_zero() {
+                tokio::select! {
+                    () = shard.executions.prompt.notified() => {},
+                    _ = moves.changed() => {},
+                    _ = rollouts.changed() => {},
+                    () = sleep(idle) => {},
+                }
+            }
+        }
+    }
+
+    /// One batch; tells how long there is nothing to do.
+    async fn turn(
+        &mut self,
+        kept: &mut Option<Tenure>,
+        rollouts: Option<&Rollouts>,
+    ) -> Result<Duration, Refused> {
+        // A lease that lapses for a moment goes on in the same term.
+        kept.take_if(|tenure| self.shard.shown() != Some(tenure.term));
+        let term = self.shard.term()?;
+        // Before anything is read, so that no change of a device falls between the two.
+        self.shard.executions.watch(true);
+        let tenure = match kept.take().filter(|tenure| tenure.term == term) {
+            Some(tenure) => kept.insert(tenure),
+            None => kept.insert(self.load(term).await?),
+        };
+        // Askers come again, as to an owner that still reads its rows.
+        let rollouts = rollouts.filter(|known| known.revision() >= tenure.tracker.revision());
+        let rollouts = rollouts.ok_or(Refused::NotOwner)?;
+        let mut answers = Vec::new();
+        match self.commit(tenure, rollouts, &mut answers).await {
+            Ok(changes) => {
+                // A read is true only if this node is still the owner after it.
+                let is_true = if changes.executions.is_empty() {
+                    self.shard.still(term)
+                } else {
+                    Ok(())
+                };
+                let has_more = !answers.is_empty() || self.sweep.1.is_some();
+                self.tell(tenure, rollouts, changes);
+                for (asker, outcome) in answers {
+                    drop(asker.send(is_true.and(outcome)));
+                }
+                let idle = tenure.tracker.idle_for(self.shard.common.clock.shared());
+                let longest = if has_more {
+                    Duration::ZERO
+                } else {
+                    tenure.patience()
+                };
+                Ok(idle.map_or(longest, |idle| idle.min(longest)))
+            },
+            Err(why) => {
+                tracing::debug!(shard = %self.shard.id, error = %why, "executions were not committed");
+                *kept = None;
+                for (asker, _) in answers {
+                    drop(asker.send(Err(why)));
+                }
+                // The next turn reads all rows again: not for each request.
+                sleep(RETRY_AFTER).await;
+                Ok(Duration::ZERO)
+            },
+        }
+    }
+
+    async fn load(&mut self, term: Term) -> Result<Tenure, Refused> {
+        if self.is_in_doubt {
+            self.propose(term, vec![rows::barrier()]).await?;
+            self.is_in_doubt = false;
+        }
+        let shard = Arc::clone(self.shard);
+        let tracker = spawn_blocking(move || rows::load(&shard)).await;
+        Ok(Tenure {
+            term,
+            tracker: tracker.unwrap_or(Err(Refused::Stopping))?,
+            effects: VecDeque::new(),
+            applying: JoinSet::new(),
+        })
+    }
+
+    async fn commit(
+        &mut self,
+        tenure: &mut Tenure,
+        rollouts: &Rollouts,
+        answers: &mut Vec<(Asker, Outcome)>,
+    ) -> Result<Changes, Refused> {
+        let mut changes = self.decide(tenure, rollouts, answers)?;
+        self.sweep(&mut changes)?;
+        let writes = rows::writes(&changes)?;
+        if !writes.is_empty() {
+            self.propose(tenure.term, writes).await?;
+        }
+        Ok(changes)
+    }
+
+    fn decide(
+        &self,
+        tenure: &mut Tenure,
+        rollouts: &Rollouts,
+        answers: &mut Vec<(Asker, Outcome)>,
+    ) -> Result<Changes, Refused> {
+        let (inbox, common) = (&self.shard.executions, &self.shard.common);
+        let (plan, now) = (common.configurations.plan(), common.clock.shared());
+        for (device, activity) in inbox.take_activities() {
+            tenure.tracker.notice(&device, activity, now);
+        }
+        let context = Context {
+            store: self.shard.as_ref(),
+            rollouts,
+            plan: &plan,
+            now,
+        };
+        let mut batch = Batch::begin(&mut tenure.tracker, context)?;
+        while let Some(done) = tenure.applying.try_join_next() {
+            let (key, applied) = done.map_err(|_panicked| Refused::Restarting)?;
+            batch.applied(&key, applied)?;
+        }
+        while answers.len() < REQUESTS_MAX
+            && (answers.is_empty() || !batch.is_full())
+            && let Some((work, asker)) = inbox.next()
+        {
+            let answer = match work {
+                Work::Request(device, id, request) => batch.serve(&device, id, *request)?,
+                Work::Release(rollout, up_to) => {
+                    batch.release(rollout, up_to)?;
+                    Ok(Reply::default())
+                },
+            };
+            answers.push((asker, Ok(answer)));
+        }
+        batch.work()?;
+        Ok(batch.end())
+    }
+
+    /// Removes old commands, a page with each batch.
+    fn sweep(&mut self, changes: &mut Changes) -> Result<(), Refused> {
+        let (due, after) = &mut self.sweep;
+        if after.is_none() && *due > Instant::now() {
+            return Ok(());
+        }
+        *due = Instant::now() + SWEEP_EVERY;
+        let page = rows::scan(
+            self.shard,
+            rows::COMMANDS,
+            after.take().as_deref(),
+            rows::ROWS,
+        )?;
+        *after = page.get(rows::ROWS - 1).map(|last| rows::key(&last.key));
+        let now = self.shard.common.clock.shared();
+        for execution in page {
+            if !execution.status.is_open() && now.since(execution.updated_at) >= COMMAND_RETENTION {
+                changes.executions.entry(execution.key).or_insert(None);
+            }
+        }
+        Ok(())
+    }
+
+    async fn propose(&mut self, term: Term, writes: Vec<Write>) -> Result<(), Refused> {
+        let ledger = &self.shard.common.ledger;
+        for _ in 0..BUSY_TRIES {
+            let outcome = ledger.propose(self.shard.id, term, writes.clone()).await;
+            self.is_in_doubt |= outcome == Err(Refusal::Unknown);
+            if outcome != Err(Refusal::Busy) {
+                return Ok(outcome?);
+            }
+            sleep(BUSY_PAUSE).await;
+        }
+        Err(Refused::Overloaded)
+    }
+
+    fn tell(&self, tenure: &mut Tenure, rollouts: &Rollouts, changes: Changes) {
+        let common = &self.shard.common;
+        let events = changes
+            .events
+            .iter()
+            .filter(|_| rollouts.publishes_executions());
+        let messages = changes
+            .messages
+            .into_iter()
+            .chain(events.filter_map(jobs::event));
+        let under_way = messages.filter_map(|message| {
+            let mut told = common.outbox.publish(Arc::new(message));
+            (&mut told).now_or_never().is_none().then_some(told)
+        });
+        let under_way: Vec<_> = under_way.collect();
+        if !under_way.is_empty() {
+            // A slow subscriber holds up no device, and the broker gives it up after seconds.
+            tokio::spawn(join_all(under_way));
+        }
+        for execution in changes.events {
+            let status = execution.status.as_str();
+            counter!(EXECUTIONS, "status" => status).increment(1);
+            let kind = FleetEventKind::Execution {
+                name: execution.name.into(),
+                is_rollout: execution.key.rollout().is_some(),
+                status,
+                reason: execution.reason.or(execution.code),
+            };
+            common
+                .feed
+                .tell(execution.updated_at, execution.key.device, kind);
+        }
+        tenure.effects.extend(changes.effects);
+        while tenure.applying.len() < EFFECTS_MAX
+            && let Some((key, effect)) = tenure.effects.pop_front()
+        {
+            let fleet = self.fleet.clone();
+            tenure.applying.spawn(async move {
+                let applied = apply(&fleet, &key, effect).await;
+                (key, applied)
+            });
+        }
+    }
+}
+
+impl Tenure {
+    /// Effects that are under way are collected together, so that they share a commit.
+    fn patience(&self) -> Duration {
+        if self.applying.is_empty() {
+            SLEEP_MAX
+        } else {
+            Duration::from_millis(10)
+        }
+    }
+}
+
+/// Has the actor of a device make a change, as it would for anybody.
+async fn apply(fleet: &LocalFleet, key: &Key, effect: Effect) -> Applied {
+    let Some(device) = key.device.as_device() else {
+        return Applied::Refused("it is no device".to_owned());
+    };
+    let refused = match effect {
+        Effect::Edit(patch, revision) => {
+            let if_match = Some(revision);
+            match fleet
+                .edit(&device, Input::SetAttributes { patch, if_match }, None)
+                .await
+            {
+                Ok(_) => return Applied::Done,
+                Err(EditError::Invalid(why)) => return Applied::Refused(why),
+                Err(EditError::Refused(why)) => why,
+                Err(
+                    EditError::NotFound | EditError::Exists | EditError::PreconditionFailed { .. },
+                ) => return Applied::Unknown,
+            }
+        },
+        Effect::Shadow(shadow, payload) => {
+            let request = shadow::Request {
+                shadow,
+                verb: shadow::Verb::Update,
+                payload,
+                origin: Origin::Http,
+            };
+            match fleet.ask_shadow(&device, request, None).await {
+                Ok(shadow::Reply::Accepted(_)) => return Applied::Done,
+                Ok(shadow::Reply::Rejected(why)) => {
+                    return Applied::Refused(format!("its shadow refuses it: {}", why.error));
+                },
+                Err(why) => why,
+            }
+        },
+    };
+    if matches!(refused, Refused::Quarantined | Refused::TooLarge) {
+        Applied::Refused(refused.to_string())
+    } else {
+        Applied::Unknown
+    }
+}

@@ -1,0 +1,79 @@
+//! What waits for the executor of a shard.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+use umbel_core::{
+    execution::{Activity, Rejection, Reply, Request, RequestId},
+    ids::ClientId,
+};
+
+use crate::model::Refused;
+
+/// Requests that may wait in one shard.
+const WAITING_MAX: usize = 2_048;
+
+pub(super) enum Work {
+    Request(ClientId, RequestId, Box<Request>),
+    /// Devices of this rollout, until so many are released.
+    Release(u64, u64),
+}
+
+pub(super) type Outcome = Result<Result<Reply, Rejection>, Refused>;
+pub(super) type Asker = oneshot::Sender<Outcome>;
+
+#[derive(Default)]
+pub(crate) struct Inbox {
+    waiting: Mutex<VecDeque<(Work, Asker)>>,
+    /// One entry for a device at most.
+    activities: Mutex<BTreeMap<ClientId, Activity>>,
+    is_watching: AtomicBool,
+    pub(super) prompt: Notify,
+}
+
+impl Inbox {
+    /// Something of a device is committed. Costs one load while the shard has no execution that could care.
+    pub(crate) fn notice(&self, device: &ClientId, activity: Activity) {
+        if self.is_watching.load(Ordering::SeqCst) {
+            let mut activities = self.activities.lock();
+            let noted = activities.entry(device.clone()).or_insert(activity);
+            *noted = activity.max(*noted);
+            self.prompt.notify_one();
+        }
+    }
+
+    pub(super) fn watch(&self, is_watching: bool) {
+        self.is_watching.store(is_watching, Ordering::SeqCst);
+    }
+
+    pub(super) fn take_activities(&self) -> BTreeMap<ClientId, Activity> {
+        std::mem::take(&mut self.activities.lock())
+    }
+
+    pub(super) async fn submit(&self, work: Work) -> Outcome {
+        let (asker, answer) = oneshot::channel();
+        {
+            let mut waiting = self.waiting.lock();
+            if waiting.len() >= WAITING_MAX {
+                return Err(Refused::Overloaded);
+            }
+            waiting.push_back((work, asker));
+        }
+        self.prompt.notify_one();
+        answer.await.unwrap_or(Err(Refused::Restarting))
+    }
+
+    pub(super) fn next(&self) -> Option<(Work, Asker)> {
+        self.waiting.lock().pop_front()
+    }
+
+    pub(super) fn refuse_all(&self, why: Refused) {
+        while let Some((_, asker)) = self.next() {
+            drop(asker.send(Err(why)));
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Counts and pages of executions, from what is committed.
+
+use std::sync::Arc;
+
+use umbel_core::execution::{Execution, Key, Store as _};
+
+use super::rows;
+use crate::{
+    fleet::query::PAGE_MAX,
+    model::Refused,
+    remote::executions::{ExecutionPage, Listing, Of, ShardProgress},
+    shard::Shard,
+};
+
+/// Rows of one shard that are looked at for a page.
+const LOOKS_MAX: usize = 2_048;
+/// What a page weighs at most.
+const PAGE_BYTES_MAX: usize = 2 << 20;
+
+pub(super) fn progress(
+    shards: &[Arc<Shard>],
+    rollouts: &[u64],
+) -> Result<Vec<ShardProgress>, Refused> {
+    let mut all = Vec::new();
+    for shard in shards {
+        let term = shard.term()?;
+        for rollout in rollouts {
+            all.push((*rollout, shard.id, rows::progress(shard, *rollout)?));
+        }
+        shard.still(term)?;
+    }
+    Ok(all)
+}
+
+pub(super) fn page(shards: &[Arc<Shard>], listing: &Listing) -> Result<ExecutionPage, Refused> {
+    // Devices are spread evenly: twice its share of each shard nearly always fills a page.
+    let portion = 2 * listing.limit.min(PAGE_MAX) / shards.len().max(1) + 8;
+    let pages = shards.iter().map(|shard| {
+        let term = shard.term()?;
+        let page = of_shard(shard, listing, portion)?;
+        shard.still(term).map(|()| page)
+    });
+    Ok(merge(pages.collect::<Result<_, _>>()?, listing.limit))
+}
+
+fn of_shard(shard: &Shard, listing: &Listing, portion: usize) -> Result<ExecutionPage, Refused> {
+    let mut page = ExecutionPage::default();
+    let prefix = match &listing.of {
+        Of::Commands => rows::COMMANDS.to_owned(),
+        Of::CommandsOf(device) => rows::commands_of(device),
+        Of::Rollout(rollout) => {
+            let counts = rows::progress(shard, *rollout)?.counts;
+            let mut wanted = listing.statuses.iter();
+            if !listing.statuses.is_empty() && wanted.all(|status| counts.get(*status) == 0) {
+                return Ok(page);
+            }
+            rows::of_rollout(*rollout)
+        },
+        Of::RolloutsOf(device) => {
+            let rollouts = rows::all_progress(shard)?.into_keys();
+            let keys = rollouts.map(|rollout| rows::key(&Key::of(rollout, device.clone())));
+            for key in keys.filter(|key| Some(key) > listing.after.as_ref()) {
+                take(shard, listing, rows::get(shard, &key)?, &mut page)?;
+            }
+            return Ok(page);
+        },
+    };
+    let at_once = portion.min(rows::ROWS);
+    page.next.clone_from(&listing.after);
+    for _ in 0..LOOKS_MAX / at_once {
+        let found = rows::scan(shard, &prefix, page.next.as_deref(), at_once)?;
+        page.next = found.get(at_once - 1).map(|last| rows::key(&last.key));
+        take(shard, listing, found, &mut page)?;
+        if page.next.is_none() || page.executions.len() >= portion {
+            break;
+        }
+    }
+    Ok(page)
+}
+
+fn take(
+    shard: &Shard,
+    listing: &Listing,
+    found: impl IntoIterator<Item = Execution>,
+    page: &mut ExecutionPage,
+) -> Result<(), Refused> {
+    for execution in found {
+        let command = execution.invocation().map(|one| &one.command.name);
+        if (listing.statuses.is_empty() || listing.statuses.contains(&execution.status))
+            && (listing.command.is_none() || listing.command.as_ref() == command)
+            && listing.among.as_ref().map_or(Ok(true), |among| {
+                shard.matches(among, &execution.key.device)
+            })?
+        {
+            page.executions.push(execution);
+        }
+    }
+    Ok(())
+}
+
+/// Pages as one. What lies behind the end of the shortest look is on the next.
+pub(crate) fn merge(pages: Vec<ExecutionPage>, limit: usize) -> ExecutionPage {
+    let looked = pages.iter().filter_map(|page| page.next.clone()).min();
+    let all = pages.into_iter().flat_map(|page| page.executions);
+    let mut all: Vec<_> = all.map(|one| (rows::key(&one.key), one)).collect();
+    all.retain(|(key, _)| looked.as_ref().is_none_or(|looked| key <= looked));
+    all.sort_by(|(one, _), (other, _)| one.cmp(other));
+    let (mut executions, mut bytes, mut last) = (Vec::new(), 0, None);
+    for (key, execution) in all {
+        if executions.len() >= limit.clamp(1, PAGE_MAX) || bytes > PAGE_BYTES_MAX {
+            return ExecutionPage {
+                executions,
+                next: last,
+            };
+        }
+        bytes += execution.weight();
+        last = Some(key);
+        executions.push(execution);
+    }
+    ExecutionPage {
+        executions,
+        next: looked,
+    }
+}

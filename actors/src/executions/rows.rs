@@ -1,0 +1,207 @@
+//! The rows of [`Table::Execution`]. Keys are text, so that they serve as cursors:
+//!
+//! | key | value |
+//! | --- | --- |
+//! | `p`, rollout | its [`Progress`] in this shard |
+//! | `r`, rollout, device | an [`Execution`] of it |
+//! | `c`, device, 0, execution id | the [`Execution`] of a command to one device |
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde::{Serialize, de::DeserializeOwned};
+use umbel_core::{
+    certificate::CertificateId,
+    device::{DeviceRecord, Kind},
+    execution::{Changes, Execution, Key, Progress, Source, Status, Store, Tracker, Unreadable},
+    ids::{ClientId, ShardId},
+    query::Query,
+    shadow::{Shadow, ShadowKind},
+};
+use umbel_storage::{
+    codec,
+    table::{Table, Write},
+};
+
+use crate::{fleet::query, model::Refused, records, shard::Shard};
+
+const FORMAT: u8 = 1;
+/// Rows read at once.
+pub(super) const ROWS: usize = 256;
+pub(super) const COMMANDS: &str = "c";
+const PROGRESS: &str = "p";
+
+pub(super) fn of_rollout(rollout: u64) -> String {
+    format!("r{rollout:016x}")
+}
+
+pub(super) fn commands_of(device: &ClientId) -> String {
+    format!("{COMMANDS}{device}\0")
+}
+
+pub(super) fn key(key: &Key) -> String {
+    match &key.source {
+        Source::Rollout(rollout) => of_rollout(*rollout) + key.device.as_str(),
+        Source::Command(id) => commands_of(&key.device) + id.as_str(),
+    }
+}
+
+fn progress_key(rollout: u64) -> String {
+    format!("{PROGRESS}{rollout:016x}")
+}
+
+/// What a batch stores.
+pub(crate) fn writes(changes: &Changes) -> Result<Vec<Write>, Refused> {
+    fn write(key: String, value: Option<&impl Serialize>) -> Result<Write, Refused> {
+        match value.map(|value| codec::encode(FORMAT, value)) {
+            None => Ok(Write::delete(Table::Execution, key)),
+            Some(Ok(value)) => Ok(Write::put(Table::Execution, key, value)),
+            Some(Err(_)) => Err(Refused::TooLarge),
+        }
+    }
+    let executions = changes
+        .executions
+        .iter()
+        .map(|(of, one)| write(key(of), one.as_ref()));
+    let purged = changes
+        .purged
+        .iter()
+        .map(|id| Ok(Write::delete_prefix(Table::Execution, of_rollout(*id))));
+    let progress = changes
+        .progress
+        .iter()
+        .map(|(id, one)| write(progress_key(*id), one.as_ref()));
+    executions.chain(purged).chain(progress).collect()
+}
+
+/// A write that changes nothing: no row has this key.
+pub(super) fn barrier() -> Write {
+    Write::delete(Table::Execution, PROGRESS)
+}
+
+fn decode<T: DeserializeOwned>(shard: &Shard, value: &[u8]) -> Result<T, Refused> {
+    codec::decode(FORMAT, value).map_err(|why| shard.rows().unreadable(&why))
+}
+
+pub(super) fn get<T: DeserializeOwned>(shard: &Shard, key: &str) -> Result<Option<T>, Refused> {
+    let value = shard.rows().get(Table::Execution, key.as_bytes())?;
+    value.map(|value| decode(shard, &value)).transpose()
+}
+
+pub(super) fn progress(shard: &Shard, rollout: u64) -> Result<Progress, Refused> {
+    Ok(get(shard, &progress_key(rollout))?.unwrap_or_default())
+}
+
+/// There is a bound on rollouts.
+pub(super) fn all_progress(shard: &Shard) -> Result<BTreeMap<u64, Progress>, Refused> {
+    let rows = shard
+        .rows()
+        .scan(Table::Execution, PROGRESS.as_bytes(), None, usize::MAX)?;
+    let rows = rows.iter().map(|(key, value)| {
+        let id = std::str::from_utf8(key)
+            .ok()
+            .and_then(|key| key.strip_prefix(PROGRESS));
+        let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
+        Ok((id.ok_or(Refused::Unreadable)?, decode(shard, value)?))
+    });
+    rows.collect()
+}
+
+pub(super) fn scan(
+    shard: &Shard,
+    prefix: &str,
+    after: Option<&str>,
+    limit: usize,
+) -> Result<Vec<Execution>, Refused> {
+    let after = after.map(str::as_bytes);
+    let rows = shard
+        .rows()
+        .scan(Table::Execution, prefix.as_bytes(), after, limit)?;
+    rows.iter().map(|(_, value)| decode(shard, value)).collect()
+}
+
+fn each(shard: &Shard, prefix: &str, mut visit: impl FnMut(&Execution)) -> Result<(), Refused> {
+    let mut after = None;
+    loop {
+        let page = scan(shard, prefix, after.as_deref(), ROWS)?;
+        page.iter().for_each(&mut visit);
+        match page.get(ROWS - 1) {
+            Some(last) => after = Some(key(&last.key)),
+            None => return Ok(()),
+        }
+    }
+}
+
+/// Reads what has not finished. Rollouts that have nothing left here cost one row each.
+pub(super) fn load(shard: &Shard) -> Result<Tracker, Refused> {
+    let (progress, now) = (all_progress(shard)?, shard.common.clock.shared());
+    let unfinished = progress
+        .iter()
+        .filter(|(_, one)| one.counts.open() + one.counts.get(Status::Waiting) > 0);
+    let mut prefixes: Vec<_> = unfinished.map(|(id, _)| of_rollout(*id)).collect();
+    prefixes.push(COMMANDS.to_owned());
+    let mut tracker = Tracker::new(progress);
+    for prefix in prefixes {
+        each(shard, &prefix, |execution| tracker.recover(execution, now))?;
+    }
+    Ok(tracker)
+}
+
+/// Whoever found it has logged why.
+impl From<Refused> for Unreadable {
+    fn from(_: Refused) -> Self {
+        Self
+    }
+}
+
+impl From<Unreadable> for Refused {
+    fn from(_: Unreadable) -> Self {
+        Self::Unreadable
+    }
+}
+
+impl Store for Shard {
+    fn execution(&self, of: &Key) -> Result<Option<Execution>, Unreadable> {
+        Ok(get(self, &key(of))?)
+    }
+
+    fn devices_of(&self, rollout: u64) -> Result<Vec<ClientId>, Unreadable> {
+        let mut devices = Vec::new();
+        each(self, &of_rollout(rollout), |one| {
+            devices.push(one.key.device.clone());
+        })?;
+        Ok(devices)
+    }
+
+    fn owns(&self, device: &ClientId) -> bool {
+        ShardId::of(device.as_str(), self.common.ledger.shards()) == self.id
+    }
+
+    fn candidates(&self, query: &Query) -> Vec<ClientId> {
+        let found = self.index.read().find(query).page(None, usize::MAX);
+        found.into_iter().map(ClientId::from).collect()
+    }
+
+    fn matches(&self, query: &Query, device: &ClientId) -> Result<bool, Unreadable> {
+        let view = device.as_device().map(|device| query::look(self, device));
+        let view = view.transpose()?.flatten();
+        Ok(view.is_some_and(|view| view.record.kind == Kind::Device && query.matches(&view)))
+    }
+
+    fn record(&self, device: &ClientId) -> Result<Option<Arc<DeviceRecord>>, Unreadable> {
+        Ok(self
+            .load_device(device)?
+            .filter(|record| record.kind == Kind::Device))
+    }
+
+    fn shadow(&self, device: &ClientId, kind: &ShadowKind) -> Result<Shadow, Unreadable> {
+        Ok(self.rows().shadow(device, kind)?)
+    }
+
+    fn certificates(&self, device: &ClientId) -> Result<Vec<String>, Unreadable> {
+        let rows = self
+            .rows()
+            .scan(Table::CertificateOf, &records::prefix(device), None, ROWS)?;
+        let ids = rows.iter().filter_map(|(key, _)| key.last_chunk().copied());
+        Ok(ids.map(|id| CertificateId::new(id).to_string()).collect())
+    }
+}

@@ -1,0 +1,95 @@
+//! What nodes ask each other about executions of rollouts and commands.
+
+use serde::{Deserialize, Serialize};
+use umbel_core::{
+    catalog::Name,
+    execution::{Execution, Progress, Rejection, Reply, Request, RequestId, Status},
+    ids::{ClientId, ShardId},
+    query::Query,
+};
+
+/// A question.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ask {
+    /// About one device.
+    Device(ClientId, RequestId, Request),
+    /// Release devices of this rollout, until each of these shards has released so many. Twice is once.
+    Release(u64, Vec<(ShardId, u64)>),
+    /// How far these shards are with these rollouts.
+    Progress(Vec<ShardId>, Vec<u64>),
+    /// A page from these shards.
+    List(Vec<ShardId>, Listing),
+}
+
+/// Its answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Told {
+    /// To [`Ask::Device`].
+    Reply(Result<Reply, Rejection>),
+    /// To [`Ask::Release`].
+    Released,
+    /// To [`Ask::Progress`].
+    Progress(Vec<ShardProgress>),
+    /// To [`Ask::List`].
+    Page(ExecutionPage),
+}
+
+/// How far a rollout is in a shard.
+pub type ShardProgress = (u64, ShardId, Progress);
+
+/// Whose executions are listed, and in which order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(
+    clippy::enum_variant_names,
+    reason = "the rollouts or commands of a device"
+)]
+pub enum Of {
+    /// Those of a rollout, by device.
+    Rollout(u64),
+    /// Those of all rollouts on a device, the oldest rollout first.
+    RolloutsOf(ClientId),
+    /// Commands to single devices, by device and id.
+    Commands,
+    /// Those to this device, by id.
+    CommandsOf(ClientId),
+}
+
+/// Which executions to list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listing {
+    /// Whose.
+    pub of: Of,
+    /// With one of these; any if there are none.
+    pub statuses: Vec<Status>,
+    /// Only commands of this name.
+    pub command: Option<Name>,
+    /// Only on these devices.
+    pub among: Option<Query>,
+    /// [`ExecutionPage::next`] of the page before.
+    pub after: Option<String>,
+    /// At most so many.
+    pub limit: usize,
+}
+
+/// A page of executions. With a filter it may be short, or empty, and still have a next one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExecutionPage {
+    /// Them.
+    pub executions: Vec<Execution>,
+    /// Where the next page begins, if there may be more.
+    pub next: Option<String>,
+}
+
+impl Ask {
+    /// The device whose owner has to answer; none for what several answer.
+    pub(crate) const fn device(&self) -> Option<&ClientId> {
+        match self {
+            Self::Device(device, ..) => Some(device),
+            Self::Release(..) | Self::Progress(..) | Self::List(..) => None,
+        }
+    }
+
+    pub(crate) const fn is_change(&self) -> bool {
+        matches!(self, Self::Device(_, _, request) if request.is_change())
+    }
+}

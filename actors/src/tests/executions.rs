@@ -1,0 +1,221 @@
+//! Nothing is told of an execution before it is committed, and what is stored and sent keeps its bytes.
+
+use umbel_core::{
+    catalog::{Catalog, Name},
+    execution::{
+        self, Changes, Code, Delivery, Execution, Invocation, Key, Progress, Response, Source,
+        Status, StepTimer, Task, Update,
+    },
+    ids::ShardId,
+    rollout::{Cancel, Order},
+};
+use umbel_storage::{ledger::Refusal, table::Operation};
+
+use super::{wire::hex, *};
+use crate::{
+    executions::rows,
+    remote::{
+        self,
+        executions::{Ask, ExecutionPage, Listing, Of, Told},
+    },
+};
+
+fn name(text: &str) -> Name {
+    Name::parse(text).expect("a name")
+}
+
+fn invocation() -> Box<Invocation> {
+    Box::new(Invocation {
+        command: Catalog::default().command(&name("n"), None),
+        delivery: Delivery::OnceToClient,
+        expires: Duration::from_secs(9),
+        timeout: None,
+        by: "b".to_owned(),
+        annotations: String::new(),
+    })
+}
+
+fn listing(of: Of) -> Listing {
+    Listing {
+        of,
+        statuses: vec![Status::Sent],
+        command: None,
+        among: None,
+        after: None,
+        limit: 7,
+    }
+}
+
+impl World {
+    async fn with_executions() -> Self {
+        let world = Self::new(quick()).await;
+        let fleet = world.router.local().clone();
+        fleet.adopt_rollouts(Arc::default());
+        tokio::spawn(async move { fleet.run_executions().await });
+        world
+    }
+
+    fn invoke(&self, device: &str, id: &str) -> tokio::task::JoinHandle<Result<bool, Refused>> {
+        let (executions, device) = (self.router.executions().expect("known"), client(device));
+        let request = execution::Request::Invoke(name(id), invocation());
+        tokio::spawn(async move { Ok(executions.request(&device, request).await?.is_ok()) })
+    }
+}
+
+#[tokio::test]
+async fn a_command_is_published_after_its_commit_and_one_that_is_refused_is_forgotten() {
+    let world = World::with_executions().await;
+    world.ledger.refuse(Some(Refusal::StorageFull));
+    assert_eq!(
+        world.invoke("d", "c").await.unwrap(),
+        Err(Refused::StorageFull)
+    );
+    world.ledger.refuse(None);
+    world.ledger.hold();
+    let asked = world.invoke("d", "c");
+    eventually("it is proposed", || world.ledger.held() == 1).await;
+    assert!(world.outbox.topics().is_empty() && !asked.is_finished());
+    world.ledger.release();
+    assert_eq!(asked.await.unwrap(), Ok(true));
+    assert!(
+        world
+            .outbox
+            .topics()
+            .contains(&"$aws/commands/clients/d/executions/c/request/json".to_owned())
+    );
+}
+
+#[tokio::test]
+async fn many_commands_share_few_commits_and_pages_have_each_once() {
+    let world = World::with_executions().await;
+    let devices: Vec<_> = (100..400).map(|n| format!("d{n}")).collect();
+    let asked: Vec<_> = devices
+        .iter()
+        .map(|device| world.invoke(device, "c"))
+        .collect();
+    for asked in asked {
+        assert_eq!(asked.await.unwrap(), Ok(true));
+    }
+    assert!(
+        world.ledger.proposals() < 30,
+        "{}",
+        world.ledger.proposals()
+    );
+    let (mut listing, mut listed) = (listing(Of::Commands), Vec::new());
+    loop {
+        let page = world
+            .router
+            .executions()
+            .unwrap()
+            .list(listing.clone())
+            .await
+            .unwrap();
+        listed.extend(page.executions.iter().map(|one| one.key.device.to_string()));
+        listing.after = page.next;
+        if listing.after.is_none() {
+            break;
+        }
+    }
+    assert_eq!(listed, devices);
+}
+
+#[test]
+fn rows_of_executions_keep_their_bytes() {
+    let mut changes = Changes::default();
+    for (source, task) in [
+        (Source::Rollout(3), Task::Job(None)),
+        (Source::Command(name("e")), Task::Direct(invocation())),
+    ] {
+        let key = Key {
+            device: client("d"),
+            source,
+        };
+        let execution = Execution {
+            status: Status::Reverted,
+            number: 2,
+            reason: Some("r".to_owned()),
+            before: Some("v".to_owned()),
+            ..Execution::new(key.clone(), name("n"), task, Timestamp::from_millis(5))
+        };
+        changes.executions.insert(key, Some(execution));
+    }
+    changes.progress.insert(
+        3,
+        Some(Progress {
+            seen: 5,
+            settled: 4,
+            ..Progress::default()
+        }),
+    );
+    let rows = rows::writes(&changes).unwrap().into_iter().map(|write| {
+        let Operation::Put(value) = write.operation else {
+            panic!("no row")
+        };
+        format!("{} {}", write.key.escape_ascii(), hex(&value))
+    });
+    assert_eq!(
+        rows.collect::<Vec<_>>(),
+        [
+            "r0000000000000003d 1d0101640003016e01000c02000000050005000101720000000101760000",
+            "cd\\x00e 48010164010165016e03016e0f7b22636f6d6d616e64223a226e227d106170706c69636174696f6e2f6a736f6e00020900000162000c02000000050005000101720000000101760000",
+            "p0000000000000003 110100000000000000000000000000050400"
+        ]
+    );
+}
+
+#[test]
+fn messages_about_executions_keep_their_bytes() {
+    let update = Update {
+        namespace: None,
+        job: name("j"),
+        number: Some(1),
+        expected_version: Some(2),
+        status: Status::Failed,
+        details: None,
+        step: StepTimer::Clear,
+    };
+    let response = Response {
+        id: name("e"),
+        status: Status::Succeeded,
+        code: Some("C".to_owned()),
+        reason: None,
+        result: None,
+    };
+    let of_device = |request| Ask::Device(client("d"), [1, 2, 3], request);
+    let asked = [
+        of_device(execution::Request::Update(update)),
+        of_device(execution::Request::Respond(response)),
+        of_device(execution::Request::Delete {
+            source: Source::Rollout(3),
+            force: true,
+        }),
+        Ask::Release(3, vec![(ShardId(4), 5)]),
+        Ask::Progress(vec![ShardId(4)], vec![3]),
+        Ask::List(vec![ShardId(4)], listing(Of::CommandsOf(client("d")))),
+    ];
+    assert_eq!(
+        asked
+            .map(|ask| hex(&remote::Verb::Executions(Box::new(ask))))
+            .to_vec(),
+        [
+            "1b0001640102030300016a01010102050001",
+            "1b000164010203040165040101430000",
+            "1b00016401020309000301",
+            "1b0103010405",
+            "1b0201040103",
+            "1b030104030164010200000007"
+        ]
+    );
+    let told = [
+        Told::Reply(Ok(execution::Reply::default())),
+        Told::Reply(Err(Code::InternalError.because("m"))),
+        Told::Page(ExecutionPage::default()),
+    ];
+    assert_eq!(
+        told.map(|told| hex(&remote::Answer::Executions(Box::new(told))))
+            .to_vec(),
+        ["1800000000", "18000109016d00", "18030000"]
+    );
+    let order = umbel_core::catalog::Verb::Steer(Order::Abort(Cancel::All).because("r"));
+    assert_eq!(hex(&order), "06040201017200");
+}

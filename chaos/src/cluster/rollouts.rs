@@ -1,0 +1,329 @@
+//! Rollouts one after the other while things break: a job, a command, a shadow patch, and again. Each has a first stage and waits
+//! for approval. The rules: it goes on to its end; no device hears of it before its stage; what a device confirmed is never
+//! open again; counts and lists agree with what the devices did.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, ensure};
+use rand::rngs::StdRng;
+use rumqttc::{Event, Packet, QoS, SubscribeFilter};
+use serde_json::{Value, json};
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+use umbel_testbed::{Endpoints, http};
+
+use crate::{
+    seeds::{Concern, stream},
+    site::Sites,
+    worker::connect,
+};
+
+const PAUSE: Duration = Duration::from_millis(100);
+/// A request is given up after this, and a device that hears nothing for so long connects anew.
+const PATIENCE: Duration = Duration::from_secs(8);
+
+/// What the devices saw.
+#[derive(Default)]
+struct Seen {
+    /// Who heard of each rollout.
+    heard: BTreeMap<String, BTreeSet<String>>,
+    /// How often a success was accepted, by the topic that said so.
+    accepted: BTreeMap<String, u32>,
+}
+
+#[derive(Clone, Default)]
+struct Shared(Arc<Mutex<Seen>>);
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, Seen> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Seen {
+    /// Judges a rollout that stands still with so many of `all` devices released.
+    fn judge(
+        &self,
+        name: &str,
+        (released, all): (usize, usize),
+        status: &Value,
+        listed: &BTreeSet<String>,
+    ) -> Result<()> {
+        let twice = self.accepted.iter().find(|(_, times)| **times > 1);
+        ensure!(
+            twice.is_none(),
+            "what a device had confirmed was open again: {twice:?}"
+        );
+        let heard = self.heard.get(name).cloned().unwrap_or_default();
+        ensure!(
+            heard.len() == released,
+            "{name} is for {released} devices so far, and these heard of it: {heard:?}"
+        );
+        ensure!(
+            heard == *listed,
+            "{name} succeeded on {listed:?}, and these heard of it: {heard:?}"
+        );
+        let counts = status
+            .get("counts")
+            .and_then(Value::as_object)
+            .context("no counts")?;
+        for (word, count) in counts {
+            let due = match word.as_str() {
+                "succeeded" => released,
+                "waiting" => all - released,
+                _ => 0,
+            };
+            ensure!(
+                *count == due,
+                "{name} counts {count} {word}, and there are {due}"
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Runs rollouts over so many devices until told to stop; the last one is finished. An error is a violation.
+pub(super) async fn run(
+    devices: u16,
+    seed: u64,
+    sites: Sites,
+    stop: watch::Receiver<bool>,
+) -> Result<()> {
+    let (witness, all) = (Shared::default(), usize::from(devices));
+    let mut operator = Operator {
+        sites: sites.clone(),
+        rng: stream(seed, Concern::Rollouts(0)),
+    };
+    let mut fleet = JoinSet::new();
+    for n in 1..=devices {
+        let id = format!("chaos-target-{n}");
+        operator
+            .ask(
+                "PUT",
+                &format!("devices/{id}"),
+                &json!({ "type": "target" }),
+            )
+            .await?;
+        fleet.spawn(play(
+            id,
+            stream(seed, Concern::Rollouts(n)),
+            sites.clone(),
+            witness.clone(),
+        ));
+    }
+    let (mut number, first) = (0_u32, all / 2);
+    while !*stop.borrow() {
+        number += 1;
+        let name = format!("chaos-{number}");
+        let (path, said) = (format!("rollouts/{name}"), json!({ "rollout": name }));
+        let spec = json!({
+            "targets": { "query": "type:target" },
+            "action": match number % 3 {
+                1 => json!({ "job": { "document": said } }),
+                2 => json!({ "command": { "name": "work", "payload": said } }),
+                _ => json!({ "shadow": { "desired": said } }),
+            },
+            "stages": [{ "size": first }, { "size": "100%", "gate": { "approval": true } }],
+            "rate": { "per_minute": all * 20 },
+            // Longer than a clock jumps.
+            "expires": "10000d",
+        });
+        operator.ask("PUT", &path, &json!({ "spec": spec })).await?;
+        for (state, released) in [("paused", first), ("done", all)] {
+            let status = operator.wait_for(&path, state).await?;
+            let listed = operator.succeeded(&path).await?;
+            witness
+                .lock()
+                .judge(&name, (released, all), &status, &listed)?;
+            operator
+                .ask("POST", &format!("{path}/advance"), &json!({}))
+                .await?;
+        }
+    }
+    println!("rollouts: {number} over {devices} devices, each with exact counts");
+    Ok(())
+}
+
+struct Operator {
+    sites: Sites,
+    rng: StdRng,
+}
+
+impl Operator {
+    /// Asks any node until one answers. 409 says that an earlier try was done; 404 that this node is behind.
+    async fn ask(&mut self, method: &'static str, path: &str, body: &Value) -> Result<Value> {
+        loop {
+            let up = self.sites.any(&mut self.rng).await?;
+            let (server, url) = (up.endpoints.http, format!("/api/v1/{path}"));
+            let body = if body.is_null() {
+                String::new()
+            } else {
+                body.to_string()
+            };
+            let asked = up.run(async move {
+                let json = [("content-type", "application/json")];
+                timeout(
+                    PATIENCE,
+                    http::ask(server, method, &url, &json, body.as_bytes()),
+                )
+                .await
+            });
+            if let Ok(Ok(answer)) = asked.await? {
+                ensure!(answer.status != 400, "{method} {path}: {}", answer.text());
+                if answer.status < 300 || answer.status == 409 {
+                    return Ok(answer.json());
+                }
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn wait_for(&mut self, path: &str, state: &str) -> Result<Value> {
+        loop {
+            let status = self
+                .ask("GET", &format!("{path}/status"), &Value::Null)
+                .await?;
+            let is_in = |state| status.get("state").is_some_and(|is| is == state);
+            if (is_in(state) || is_in("done")) && status.get("counts").is_some() {
+                return Ok(status);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn succeeded(&mut self, path: &str) -> Result<BTreeSet<String>> {
+        let (mut devices, mut cursor) = (BTreeSet::new(), String::new());
+        loop {
+            let page = self
+                .ask(
+                    "GET",
+                    &format!("{path}/executions?status=succeeded{cursor}"),
+                    &Value::Null,
+                )
+                .await?;
+            let items = page
+                .get("items")
+                .and_then(Value::as_array)
+                .context("no page")?;
+            devices.extend(
+                items
+                    .iter()
+                    .filter_map(|one| Some(one.get("device")?.as_str()?.to_owned())),
+            );
+            match page.get("next").and_then(Value::as_str) {
+                Some(next) => cursor = format!("&cursor={next}"),
+                None => return Ok(devices),
+            }
+        }
+    }
+}
+
+/// A device without a memory: it does whatever it is told, as often as it is told.
+async fn play(id: String, mut rng: StdRng, sites: Sites, seen: Shared) -> Result<()> {
+    loop {
+        let up = sites.any(&mut rng).await?;
+        // A broken connection is what this run is about.
+        drop(
+            up.run(connection(id.clone(), up.endpoints, seen.clone()))
+                .await?,
+        );
+        sleep(PAUSE).await;
+    }
+}
+
+async fn connection(id: String, endpoints: Endpoints, seen: Shared) -> Result<()> {
+    let (client, mut events) = connect(&id, endpoints, true).await?;
+    let (thing, commands) = (
+        format!("$aws/things/{id}"),
+        format!("$aws/commands/things/{id}/executions/+"),
+    );
+    let filters = [
+        format!("{thing}/jobs/notify-next"),
+        format!("{thing}/shadow/update/delta"),
+        format!("{thing}/shadow/get/accepted"),
+        format!("{commands}/request/json"),
+        format!("{commands}/response/accepted/json"),
+    ];
+    client
+        .try_subscribe_many(filters.map(|filter| SubscribeFilter::new(filter, QoS::AtLeastOnce)))?;
+    let publish = |topic: String, body: Value| {
+        client.try_publish(topic, QoS::AtLeastOnce, false, body.to_string())
+    };
+    loop {
+        let event = timeout(PATIENCE, events.poll()).await??;
+        if let Event::Incoming(Packet::SubAck(_)) = event {
+            publish(format!("{thing}/jobs/start-next"), json!({}))?;
+            publish(format!("{thing}/shadow/get"), json!({}))?;
+        }
+        let Event::Incoming(Packet::Publish(message)) = event else {
+            continue;
+        };
+        let (topic, body) = (
+            message.topic,
+            serde_json::from_slice::<Value>(&message.payload)?,
+        );
+        if topic.ends_with("/update/accepted") || topic.ends_with("/response/accepted/json") {
+            *seen.lock().accepted.entry(topic).or_default() += 1;
+            continue;
+        }
+        let places = [
+            "/rollout",
+            "/execution/jobId",
+            "/state/rollout",
+            "/state/delta/rollout",
+        ];
+        let Some(name) = places
+            .iter()
+            .find_map(|place| body.pointer(place)?.as_str())
+        else {
+            continue;
+        };
+        seen.lock()
+            .heard
+            .entry(name.to_owned())
+            .or_default()
+            .insert(id.clone());
+        let done = json!({ "status": "SUCCEEDED" });
+        if topic.contains("/shadow/") {
+            publish(
+                format!("{thing}/shadow/update"),
+                json!({ "state": { "reported": { "rollout": name } } }),
+            )?;
+        } else if topic.contains("/jobs/") {
+            publish(format!("{thing}/jobs/{name}/update"), done)?;
+        } else {
+            publish(topic.replace("/request/", "/response/"), done)?;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_checker_finds_each_kind_of_violation() {
+        let judged = |heard: &[&str], accepted, succeeded: u32| {
+            let heard = heard.iter().map(|id| (*id).to_owned()).collect();
+            let seen = Seen {
+                heard: [("r".into(), heard)].into(),
+                accepted: [("t".into(), accepted)].into(),
+            };
+            let status = json!({ "counts": { "succeeded": succeeded, "waiting": 1 } });
+            seen.judge("r", (1, 2), &status, &["a".into()].into())
+                .is_ok()
+        };
+        assert!(judged(&["a"], 1, 1));
+        assert!(!judged(&["a", "b"], 1, 1), "before its stage");
+        assert!(!judged(&["b"], 1, 1), "a success that nobody had");
+        assert!(!judged(&["a"], 2, 1), "confirmed twice");
+        assert!(!judged(&["a"], 1, 2), "counted twice");
+    }
+}

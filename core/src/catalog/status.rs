@@ -1,0 +1,47 @@
+//! What the cluster keeps in a resource beside what people said. It is neither shown nor applied as a part of the spec.
+
+use super::{
+    change::{Change, Rejected},
+    configuration,
+    copy::{Catalog, Resource},
+    kind::Kind,
+    rollout,
+};
+use crate::{json::Members, time::Timestamp};
+
+/// Its member in what is stored. No kind accepts it from people.
+pub(super) const STATUS: &str = "$status";
+
+impl Kind {
+    pub(super) const fn has_status(self) -> bool {
+        matches!(self, Self::Configuration | Self::Rollout)
+    }
+}
+
+impl Resource {
+    /// The spec without the status.
+    pub(super) fn said(&self) -> Members {
+        let mut said = self.members();
+        said.remove(STATUS);
+        said
+    }
+}
+
+/// Adds the status to a spec that was checked.
+pub(super) fn attach(
+    catalog: &Catalog,
+    change: &Change,
+    wanted: &mut Members,
+    (revision, now): (u64, Timestamp),
+) -> Result<(), Rejected> {
+    if change.kind == Kind::Rollout {
+        let status = rollout::status(catalog, change, wanted, (revision, now))?;
+        wanted.insert(STATUS, status);
+    } else if change.kind == Kind::Configuration {
+        let current = catalog.get(change.kind, &change.name);
+        if let Some(status) = configuration::status(current.map(AsRef::as_ref), wanted, revision) {
+            wanted.insert(STATUS, status);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,138 @@
+//! Rollouts: one action for many devices, in stages, with gates between them.
+//!
+//! People write a [`Definition`] into the catalog. The [`Status`] lies in the same resource and changes only by an [`Order`],
+//! of a person or of the driver, so the meta group puts all of them in one order. [`next_step()`] tells the driver what follows
+//! from the counts and the time. What happens to each device is in [`crate::execution`].
+
+mod definition;
+mod plan;
+mod rate;
+mod schedule;
+mod status;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+pub use definition::{
+    AbortRule, Action, Definition, Failure, Gate, OfflineLimit, Retries, Size, Stage, Targets,
+};
+pub use plan::{Observed, Step, next_step, spread};
+pub use rate::{Growth, Rate, TokenBucket};
+pub use schedule::{DAYS, Schedule, Window};
+pub use status::{Cancel, Order, State, Status, Steer, Transition};
+
+use crate::{
+    catalog::{Catalog, Kind, Name},
+    query::Query,
+    time::Timestamp,
+};
+
+/// How long executions are kept after their rollout ended (AWS: the same). Its counts stay as long as it does.
+pub const RETENTION: Duration = Duration::from_hours(90 * 24);
+
+/// A rollout as the catalog has it now.
+#[derive(Clone, Debug)]
+pub struct Rollout {
+    /// Its name, and the id of its job.
+    pub name: Name,
+    /// Of its resource.
+    pub revision: u64,
+    /// What people said.
+    pub definition: Definition,
+    /// How far it is.
+    pub status: Status,
+    /// The query and the groups of its targets, as devices can be asked for them.
+    pub selector: Option<Query>,
+}
+
+impl Rollout {
+    /// Tells it from every other rollout that has or had its name.
+    pub const fn id(&self) -> u64 {
+        self.status.id
+    }
+
+    /// Whether devices join and leave it now.
+    pub fn is_continuous(&self) -> bool {
+        self.definition.targets.is_continuous && self.status.state.is_live()
+    }
+
+    /// The gate of the stage that comes next.
+    pub fn next_gate(&self) -> Option<&Gate> {
+        let next = self.definition.stages.get(self.status.stage);
+        next.map(|stage| &stage.gate)
+    }
+
+    /// Whether its executions are not kept any more.
+    pub fn is_expired(&self, now: Timestamp) -> bool {
+        self.status.is_expired(now)
+    }
+}
+
+/// All rollouts, as of one revision of the catalog.
+#[derive(Clone, Debug, Default)]
+pub struct Rollouts {
+    revision: u64,
+    by_id: BTreeMap<u64, Arc<Rollout>>,
+    ids: BTreeMap<Name, u64>,
+    publishes_jobs: bool,
+    publishes_executions: bool,
+}
+
+impl Rollouts {
+    /// Those of a catalog that has at least `revision`. One that has ended is read again only if it changed; the others depend
+    /// on groups, too.
+    #[must_use]
+    pub fn next(&self, catalog: &Catalog, revision: u64) -> Self {
+        let mut next = Self {
+            revision,
+            publishes_jobs: true,
+            publishes_executions: true,
+            ..Self::default()
+        };
+        for (name, resource) in catalog.list(Kind::Rollout, None) {
+            let known = self.named(name).filter(|known| {
+                known.revision == resource.revision
+                    && (known.status.state.has_ended()
+                        || known.selector == known.definition.targets.selector(catalog))
+            });
+            let read = || catalog.rollout(name).map(Arc::new);
+            if let Some(rollout) = known.cloned().or_else(read) {
+                next.revision = next.revision.max(rollout.revision);
+                next.ids.insert(name.clone(), rollout.id());
+                next.by_id.insert(rollout.id(), rollout);
+            }
+        }
+        next
+    }
+
+    /// No change of the catalog up to this one is missing.
+    pub const fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Whether AWS's events of jobs are published.
+    pub const fn publishes_jobs(&self) -> bool {
+        self.publishes_jobs
+    }
+
+    /// Whether those of their executions are.
+    pub const fn publishes_executions(&self) -> bool {
+        self.publishes_executions
+    }
+
+    /// The one with this id.
+    pub fn get(&self, id: u64) -> Option<&Arc<Rollout>> {
+        self.by_id.get(&id)
+    }
+
+    /// The one with this name.
+    pub fn named(&self, name: &Name) -> Option<&Arc<Rollout>> {
+        self.get(*self.ids.get(name)?)
+    }
+
+    /// All of them, the oldest first.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Rollout>> {
+        self.by_id.values()
+    }
+}

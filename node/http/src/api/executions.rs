@@ -1,0 +1,313 @@
+//! Commands to one device, and what became of them and of rollouts there.
+
+use std::time::Duration;
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    http::{HeaderMap, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use ring::rand::{SystemRandom, generate};
+use serde::Deserialize;
+use umbel_actors::remote::executions::{Listing, Of};
+use umbel_core::{
+    access::Reach,
+    catalog::Name,
+    execution::{
+        COMMAND_RETENTION, Code, Command, Delivery, Invocation, Rejection, Request, Source, Status,
+    },
+    ids::DeviceId,
+    json::Json as Value,
+    time::{Timestamp, parse_span},
+};
+use utoipa_axum::{router::OpenApiRouter, routes};
+
+use super::{
+    Context,
+    body::{self, Shape},
+    catalog::read,
+    cluster::Plain,
+    docs::{OnChange, OnOne},
+    input::{DevicePath, Paging, Parameters, Segments},
+};
+use crate::{
+    audit::Change,
+    guard::Principal,
+    model::{Execution, Executions, NewCommand},
+    problem::{Kind, Problem},
+};
+
+/// `expires` and `timeout` of a command that names none.
+const USUAL_LIMIT: Duration = Duration::from_hours(1);
+
+pub(super) fn routes() -> OpenApiRouter<Context> {
+    OpenApiRouter::new()
+        .routes(routes!(commands, send))
+        .routes(routes!(get))
+        .routes(routes!(cancel))
+        .routes(routes!(of_rollouts))
+}
+
+/// Which executions.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `Parameters` reads")]
+pub(super) struct ByStatus {
+    /// Only those with one of these.
+    #[param(required = false, example = json!(["failed"]))]
+    status: Vec<String>,
+}
+
+/// The path of a command.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+struct CommandPath {
+    /// The device.
+    #[param(value_type = String, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
+    id: DeviceId,
+    /// The id of the command.
+    #[param(value_type = String, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_-]{0,63}$")]
+    execution: Name,
+}
+
+/// Sends a command: now if the device is connected, else when it comes.
+#[utoipa::path(
+    post,
+    path = "/api/v1/devices/{id}/commands",
+    operation_id = "sendCommand",
+    tag = "rollouts",
+    params(DevicePath),
+    request_body = NewCommand,
+    responses(
+        (status = 201, description = "Its execution, also if there was one with this id", body = Execution,
+            headers(("Location" = String, description = "Its path"))),
+        OnChange
+    )
+)]
+async fn send(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    Segments(DevicePath { id: device }): Segments<DevicePath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let said: NewCommand = body::shape(&headers, &body)?;
+    let mut members = body::object(&headers, &body, body::JSON)?;
+    // It may hold a secret, and the rest goes into the audit log.
+    let payload = members
+        .remove("payload")
+        .filter(|payload| *payload != Value::Null);
+    let name = named("#/name", &said.name)?;
+    let id = named(
+        "#/id",
+        &said.id.map_or_else(|| new_id(context.backend.now()), Ok)?,
+    )?;
+    if read(&context, |catalog| catalog.is_deprecated(&name)) {
+        return Err(
+            Problem::new(Kind::Conflict).with_detail(format!("the command `{name}` is deprecated"))
+        );
+    }
+    let invocation = Invocation {
+        command: Command {
+            is_serial: said.serial,
+            ..read(&context, |catalog| catalog.command(&name, payload.as_ref()))
+        },
+        delivery: Delivery::UntilAnswered,
+        expires: limit("expires", said.expires.as_deref())?,
+        timeout: Some(limit("timeout", said.timeout.as_deref())?),
+        by: principal.name.to_string(),
+        annotations: String::new(),
+    };
+    let location = [(
+        header::LOCATION,
+        format!("/api/v1/devices/{device}/commands/{id}"),
+    )];
+    members.insert("id", Value::Text(id.as_str().into()));
+    let execution = ask(&context, device, Request::Invoke(id, Box::new(invocation))).await?;
+    let change = Extension(Change::created(&members));
+    Ok((StatusCode::CREATED, location, change, execution).into_response())
+}
+
+fn named(pointer: &str, text: &str) -> Result<Name, Problem> {
+    Name::parse(text).map_err(|error| Problem::invalid(pointer, "malformed", error.to_string()))
+}
+
+/// It begins with the time, so that lists are in the order of sending.
+fn new_id(now: Timestamp) -> Result<String, Problem> {
+    let random = generate(&SystemRandom::new()).map_err(|_none| Problem::new(Kind::Internal))?;
+    Ok(format!(
+        "{:011x}-{:08x}",
+        now.millis(),
+        u32::from_be_bytes(random.expose())
+    ))
+}
+
+fn limit(member: &str, text: Option<&str>) -> Result<Duration, Problem> {
+    let span = text.map_or(Some(USUAL_LIMIT), parse_span);
+    let span = span.filter(|span| !span.is_zero() && *span <= COMMAND_RETENTION);
+    span.ok_or_else(|| {
+        Problem::invalid(
+            format!("#/{member}"),
+            "malformed",
+            format!("`{member}` must be like `30s`, `10m` or `2h`, and `7d` at most"),
+        )
+    })
+}
+
+/// The commands that were sent to this device alone, in the order of their ids. They are kept for seven days.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/commands",
+    operation_id = "listDeviceCommands",
+    tag = "rollouts",
+    params(DevicePath, ByStatus, Paging),
+    responses((status = 200, description = "A page of executions", body = Executions), OnOne)
+)]
+async fn commands(
+    State(context): State<Context>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    page(
+        &context,
+        &parameters,
+        Of::CommandsOf(id.into()),
+        Reach::Everything,
+    )
+    .await
+}
+
+/// What became of rollouts on this device, the oldest first.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/executions",
+    operation_id = "listDeviceExecutions",
+    tag = "rollouts",
+    params(DevicePath, ByStatus, Paging),
+    responses((status = 200, description = "A page of executions", body = Executions), OnOne)
+)]
+async fn of_rollouts(
+    State(context): State<Context>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    page(
+        &context,
+        &parameters,
+        Of::RolloutsOf(id.into()),
+        Reach::Everything,
+    )
+    .await
+}
+
+/// What became of a command.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/commands/{execution}",
+    operation_id = "getDeviceCommand",
+    tag = "rollouts",
+    params(CommandPath),
+    responses((status = 200, description = "Its execution", body = Execution), OnOne)
+)]
+async fn get(
+    State(context): State<Context>,
+    Segments(CommandPath { id, execution }): Segments<CommandPath>,
+) -> Result<Json<Execution>, Problem> {
+    ask(&context, id, Request::Get(Source::Command(execution))).await
+}
+
+/// Calls a command off. A device that has it already is not told.
+#[utoipa::path(
+    post,
+    path = "/api/v1/devices/{id}/commands/{execution}/cancel",
+    operation_id = "cancelDeviceCommand",
+    tag = "rollouts",
+    params(CommandPath),
+    request_body = Plain,
+    responses((status = 200, description = "Its execution", body = Execution), OnChange)
+)]
+async fn cancel(
+    State(context): State<Context>,
+    Segments(CommandPath { id, execution }): Segments<CommandPath>,
+    Shape(Plain {}): Shape<Plain>,
+) -> Result<Json<Execution>, Problem> {
+    let request = Request::Cancel {
+        source: Source::Command(execution),
+        force: true,
+        expected_version: None,
+        details: None,
+    };
+    ask(&context, id, request).await
+}
+
+async fn ask(
+    context: &Context,
+    device: DeviceId,
+    request: Request,
+) -> Result<Json<Execution>, Problem> {
+    let mut reply = context
+        .backend
+        .executions()?
+        .request(&device.into(), request)
+        .await??;
+    let execution = reply
+        .executions
+        .pop()
+        .ok_or_else(|| Problem::new(Kind::Internal))?;
+    Ok(Json(execution.into()))
+}
+
+/// A page of those executions whose devices the asker may see.
+pub(super) async fn page(
+    context: &Context,
+    parameters: &Parameters,
+    of: Of,
+    sight: Reach,
+) -> Result<Response, Problem> {
+    parameters.only(&["limit", "cursor"], &["status"])?;
+    let statuses: Option<_> = parameters.all("status").map(Status::parse).collect();
+    let listing = Listing {
+        of,
+        statuses: statuses.ok_or_else(|| {
+            let detail = format!(
+                "a status is one of {}",
+                Status::ALL.map(Status::as_str).join(", ")
+            );
+            Problem::invalid("query:status", "malformed", detail)
+        })?,
+        command: None,
+        among: match sight {
+            Reach::Everything => None,
+            Reach::Devices(devices) => Some(devices),
+            Reach::Nothing => {
+                return Err(Problem::new(Kind::Forbidden)
+                    .with_detail("this needs the right to read devices"));
+            },
+        },
+        after: parameters.after(|key| Some(key.to_owned()))?,
+        limit: parameters.limit()?,
+    };
+    let page = context.backend.executions()?.list(listing).await?;
+    let items = page.executions.into_iter().map(Into::into).collect();
+    Ok(parameters.page(page.next.as_deref(), |next| Executions { items, next }))
+}
+
+impl From<Rejection> for Problem {
+    fn from(rejection: Rejection) -> Self {
+        let kind = match rejection.code {
+            Code::InvalidTopic | Code::InvalidJson | Code::InvalidRequest => {
+                return Self::invalid("#", "invalid", rejection.message);
+            },
+            Code::ResourceNotFound => Kind::NotFound,
+            Code::InvalidStateTransition
+            | Code::VersionMismatch
+            | Code::TerminalStateReached
+            | Code::DataConflict => Kind::Conflict,
+            Code::RequestThrottled => Kind::TooManyRequests,
+            Code::InternalError => Kind::Internal,
+        };
+        Self::new(kind).with_detail(rejection.message)
+    }
+}

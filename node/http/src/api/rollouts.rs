@@ -1,0 +1,210 @@
+//! Watching and steering rollouts. They are made, changed and deleted as every resource of the catalog is.
+
+use axum::{Extension, Json, extract::State, response::Response};
+use futures_util::future::try_join_all;
+use umbel_actors::{Filter, remote::executions::Of};
+use umbel_core::{
+    access::{self, Area, Reach},
+    catalog::{Change, Conditions, Kind, Name, Verb},
+    ids::ClientId,
+    rollout::{Cancel, Order, Rollout, Steer},
+};
+use utoipa_axum::{router::OpenApiRouter, routes};
+
+use super::{
+    Context,
+    body::Shape,
+    catalog::{ResourcePath, problem, read},
+    docs::{OnChange, OnOne},
+    executions::{self, ByStatus},
+    input::{Paging, Parameters, Segments},
+};
+use crate::{
+    guard::Principal,
+    model::{Executions, RolloutOrder, RolloutStatus},
+    problem::Problem,
+};
+
+/// Records that are asked for at once; some are on other nodes.
+const AT_ONCE: usize = 64;
+
+pub(super) fn routes() -> OpenApiRouter<Context> {
+    OpenApiRouter::new()
+        .routes(routes!(status))
+        .routes(routes!(list))
+        .routes(routes!(start))
+        .routes(routes!(pause))
+        .routes(routes!(resume))
+        .routes(routes!(advance))
+        .routes(routes!(abort))
+        .routes(routes!(rollback))
+}
+
+/// How far a rollout is, and why.
+#[utoipa::path(
+    get,
+    path = "/api/v1/rollouts/{name}/status",
+    operation_id = "getRolloutStatus",
+    tag = "rollouts",
+    params(ResourcePath),
+    responses((status = 200, description = "Its status", body = RolloutStatus), OnOne)
+)]
+async fn status(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+) -> Result<Json<RolloutStatus>, Problem> {
+    let rollout = find(&context, &name)?;
+    let mut observed = None;
+    if let (Reach::Everything, Ok(executions)) = (sight(&principal), context.backend.executions()) {
+        let progress = executions.progress(&[&rollout]).await.unwrap_or_default();
+        observed = progress.first().map(|progress| progress.observed);
+    }
+    Ok(Json(RolloutStatus::new(
+        &rollout,
+        observed,
+        context.backend.shared_now(),
+    )))
+}
+
+/// What became of a rollout on each device, in the order of their ids.
+#[utoipa::path(
+    get,
+    path = "/api/v1/rollouts/{name}/executions",
+    operation_id = "listRolloutExecutions",
+    tag = "rollouts",
+    params(ResourcePath, ByStatus, Paging),
+    responses((status = 200, description = "A page of executions", body = Executions), OnOne)
+)]
+async fn list(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let of = Of::Rollout(find(&context, &name)?.id());
+    executions::page(&context, &parameters, of, sight(&principal)).await
+}
+
+/// The route of an order.
+macro_rules! order {
+    ($(#[$doc:meta])* $handler:ident, $path:literal, $id:literal, $order:expr) => {
+        $(#[$doc])*
+        #[utoipa::path(
+            post,
+            path = $path,
+            operation_id = $id,
+            tag = "rollouts",
+            params(ResourcePath),
+            request_body = RolloutOrder,
+            responses((status = 200, description = "Its status now", body = RolloutStatus), OnChange)
+        )]
+        async fn $handler(
+            State(context): State<Context>,
+            Extension(principal): Extension<Principal>,
+            Segments(ResourcePath { name }): Segments<ResourcePath>,
+            Shape(said): Shape<RolloutOrder>,
+        ) -> Result<Json<RolloutStatus>, Problem> {
+            steer(&context, &principal, name, $order, said).await
+        }
+    };
+}
+
+order! {
+    /// Starts a draft, or a scheduled rollout before its time.
+    start, "/api/v1/rollouts/{name}/start", "startRollout", Order::Start
+}
+order! {
+    /// Releases no more devices. Those that were released go on.
+    pause, "/api/v1/rollouts/{name}/pause", "pauseRollout", Order::Pause
+}
+order! {
+    /// Goes on. A gate that paused it is judged again.
+    resume, "/api/v1/rollouts/{name}/resume", "resumeRollout", Order::Resume
+}
+order! {
+    /// Begins the next stage, whatever its gate says. This is how a person approves.
+    advance, "/api/v1/rollouts/{name}/advance", "advanceRollout", Order::Advance
+}
+order! {
+    /// Cancels what devices have not got yet.
+    abort, "/api/v1/rollouts/{name}/abort", "abortRollout", Order::Abort(Cancel::Queued)
+}
+order! {
+    /// Gives each device back the configuration, shadow or record that it had.
+    rollback, "/api/v1/rollouts/{name}/rollback", "rollBackRollout", Order::RollBack
+}
+
+async fn steer(
+    context: &Context,
+    principal: &Principal,
+    name: Name,
+    order: Order,
+    said: RolloutOrder,
+) -> Result<Json<RolloutStatus>, Problem> {
+    let order = match (order, said.force) {
+        (Order::Abort(_), true) => Order::Abort(Cancel::All),
+        (_, true) => {
+            return Err(Problem::invalid(
+                "#/force",
+                "invalid",
+                "only an abort can be forced",
+            ));
+        },
+        (order, false) => order,
+    };
+    let change = Change {
+        kind: Kind::Rollout,
+        name: name.clone(),
+        verb: Verb::Steer(Steer {
+            reason: said.reason,
+            ..order.into()
+        }),
+        conditions: Conditions::default(),
+        by: principal.name.to_string(),
+    };
+    let changed = context.backend.catalog().change(change).await;
+    changed.map_err(|refused| problem(refused, &Conditions::default()))?;
+    Ok(Json(RolloutStatus::new(
+        &find(context, &name)?,
+        None,
+        context.backend.now(),
+    )))
+}
+
+fn find(context: &Context, name: &Name) -> Result<Rollout, Problem> {
+    let found = read(context, |catalog| catalog.rollout(name));
+    found.ok_or_else(|| Problem::not_found("rollout", name.as_str()))
+}
+
+fn sight(principal: &Principal) -> Reach {
+    principal.rights.reach(Area::Devices, access::Verb::Read)
+}
+
+/// How many devices the targets of a rollout are now; `None` while not all owners answer.
+pub(super) async fn count_targets(context: &Context, rollout: &Rollout) -> Option<u64> {
+    let (backend, selector) = (&context.backend, rollout.selector.as_ref());
+    let mut count = 0;
+    if let Some(selector) = selector {
+        let counted = backend
+            .tally(Filter::default().among(selector), None)
+            .await
+            .ok()?;
+        count = counted.missing.is_empty().then_some(counted.tally.count)?;
+    }
+    let named: Vec<_> = rollout
+        .definition
+        .targets
+        .devices
+        .iter()
+        .filter_map(ClientId::as_device)
+        .collect();
+    for some in named.chunks(AT_ONCE) {
+        let asked: Vec<_> = some.iter().map(|device| backend.device(device)).collect();
+        let found = try_join_all(asked).await.ok()?.into_iter().flatten();
+        count += found
+            .filter(|one| selector.is_none_or(|query| !query.matches(one)))
+            .count() as u64;
+    }
+    Some(count)
+}

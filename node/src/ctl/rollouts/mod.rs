@@ -1,0 +1,286 @@
+//! `umbel ctl rollout`, and what is built on rollouts: commands and bulk edits.
+
+mod send;
+mod show;
+
+use std::{
+    io::{Write as _, stderr},
+    time::Duration,
+};
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use umbel_core::execution::Status;
+
+use self::send::{CommandArgs, EditArgs};
+use super::{
+    Printed,
+    args::limit,
+    client::{Client, Method},
+    failure::Failure,
+    list, noted, print,
+    show::{Style, text},
+    wanted,
+};
+use crate::terminal::plain;
+
+/// Between two looks of `--wait`: it doubles up to this.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Looks in a row that may fail: a node restarts, or a shard moves.
+const FAILURES_MAX: u32 = 30;
+/// Executions whose reasons are summed up below a status.
+const REASONS_OF: usize = 1_000;
+
+/// What is done to devices.
+#[derive(Clone, Debug, Subcommand)]
+pub enum FleetCommand {
+    /// List rollouts, and how far they are. They are defined with `apply`.
+    Rollouts(Length),
+    /// Watch or steer one rollout.
+    #[command(subcommand)]
+    Rollout(RolloutCommand),
+    /// Send a command to one device, or to those of a query. A device that sleeps gets it when it comes.
+    Command(CommandArgs),
+    /// List the commands that were sent to one device, or call one off.
+    Commands {
+        /// Whose.
+        device: String,
+        /// Call off the command with this id.
+        #[arg(long, value_name = "ID")]
+        cancel: Option<String>,
+        #[command(flatten)]
+        length: Length,
+    },
+    /// Change the records of all devices of a query, as a rollout that can be rolled back.
+    Edit(EditArgs),
+}
+
+/// How long a list is.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct Length {
+    /// Most entries to list.
+    #[arg(long, default_value_t = 100, value_parser = limit)]
+    limit: usize,
+    /// List all of them.
+    #[arg(long)]
+    all: bool,
+}
+
+/// What to do with a rollout.
+#[derive(Clone, Debug, Subcommand)]
+pub enum RolloutCommand {
+    /// Show how far it is, what it waits for, and why devices failed.
+    Status {
+        /// The rollout.
+        name: String,
+        /// Wait until it ends or pauses. Exit code 3 unless it is done, or rolled back, without a failure.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// List what became of it on each device.
+    Executions {
+        /// The rollout.
+        name: String,
+        /// Only those with this status, like `failed`; may be repeated.
+        #[arg(long, value_delimiter = ',')]
+        status: Vec<String>,
+        #[command(flatten)]
+        length: Length,
+    },
+    /// Start a draft, or a scheduled rollout before its time.
+    Start(Order),
+    /// Release no more devices.
+    Pause(Order),
+    /// Go on; a gate that paused it is judged again.
+    Resume(Order),
+    /// Begin the next stage, whatever its gate says: this approves it.
+    Advance(Order),
+    /// Cancel what devices have not got yet.
+    Abort {
+        #[command(flatten)]
+        order: Order,
+        /// Also what they work on.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Give each device back the configuration, shadow or record that it had.
+    Rollback(Order),
+}
+
+/// What goes with an order.
+#[derive(Clone, Debug, Args)]
+pub struct Order {
+    /// The rollout.
+    name: String,
+    /// Why, for its history.
+    #[arg(long)]
+    reason: Option<String>,
+}
+
+pub(super) async fn run(
+    client: &Client,
+    command: FleetCommand,
+    style: Style,
+) -> Result<Printed, Failure> {
+    match command {
+        FleetCommand::Rollouts(Length { limit, all }) => {
+            let mut page = list(
+                client,
+                &["api", "v1", "rollouts"],
+                Vec::new(),
+                wanted(limit, all),
+            )
+            .await?;
+            for item in std::mem::take(&mut page.items) {
+                let name = text(show::member(&item, "name"));
+                match client.get(&path(&name, "status"), &[]).await {
+                    Err(Failure::Refused { status: 404, .. }) => {},
+                    found => page.items.push(found?),
+                }
+            }
+            Ok(page.print(style, show::rollouts))
+        },
+        FleetCommand::Rollout(command) => rollout(client, command, style).await,
+        FleetCommand::Command(args) => send::command(client, args, style).await,
+        FleetCommand::Edit(args) => send::edit(client, args, style).await,
+        FleetCommand::Commands {
+            device,
+            cancel: Some(id),
+            ..
+        } => {
+            let path = ["api", "v1", "devices", &device, "commands", &id, "cancel"];
+            let found = client
+                .send(Method::POST, &path, &[], Some("{}".to_owned()), None)
+                .await?;
+            Ok(print(style.value(&found, show::command)))
+        },
+        FleetCommand::Commands { device, length, .. } => {
+            let path = ["api", "v1", "devices", &device, "commands"];
+            let page = list(client, &path, Vec::new(), wanted(length.limit, length.all)).await?;
+            Ok(page.print(style, show::commands))
+        },
+    }
+}
+
+const fn path<'a>(name: &'a str, part: &'a str) -> [&'a str; 5] {
+    ["api", "v1", "rollouts", name, part]
+}
+
+async fn rollout(
+    client: &Client,
+    command: RolloutCommand,
+    style: Style,
+) -> Result<Printed, Failure> {
+    let (word, Order { name, reason }, force) = match command {
+        RolloutCommand::Status { name, wait } => return status(client, &name, wait, style).await,
+        RolloutCommand::Executions {
+            name,
+            status,
+            length,
+        } => {
+            let filter = status
+                .into_iter()
+                .map(|status| ("status", status))
+                .collect();
+            let page = list(
+                client,
+                &path(&name, "executions"),
+                filter,
+                wanted(length.limit, length.all),
+            )
+            .await?;
+            return Ok(page.print(style, show::executions));
+        },
+        RolloutCommand::Start(order) => ("start", order, false),
+        RolloutCommand::Pause(order) => ("pause", order, false),
+        RolloutCommand::Resume(order) => ("resume", order, false),
+        RolloutCommand::Advance(order) => ("advance", order, false),
+        RolloutCommand::Abort { order, force } => ("abort", order, force),
+        RolloutCommand::Rollback(order) => ("rollback", order, false),
+    };
+    let body = json!({ "reason": reason, "force": force }).to_string();
+    let found = client
+        .send(Method::POST, &path(&name, word), &[], Some(body), None)
+        .await?;
+    if style.is_json {
+        return Ok(print(style.value(&found, show::status)));
+    }
+    Ok(noted(format!("rollout {name}: {}\n", show::line(&found))))
+}
+
+async fn status(client: &Client, name: &str, wait: bool, style: Style) -> Result<Printed, Failure> {
+    let is_still = |found: &Value| {
+        let state = text(show::member(found, "state"));
+        ["draft", "paused", "aborted", "rolled_back", "done"].contains(&state.as_str())
+    };
+    let found = if wait {
+        follow(client, &path(name, "status"), is_still, show::line).await?
+    } else {
+        client.get(&path(name, "status"), &[]).await?
+    };
+    let unwell = Status::FAILURES.into_iter().chain([Status::Skipped]);
+    let unwell = unwell.filter(|status| show::count(&found, *status) != Some(0));
+    let filter: Vec<_> = unwell
+        .map(|status| ("status", status.as_str().to_owned()))
+        .collect();
+    let mut listed = Ok(Vec::new());
+    if !filter.is_empty() {
+        listed = list(client, &path(name, "executions"), filter, REASONS_OF)
+            .await
+            .map(|page| page.items);
+    }
+    // The status is worth showing without them; a verdict is not.
+    let listed = if wait {
+        listed?
+    } else {
+        listed.unwrap_or_default()
+    };
+    let shown = style.value(&found, |found, style| {
+        show::status(found, style) + &show::reasons(&listed, style)
+    });
+    let has_failed = Status::FAILURES.iter().any(|status| {
+        show::count(&found, *status) > Some(0)
+            || listed
+                .iter()
+                .any(|one| show::member(one, "status") == status.as_str())
+    });
+    let why = match text(show::member(&found, "state")).as_str() {
+        _ if !wait => return Ok(print(shown)),
+        "done" | "rolled_back" if !has_failed => return Ok(print(shown)),
+        "done" | "rolled_back" => format!("rollout {name} failed on some devices"),
+        state => format!("rollout {name} is {state}"),
+    };
+    Err(Failure::Unsuccessful { shown, why })
+}
+
+/// Reads something until it is over, and tells on standard error how it goes.
+async fn follow(
+    client: &Client,
+    path: &[&str],
+    is_over: impl Fn(&Value) -> bool,
+    line: impl Fn(&Value) -> String,
+) -> Result<Value, Failure> {
+    let (mut pause, mut failures, mut told) = (PAUSE_MAX / 16, 0, String::new());
+    let mut found = client.get(path, &[]).await?;
+    while !is_over(&found) {
+        let now = line(&found);
+        if now != told {
+            drop(writeln!(stderr(), "{}", plain(&now)));
+            told = now;
+        }
+        tokio::time::sleep(pause).await;
+        pause = PAUSE_MAX.min(pause * 2);
+        match client.get(path, &[]).await {
+            Ok(next) => (found, failures) = (next, 0),
+            Err(
+                Failure::NoAnswer { .. }
+                | Failure::Refused {
+                    status: 429 | 500..,
+                    ..
+                },
+            ) if failures < FAILURES_MAX => failures += 1,
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,204 @@
+//! Takes rollouts from step to step. It holds nothing that would be missed: counts are with the owners, and the status is in the
+//! catalog, where an order counts only for the revision that it was decided on.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use metrics::gauge;
+use tokio::{sync::watch, time::sleep};
+use tokio_util::task::AbortOnDropHandle;
+use umbel_actors::{
+    Executions, FleetRouter, Refused, RolloutProgress, metrics::ROLLOUTS, ports::Clock,
+};
+use umbel_cluster::meta::CatalogStore;
+use umbel_core::{
+    catalog::{Change, Conditions, Kind, Tags, Verb},
+    execution::{Status, jobs},
+    rollout::{Order, Rollout, Rollouts, State, Steer, Step, TokenBucket, next_step, spread},
+};
+
+use super::gates;
+
+/// Who the driver is in the history of a rollout. No user can have this name.
+const BY: &str = "$umbel";
+/// Between two looks: the pause doubles while nothing happens.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_millis(800);
+/// Devices of a rollout that are released between two looks at its abort rules.
+const RELEASES_MAX: u64 = 2_000;
+/// Rollouts whose counts travel in one message.
+const AT_ONCE: usize = 128;
+
+pub(super) struct Driver {
+    catalog: Arc<CatalogStore>,
+    router: FleetRouter,
+    clock: Arc<dyn Clock>,
+}
+
+/// What is remembered of a rollout between two looks.
+#[derive(Default)]
+struct Memory {
+    bucket: TokenBucket,
+    /// Asks others about the gate, and gives the order that follows.
+    check: Option<AbortOnDropHandle<()>>,
+}
+
+impl Driver {
+    pub(super) fn new(
+        catalog: Arc<CatalogStore>,
+        router: FleetRouter,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Self {
+            catalog,
+            router,
+            clock,
+        }
+    }
+
+    pub(super) async fn run(self, mut heard: watch::Receiver<Arc<Rollouts>>) {
+        let (mut memories, mut pause) = (BTreeMap::new(), PAUSE_MIN);
+        loop {
+            let rollouts = Arc::clone(&heard.borrow_and_update());
+            show(&rollouts);
+            pause = match self.look(&rollouts, &mut memories).await {
+                Ok(true) => PAUSE_MIN,
+                Ok(false) | Err(_) => PAUSE_MAX.min(pause * 2),
+            };
+            let is_needed = rollouts.iter().any(|rollout| is_driven(rollout));
+            tokio::select! {
+                () = sleep(pause), if is_needed => {},
+                changed = heard.changed() => match changed {
+                    Ok(()) => pause = PAUSE_MIN / 2,
+                    Err(_stopped) => return,
+                },
+            }
+        }
+    }
+
+    /// Takes one step with each rollout; tells whether devices were released.
+    async fn look(
+        &self,
+        rollouts: &Rollouts,
+        memories: &mut BTreeMap<u64, Memory>,
+    ) -> Result<bool, Refused> {
+        let executions = self.router.executions()?;
+        let driven = rollouts
+            .iter()
+            .filter(|one| is_driven(one) && executions.is_driver());
+        let driven: Vec<&Rollout> = driven.map(AsRef::as_ref).collect();
+        let kept = driven
+            .iter()
+            .map(|one| (one.id(), memories.remove(&one.id()).unwrap_or_default()));
+        *memories = kept.collect();
+        // Both are in the order of ids.
+        let mut memories = memories.values_mut();
+        let mut has_released = false;
+        for some in driven.chunks(AT_ONCE) {
+            let progress = executions.progress(some).await?;
+            let mut steps = Vec::new();
+            for ((rollout, progress), memory) in some.iter().zip(&progress).zip(&mut memories) {
+                steps.push(self.step(
+                    &executions,
+                    rollout,
+                    progress,
+                    memory,
+                    rollouts.publishes_jobs(),
+                ));
+            }
+            has_released |= join_all(steps).await.contains(&true);
+        }
+        Ok(has_released)
+    }
+
+    async fn step(
+        &self,
+        executions: &Executions,
+        rollout: &Rollout,
+        progress: &RolloutProgress,
+        memory: &mut Memory,
+        with_event: bool,
+    ) -> bool {
+        let (counts, now) = (progress.observed.counts, self.clock.shared());
+        // Any other step calls it off: more devices may have failed meanwhile.
+        let check = memory.check.take().filter(|check| !check.is_finished());
+        match next_step(rollout, &progress.observed, now) {
+            Step::Idle | Step::Wait(_) => {},
+            Step::Steer(order) => {
+                let is_told = with_event && order.order == Order::Finish;
+                if steer(&self.catalog, rollout, order).await
+                    && let Some(event) = jobs::job_event(rollout, &counts, now).filter(|_| is_told)
+                {
+                    executions.publish(event).await;
+                }
+            },
+            Step::Check => {
+                let (catalog, router, rollout) = (
+                    Arc::clone(&self.catalog),
+                    self.router.clone(),
+                    rollout.clone(),
+                );
+                let checked = async move {
+                    if let Some(order) = gates::check(&catalog, &router, &rollout, &counts).await {
+                        steer(&catalog, &rollout, order).await;
+                    }
+                };
+                memory.check =
+                    check.or_else(|| Some(AbortOnDropHandle::new(tokio::spawn(checked))));
+            },
+            Step::Release(wanted) => {
+                // Changes that are queued wait for the cluster, not for devices, and no pause would hold them back.
+                let is_written = rollout.definition.action.is_reversible();
+                let behind = if is_written {
+                    counts.get(Status::Queued)
+                } else {
+                    0
+                };
+                let wanted = u32::try_from(wanted.min(RELEASES_MAX.saturating_sub(behind)))
+                    .unwrap_or_default();
+                let more = match rollout.definition.rate {
+                    Some(rate) => memory
+                        .bucket
+                        .take(wanted, rate.at(&counts), self.clock.tick()),
+                    None => wanted,
+                };
+                let quotas = spread(&progress.shards, more);
+                return more > 0 && executions.release(rollout.id(), &quotas).await.is_ok();
+            },
+        }
+        false
+    }
+}
+
+fn is_driven(rollout: &Rollout) -> bool {
+    !rollout.status.state.has_ended() && rollout.status.state != State::Draft
+}
+
+/// Gives an order, unless the rollout has changed meanwhile.
+async fn steer(catalog: &CatalogStore, rollout: &Rollout, steer: Steer) -> bool {
+    let (name, order, reason) = (&rollout.name, steer.order, steer.reason.clone());
+    let change = Change {
+        kind: Kind::Rollout,
+        name: name.clone(),
+        verb: Verb::Steer(steer),
+        conditions: Conditions {
+            matches: Some(Tags::OneOf(vec![rollout.revision])),
+            differs: None,
+        },
+        by: BY.to_owned(),
+    };
+    let changed = catalog.change(change).await;
+    match &changed {
+        Ok(_) => tracing::info!(rollout = %name, ?order, reason, "rollout steered"),
+        Err(error) => tracing::debug!(rollout = %name, %error, "the rollout is looked at again"),
+    }
+    changed.is_ok()
+}
+
+fn show(rollouts: &Rollouts) {
+    for state in State::ALL {
+        let those = rollouts.iter().filter(|one| one.status.state == state);
+        gauge!(ROLLOUTS, "state" => state.as_str())
+            .set(u32::try_from(those.count()).unwrap_or(u32::MAX));
+    }
+}

@@ -1,0 +1,365 @@
+//! Rollouts as an operator lives through them: a fleet of real connections, of which some fail and some sleep.
+
+use std::{
+    fs,
+    net::SocketAddr,
+    ops::Range,
+    sync::{Arc, Mutex},
+    thread,
+    time::Duration,
+};
+
+use rustix::process::{Resource, getrlimit, setrlimit};
+use serde_json::{Value, json};
+use umbel_tests::{Cluster, Node, Outcome, Session, eventually, request, umbel};
+
+const CAMERAS: &str = "
+kind: configuration
+name: cameras
+spec:
+  active: v1.0
+  versions:
+    v1.0: {interval: 30}
+    v1.1: {interval: 5}
+";
+
+/// Every twentieth device cannot run v1.1, and cannot reboot.
+fn is_faulty(n: usize) -> bool {
+    n % 20 == 7
+}
+
+/// Devices that do what they are told and never ask, so that nothing hides a notice that was lost.
+struct Fleet {
+    http: SocketAddr,
+    mqtt: SocketAddr,
+    /// What each device did, in order. They play as long as this is there.
+    done: Arc<Mutex<Vec<(usize, String)>>>,
+}
+
+impl Fleet {
+    fn new(http: SocketAddr, mqtt: SocketAddr) -> Self {
+        let mut files = getrlimit(Resource::Nofile);
+        files.current = files.maximum;
+        setrlimit(Resource::Nofile, files).unwrap();
+        Self {
+            http,
+            mqtt,
+            done: Arc::default(),
+        }
+    }
+
+    fn connect(&self, devices: Range<usize>) {
+        for n in devices {
+            let mut session = Session::new(&format!("cam-{n}")).keep_alive(600);
+            eventually("a device connects", || {
+                (session.try_open(self.mqtt)? == 0).then_some(())
+            });
+            session.subscribe(
+                &format!("$aws/things/cam-{n}/shadow/name/config/update/delta"),
+                1,
+            );
+            session.subscribe(&format!("$aws/things/cam-{n}/jobs/notify-next"), 1);
+            session.subscribe(
+                &format!("$aws/commands/things/cam-{n}/executions/+/request/json"),
+                1,
+            );
+            let done = Arc::downgrade(&self.done);
+            thread::spawn(move || {
+                loop {
+                    let message = session.message(Duration::from_secs(5));
+                    let Some(done) = done.upgrade() else { return };
+                    if let Some((what, topic, answer)) =
+                        message.and_then(|one| obey(n, &one.topic, &one.payload))
+                    {
+                        done.lock().unwrap().push((n, what));
+                        eventually("an answer is taken", || {
+                            (session.publish(&topic, &answer.to_string()) == 0).then_some(())
+                        });
+                    }
+                }
+            });
+        }
+    }
+
+    /// The devices that did something, once for each time.
+    fn did(&self, what: &str) -> Vec<usize> {
+        let done = self.done.lock().unwrap();
+        let mut devices: Vec<_> = done
+            .iter()
+            .filter(|(_, did)| did == what)
+            .map(|(n, _)| *n)
+            .collect();
+        devices.sort_unstable();
+        devices
+    }
+
+    fn ctl(&self, arguments: &[&str], code: i32) -> Outcome {
+        let done = umbel(&[&["ctl", "--server", &self.http.to_string()], arguments].concat());
+        assert_eq!(done.code, Some(code), "{done:?}");
+        done
+    }
+
+    fn apply(&self, text: &str) {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("fleet.yaml");
+        fs::write(&file, text).unwrap();
+        self.ctl(&["apply", "-f", file.to_str().unwrap()], 0);
+    }
+
+    fn get(&self, path: &str) -> Value {
+        request(self.http, "GET", &format!("/api/v1/{path}"), &[], b"")
+            .unwrap()
+            .json()
+    }
+
+    /// Waits for a state with these counts, and no others.
+    fn reaches(&self, rollout: &str, state: &str, counts: &[(&str, usize)]) {
+        let due: Value = counts
+            .iter()
+            .copied()
+            .filter(|(_, count)| *count > 0)
+            .collect();
+        let mut last = Value::Null;
+        // Patience is for each step: a fleet on a busy machine takes as long as it takes.
+        while last != json!([state, due]) {
+            last = eventually(
+                format!("{rollout} comes from {last} to {state} {due}"),
+                || {
+                    let mut status = self.get(&format!("rollouts/{rollout}/status"));
+                    status["counts"]
+                        .as_object_mut()?
+                        .retain(|_, count| *count != 0);
+                    Some(json!([status["state"], status["counts"]])).filter(|now| *now != last)
+                },
+            );
+        }
+    }
+
+    fn all_run(&self, version: &str, devices: usize) {
+        eventually(format!("{devices} devices run {version}"), || {
+            (self.get(&format!("devices/count?q=config_version:{version}"))["count"] == devices)
+                .then_some(())
+        });
+    }
+}
+
+/// What a device does for a message, and where it answers what.
+fn obey(n: usize, topic: &str, payload: &str) -> Option<(String, String, Value)> {
+    let body: Value = serde_json::from_str(payload).unwrap();
+    if let Some(update) = topic.strip_suffix("/delta") {
+        let version = body["state"]["version"].as_str()?;
+        let reported = if is_faulty(n) && version.starts_with("v1.1") {
+            json!({"config_error": {"version": version, "reason": "the sensor is too slow"}})
+        } else {
+            body["state"].clone()
+        };
+        return Some((
+            version[..4].to_owned(),
+            update.to_owned(),
+            json!({"state": {"reported": reported}}),
+        ));
+    }
+    let mut answer = json!({"status": "SUCCEEDED"});
+    if let Some(job) = body["execution"]["jobId"].as_str() {
+        return Some((
+            job.to_owned(),
+            format!("$aws/things/cam-{n}/jobs/{job}/update"),
+            answer,
+        ));
+    }
+    if is_faulty(n) {
+        answer = json!({"status": "FAILED", "statusReason": {"reasonCode": "BUSY", "reasonDescription": "it records"}});
+    }
+    Some((
+        body["command"].as_str()?.to_owned(),
+        topic.replace("/request/", "/response/"),
+        answer,
+    ))
+}
+
+fn rollout(name: &str, action: &str, more: &str) -> String {
+    format!(
+        "kind: rollout\nname: {name}\nspec:\n  targets: {{query: 'id:cam-*'}}\n  action: {action}\n{more}\n"
+    )
+}
+
+fn faulty(devices: &[usize]) -> usize {
+    devices.iter().filter(|n| is_faulty(**n)).count()
+}
+
+#[test]
+fn a_configuration_that_fails_on_a_twentieth_stops_at_its_gate_and_is_rolled_back() {
+    let node = Node::with(&[("UMBEL__CONFIGURATIONS__DEVICES_PER_SECOND", "100000")]);
+    let fleet = Fleet::new(node.at.http, node.at.mqtt);
+    fleet.connect(0..1000);
+    fleet.apply(CAMERAS);
+    fleet.all_run("v1.0", 1000);
+    let stages = "
+  rate: unlimited
+  stages:
+    - size: 10
+    - {size: 40%, gate: {max_failed: 50%}}
+    - {size: 100%, gate: {max_failed: 1%}}";
+    fleet.apply(&rollout(
+        "faster",
+        "{configuration: {name: cameras, version: v1.1}}",
+        stages,
+    ));
+    let stopped = fleet.ctl(&["rollout", "status", "faster", "--wait"], 3).out;
+    assert!(stopped.contains("the gate of stage 3: "), "{stopped}");
+    assert!(stopped.contains("the sensor is too slow"), "{stopped}");
+    let told = eventually("two stages are told", || {
+        let mut told = fleet.did("v1.1");
+        told.dedup();
+        (told.len() == 400).then_some(told)
+    });
+    let failed = faulty(&told);
+    fleet.reaches(
+        "faster",
+        "paused",
+        &[
+            ("waiting", 600),
+            ("succeeded", 400 - failed),
+            ("failed", failed),
+        ],
+    );
+    fleet.all_run("v1.1", 400 - failed);
+    let listed = fleet
+        .ctl(
+            &["rollout", "executions", "faster", "--status", "failed"],
+            0,
+        )
+        .out;
+    assert_eq!(
+        listed.matches("the sensor is too slow").count(),
+        failed,
+        "{listed}"
+    );
+
+    fleet.ctl(
+        &["rollout", "rollback", "faster", "--reason", "old sensors"],
+        0,
+    );
+    fleet.reaches(
+        "faster",
+        "rolled_back",
+        &[("reverted", 400), ("canceled", 600)],
+    );
+    fleet.all_run("v1.0", 1000);
+    assert!(
+        fleet.did("v1.1").len() < 400 + 3 * failed,
+        "a device that failed is asked again and again"
+    );
+    assert!(fleet.did("v1.1").iter().all(|n| told.contains(n)));
+    let all = fleet
+        .ctl(&["rollout", "executions", "faster", "--all"], 0)
+        .out;
+    assert_eq!(all.matches("cam-").count(), 1000);
+}
+
+#[test]
+fn a_reboot_stops_at_its_gate_and_reaches_those_that_slept() {
+    let node = Node::start();
+    let fleet = Fleet::new(node.at.http, node.at.mqtt);
+    fleet.connect(100..1000);
+    for n in 0..100 {
+        let made = node.http(
+            "PUT",
+            &format!("/api/v1/devices/cam-{n}"),
+            &[("content-type", "application/json")],
+            b"{}",
+        );
+        assert_eq!(made.status, 201);
+    }
+    let stages = "
+  rate: unlimited
+  stages:
+    - size: 10
+    - {size: 40%, gate: {min_succeeded: 20%}}
+    - {size: 100%, gate: {min_succeeded: 80%, max_failed: 1%}}";
+    fleet.apply(&rollout("reboot", "{command: {name: reboot}}", stages));
+    let stopped = fleet.ctl(&["rollout", "status", "reboot", "--wait"], 3).out;
+    assert!(
+        stopped.contains("600 waiting") && stopped.contains("BUSY: it records"),
+        "{stopped}"
+    );
+    let refused = fleet.ctl(&["rollout", "rollback", "reboot"], 3).error;
+    assert!(refused.contains("cannot be undone"), "{refused}");
+
+    fleet.ctl(&["rollout", "advance", "reboot"], 0);
+    fleet.reaches(
+        "reboot",
+        "running",
+        &[("queued", 100), ("succeeded", 855), ("failed", 45)],
+    );
+    fleet.connect(0..100);
+    fleet.reaches("reboot", "done", &[("succeeded", 950), ("failed", 50)]);
+    let mut rebooted = fleet.did("reboot");
+    // One that subscribes while its command is on its way, and is slow to answer, may hear it again.
+    rebooted.dedup_by(|one, other| one == other && *one < 100);
+    assert_eq!(rebooted, (0..1000).collect::<Vec<_>>());
+}
+
+#[test]
+fn rollouts_go_on_and_count_exactly_when_their_driver_is_killed_in_the_middle() {
+    let mut cluster = Cluster::start();
+    let mut keys = (0..1000).map(|n| format!("key-{n}"));
+    let driver = cluster.owner_of(&keys.find(|key| cluster.shard_of(key) == 0).unwrap());
+    let survivor = cluster.node(cluster.others(driver)[0]);
+    let fleet = Fleet::new(survivor.at("http"), survivor.at("mqtt"));
+    fleet.connect(0..120);
+    fleet.apply(CAMERAS);
+    fleet.all_run("v1.0", 120);
+    let stages = "
+  rate: {per_minute: 1200}
+  stages: [{size: 100}, {size: 100%, gate: {max_failed: 10%, approval: true}}]";
+    let all = [
+        ("update", "{job: {document: {url: x}}}", "update"),
+        ("reboot", "{command: {name: reboot}}", "reboot"),
+        (
+            "faster",
+            "{configuration: {name: cameras, version: v1.1}}",
+            "v1.1",
+        ),
+    ];
+    fleet.apply(
+        &all.map(|(name, action, _)| rollout(name, action, stages))
+            .join("---\n"),
+    );
+    eventually("some have rebooted", || {
+        (fleet.did("reboot").len() >= 30).then_some(())
+    });
+    let confirmed = fleet.get("rollouts/reboot/executions?status=succeeded");
+    cluster.node_mut(driver).kill();
+
+    for (name, _, what) in all {
+        for (state, released) in [("paused", 100), ("done", 120)] {
+            let told = eventually(format!("{name} reaches {released} devices"), || {
+                let mut told = fleet.did(what);
+                told.dedup();
+                (told.len() == released).then_some(told)
+            });
+            let failed = if name == "update" { 0 } else { faulty(&told) };
+            fleet.reaches(
+                name,
+                state,
+                &[
+                    ("waiting", 120 - released),
+                    ("succeeded", released - failed),
+                    ("failed", failed),
+                ],
+            );
+            fleet.ctl(
+                &["rollout", "advance", name],
+                if state == "paused" { 0 } else { 3 },
+            );
+        }
+    }
+    let rebooted = fleet.did("reboot");
+    for execution in confirmed["items"].as_array().unwrap() {
+        let times = rebooted
+            .iter()
+            .filter(|n| execution["device"] == format!("cam-{n}"));
+        assert_eq!(times.count(), 1, "{execution}");
+    }
+}
