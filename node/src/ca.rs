@@ -41,7 +41,7 @@ pub(crate) async fn run(args: CaArgs) -> ExitCode {
         } => {
             let read = |path: Option<PathBuf>, file| {
                 let path = path.unwrap_or_else(|| folder.join(file));
-                fs::read_to_string(&path).with_context(|| path.display().to_string())
+                crate::text_file::read(&path).with_context(|| path.display().to_string())
             };
             let pair = if certificate.is_none() && key.is_none() {
                 // Its file may have others that are trusted.

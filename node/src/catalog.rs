@@ -83,6 +83,7 @@ impl Definitions for Defined {
                 | Kind::Role
                 | Kind::User
                 | Kind::Session
+                | Kind::Setting
                 | Kind::Template
                 | Kind::Type
                 | Kind::Command => Ok(prepared),

@@ -23,7 +23,9 @@ use umbel_actors::{
 use umbel_cluster::meta::{CatalogStore, MetaError, RevocationError, RevocationStore};
 use umbel_core::{
     catalog::{Kind, Name},
-    certificate::{Certificate, CertificateId, Conflict, Expect, Filter, Month, Order, Status},
+    certificate::{
+        ByAge, Certificate, CertificateId, Conflict, Expect, Filter, Month, Order, Status,
+    },
     device::{Link, Proof, Proofs},
     ids::{ClientId, DeviceId},
     time::Timestamp,
@@ -387,6 +389,14 @@ impl Certificates for CertificateDesk {
         limit: usize,
     ) -> BoxFuture<'_, Result<CertificatePage, Refused>> {
         Box::pin(async move { Ok(self.router.certificates(filter, after, limit).await?) })
+    }
+
+    fn by_age(
+        &self,
+        filter: Filter,
+        order: ByAge,
+    ) -> BoxFuture<'_, Result<Vec<Certificate>, Refused>> {
+        Box::pin(async move { Ok(self.router.certificates_by_age(filter, order).await?) })
     }
 
     fn ends(&self, filter: Filter) -> BoxFuture<'_, Result<BTreeMap<Month, u64>, Refused>> {

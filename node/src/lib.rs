@@ -36,5 +36,6 @@ pub mod run;
 mod systemd;
 pub mod telemetry;
 mod terminal;
+mod text_file;
 pub mod threads;
 mod web;

@@ -1,6 +1,6 @@
 //! The control plane of AWS `IoT`, with unmodified boto3.
 
-use umbel_tests::{Node, python, umbel};
+use umbel_tests::{Node, eventually, python, umbel};
 
 /// Runs a script that signs with a token.
 fn signed(node: &Node, script: &str) {
@@ -15,8 +15,8 @@ fn signed(node: &Node, script: &str) {
             "localhost",
             "--port",
             &node.at.aws.port().to_string(),
-            "--mqtts",
-            &node.at.mqtts.port().to_string(),
+            "--mqtt",
+            &node.at.mqtt.port().to_string(),
             "--ca",
             node.at.ca.to_str().unwrap(),
             "--cert",
@@ -101,4 +101,12 @@ fn boto3_manages_provisioning_templates_and_registers_things() {
 #[test]
 fn boto3_brings_an_authority_whose_devices_are_registered_when_they_connect() {
     signed(&Node::start(), "boto_authorities.py");
+}
+
+#[test]
+fn boto3_switches_registry_events_on_with_the_keys_of_a_development_node() {
+    let node = Node::start();
+    let keys = node.folder().join("data/aws-credentials");
+    eventually("the keys are written", || keys.exists().then_some(()));
+    signed(&node, "boto_events.py");
 }

@@ -79,7 +79,7 @@ fn a_folder_of_definitions_is_compared_applied_and_changed() {
     assert!(before.out.contains("site hq (new)\n"), "{}", before.out);
     assert!(before.out.contains("+address: Größe 1\n"), "{}", before.out);
     let applied = done(ctl(&node, &["apply", "-f", &fleet]));
-    let lines = "site hq created\ngroup cameras created\npolicy shop created\nrole till created\n";
+    let lines = "site hq created\npolicy shop created\ngroup cameras created\nrole till created\n";
     assert_eq!(applied, lines);
     assert_eq!(done(ctl(&node, &["diff", "-f", &fleet])), "");
     let again = done(ctl(&node, &["apply", "-f", &fleet]));

@@ -354,7 +354,7 @@ fn a_list_of_devices_gets_certificates_and_an_answer_for_each_row() {
         &node,
         "openssl req -new -newkey rsa:2048 -nodes -keyout cam-3.key -subj /CN=cam-3 -outform DER 2>/dev/null \
            | openssl base64 -A > cam-3.b64
-         printf 'id,csr\ncam-1\ncam 2\n,%s\n' $(cat cam-3.b64) > new.csv",
+         printf 'id,csr\ncam-1\ncam 2\n,%s\n' $(cat cam-3.b64) | iconv -t UTF-16 > new.csv",
     );
     let issue = "umbel ca issue --from new.csv --out new";
     let rows = |asked: &Outcome| -> Vec<Value> {

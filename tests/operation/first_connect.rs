@@ -5,7 +5,10 @@ use std::fs;
 use serde_json::{Value, json};
 use umbel_tests::{Authority, Outcome, Running, Served, eventually, mosquitto};
 
-use super::enrolment::{DOORS, done, shell};
+use super::{
+    enrolment::{DOORS, done, shell},
+    provisioning_log::logged,
+};
 
 const LOCAL: &str = r#"
 [[listener]]
@@ -144,16 +147,32 @@ fn a_device_that_nobody_knows_waits_on_record_until_somebody_activates_it() {
 #[test]
 fn a_template_makes_a_device_of_what_its_certificate_says_and_lets_it_in_at_once() {
     let node = started();
-    import(&node, "--newcomers register --template lamps");
+    let early =
+        "umbel ca import acme --certificate maker.pem --newcomers register --template lamps";
+    assert!(shell(&node, early).error.contains("no template `lamps`"));
+    fs::write(
+        node.folder().join("lamps.yaml"),
+        LAMPS.replace("enabled: true", "enabled: false"),
+    )
+    .unwrap();
+    done(&node, "umbel ctl apply -f lamps.yaml");
+    done(&node, early);
+    let needed = shell(&node, "umbel ctl delete template lamps");
+    assert!(needed.error.contains("authority `acme`"), "{needed:?}");
     signed(&node, "first", "/O=Acme/CN=first/serialNumber=1");
     on_record(&node, "first", "lamp-1");
-    audited(&node, "which is not there or not enabled");
+    logged(&node, "first-connect", "ResourceNotFound", "not enabled");
     fs::write(node.folder().join("lamps.yaml"), LAMPS).unwrap();
     done(&node, "umbel ctl apply -f lamps.yaml");
     eventually("it comes again, and is a lamp", || {
         is_let_in(&node, "first", "lamp-1").then_some(())
     });
     signed(&node, "second", "/O=Acme/CN=second/serialNumber=2");
+    let tried = done(
+        &node,
+        "umbel ctl provisioning test lamps --certificate second.pem",
+    );
+    assert!(tried.contains("lamp-2"), "{tried}");
     assert!(is_let_in(&node, "second", "lamp-2"), "at its first connect");
     let lamp = node.http("GET", "/api/v1/devices/lamp-2", &[], b"").json();
     assert_eq!(
@@ -164,7 +183,9 @@ fn a_template_makes_a_device_of_what_its_certificate_says_and_lets_it_in_at_once
     // The maker renews it; and nobody gets the name of a device that came by another door.
     signed(&node, "renewed", "/O=Acme/CN=renewed/serialNumber=2");
     assert!(is_let_in(&node, "renewed", "lamp-2"));
-    assert!(is_let_in(&node, "second", "lamp-2"), "both are good");
+    eventually("the one before is over", || {
+        (!is_let_in(&node, "second", "lamp-2")).then_some(())
+    });
     done(&node, "umbel ca --dir ca issue lamp-3 --out .");
     assert!(is_let_in(&node, "lamp-3", "lamp-3"));
     signed(&node, "thief", "/O=Acme/CN=thief/serialNumber=3");

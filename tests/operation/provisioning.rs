@@ -259,6 +259,7 @@ fn a_template_is_tried_without_making_anything() {
         &format!("{line} ca/lamp-1.pem"),
         "authorities for bootstrap",
     );
+    refused(&format!("{line} factory/ca.pem"), "handshake would fail");
     let entered = publish(&node, "lamp-1", "ca/lamp-1");
     assert_eq!(entered.code, Some(0), "{entered:?}");
     refused(&format!("{line} factory/batch-7.pem"), "`enrolment`");

@@ -1,9 +1,20 @@
 //! Behind a balancer: haproxy passes TLS through and says with PROXY protocol v2 who it is for. And browsers' way in.
 
-use std::{fs, net::SocketAddr, path::Path, process::Command};
+use std::{
+    fs,
+    net::{SocketAddr, TcpStream},
+    path::Path,
+    process::Command,
+};
 
 use umbel_testbed::free_addresses;
 use umbel_tests::{Authority, Node, Outcome, Running, Served, eventually, outcome, python};
+
+use super::{
+    enrolment::{done, doors_and, factory},
+    provisioning::TEMPLATE,
+    provisioning_log::logged,
+};
 
 const DOORS: &str = r#"
 [tls]
@@ -25,15 +36,7 @@ const CLIENT: &str = "127.0.0.77";
 #[test]
 fn behind_haproxy_the_address_of_a_device_is_its_own() {
     let node = Served::start(DOORS, |folder| Authority::create(folder).issue("lamp"));
-    let [port] = free_addresses().unwrap().map(|at| at.port());
-    let file = node.folder().join("haproxy.cfg");
-    let settings = format!(
-        "defaults\n mode tcp\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n\
-         listen mqtts\n bind 127.0.0.1:{port}\n server node {} send-proxy-v2\n",
-        node.at("mqtts")
-    );
-    fs::write(&file, settings).unwrap();
-    let _balancer = Running::start(Command::new("haproxy").arg("-db").arg("-f").arg(&file));
+    let (_balancer, port) = balancer(&node);
     let port = port.to_string();
     let path = |name: &str| node.folder().join("ca").join(name);
     let client = |program: &str| {
@@ -76,6 +79,45 @@ fn behind_haproxy_the_address_of_a_device_is_its_own() {
     ]);
     direct.arg("--cafile").arg(path("ca.pem"));
     assert_ne!(outcome(&mut direct, "").code, Some(0));
+}
+
+/// haproxy in front of the listener for devices, and its port.
+fn balancer(node: &Served) -> (Running, u16) {
+    let [port] = free_addresses().unwrap().map(|at| at.port());
+    let file = node.folder().join("haproxy.cfg");
+    let settings = format!(
+        "defaults\n mode tcp\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n\
+         listen mqtts\n bind 127.0.0.1:{port}\n server node {} send-proxy-v2\n",
+        node.at("mqtts")
+    );
+    fs::write(&file, settings).unwrap();
+    let running = Running::start(Command::new("haproxy").arg("-db").arg("-f").arg(&file));
+    (running, port)
+}
+
+#[test]
+fn behind_haproxy_a_camera_enrols_and_renews_as_the_aws_device_client_asks() {
+    let node = doors_and("proxy_protocol = true\n");
+    factory(&node);
+    let policy = "kind: policy\nname: device\nspec: {Version: '2012-10-17', Statement: [{Effect: Allow, Action: 'iot:*', Resource: '*'}]}";
+    fs::write(
+        node.folder().join("all.yaml"),
+        format!("{policy}\n---{TEMPLATE}"),
+    )
+    .unwrap();
+    done(&node, "umbel ctl apply -f all.yaml");
+    let (_balancer, port) = balancer(&node);
+    eventually("haproxy listens", || {
+        TcpStream::connect(("127.0.0.1", port)).ok()
+    });
+    let (port, folder) = (port.to_string(), node.folder().to_str().unwrap());
+    let output = python("device_client.py", &[folder, &port, CLIENT]);
+    assert!(output.ends_with("ok\n"), "{output}");
+    assert_eq!(logged(&node, "claim", "accepted", "")["address"], CLIENT);
+    eventually("the first certificate is over", || {
+        let over = done(&node, "umbel ctl certificates --status inactive");
+        over.contains("lamp-1").then_some(())
+    });
 }
 
 const CLEAR: &str = r#"

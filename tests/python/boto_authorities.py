@@ -96,6 +96,10 @@ template = {"Resources": {
     "thing": {"Type": "AWS::IoT::Thing", "Properties": {"ThingName": {"Ref": "AWS::IoT::Certificate::CommonName"}}},
     "certificate": {"Type": "AWS::IoT::Certificate", "Properties": {
         "CertificateId": {"Ref": "AWS::IoT::Certificate::Id"}, "Status": "ACTIVE"}}}}
+own = "topic/umbel/devices/${iot:Connection.Thing.ThingName}/*"
+rights = {"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "iot:*", "Resource": ["client/*", own]}]}
+client.create_policy(policyName="own", policyDocument=json.dumps(rights))
+template["Resources"]["policy"] = {"Type": "AWS::IoT::Policy", "Properties": {"PolicyName": "own"}}
 config = {"templateBody": json.dumps(template), "roleArn": "arn:aws:iam::123456789012:role/jitp"}
 refused("InvalidRequestException", client.register_ca_certificate, caCertificate=other, certificateMode="SNI_ONLY",
         verificationCertificate=signed("other", "more", code))
@@ -121,5 +125,8 @@ assert shown["certificateDescription"]["autoRegistrationStatus"] == "DISABLE" an
 listed = [one["certificateId"] for one in everything("list_ca_certificates", "certificates")]
 assert len(listed) == 2 and ca in listed, listed
 [own] = [one for one in listed if one != ca]
+for is_ascending, expected in [(True, [own, ca]), (False, [ca, own])]:
+    listed = everything("list_ca_certificates", "certificates", ascendingOrder=is_ascending)
+    assert [one["certificateId"] for one in listed] == expected, listed
 refused("InvalidRequestException", client.update_ca_certificate, certificateId=own, newStatus="INACTIVE")
 print("ok")

@@ -47,6 +47,10 @@ client.attach_thing_principal(thingName="lamp", principal=arn)
 assert opens(made, "lamp") and not opens(made, "other")
 assert everything("list_thing_principals", "principals", thingName="lamp") == [arn]
 assert everything("list_principal_things", "things", principal=arn) == ["lamp"]
+exclusive = {"thingPrincipalType": "EXCLUSIVE_THING"}
+assert everything("list_thing_principals_v2", "thingPrincipalObjects", thingName="lamp") == [{"principal": arn, **exclusive}]
+assert everything("list_principal_things_v2", "principalThingObjects", principal=arn) == [{"thingName": "lamp", **exclusive}]
+assert not everything("list_principal_things_v2", "principalThingObjects", principal=arn, thingPrincipalType="NON_EXCLUSIVE_THING")
 refused("InvalidRequestException", client.attach_thing_principal, thingName="other", principal=arn)
 refused("ResourceNotFoundException", client.attach_thing_principal, thingName="nothing", principal=arn)
 unknown = arn.replace(name, "0" * 64)
@@ -57,13 +61,13 @@ assert (shown["status"], shown["certificatePem"]) == ("ACTIVE", made["certificat
 assert shown["validity"]["notBefore"] < shown["validity"]["notAfter"], shown
 refused("ResourceNotFoundException", client.describe_certificate, certificateId="0" * 64)
 
-asked = set()
+asked = []
 for key in ["rsa:2048", "ec -pkeyopt ec_paramgen_curve:P-256", "ec -pkeyopt ec_paramgen_curve:P-384", "ed25519"]:
     request = ["openssl", "req", "-new", "-newkey", *key.split(), "-nodes", "-subj", "/CN=any"]
     request += ["-keyout", os.path.join(folder, "own.key")]
     request = subprocess.run(request, check=True, capture_output=True, text=True).stdout
     second = client.create_certificate_from_csr(certificateSigningRequest=request)
-    asked.add(second["certificateId"])
+    asked.append(second["certificateId"])
 shown = client.describe_certificate(certificateId=second["certificateId"])["certificateDescription"]
 assert shown["status"] == "INACTIVE", shown
 refused("InvalidRequestException", client.create_certificate_from_csr, certificateSigningRequest="x")
@@ -77,6 +81,11 @@ refused("CertificateValidationException", client.register_certificate_without_ca
 
 known = {one["certificateId"] for one in everything("list_certificates", "certificates")}
 assert known == {name, brought["certificateId"], *asked}, known
+by_age = [name, *asked, brought["certificateId"]]
+for is_ascending, expected in [(True, by_age), (False, by_age[::-1])]:
+    listed = everything("list_certificates", "certificates", ascendingOrder=is_ascending)
+    assert [one["certificateId"] for one in listed] == expected, listed
+refused("InvalidRequestException", client.list_certificates, marker="AAAA")
 
 # In the order in which scripts clean up.
 refused("InvalidRequestException", client.delete_thing, thingName="lamp")

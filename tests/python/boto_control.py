@@ -7,9 +7,9 @@ from botocore.exceptions import ClientError
 from iot import args, client, everything, refused
 
 
-def denied(code, client):
+def denied(code, client, call="list_things"):
     try:
-        client.list_things()
+        getattr(client, call)()
     except ClientError as error:
         assert error.response["Error"]["Code"] == code, error
         return error.response["Error"]["Message"]
@@ -75,6 +75,9 @@ refused("VersionConflictException", client.delete_thing, thingName="door:1", exp
 for _ in range(2):
     client.delete_thing(thingName="door:1")
 assert client.create_thing(thingName="door:1")["thingId"] != made["thingId"]
+
+# A call that is not there is not taken for a resource that is not there.
+assert "GET /streams" in denied("UnknownOperationException", client, "list_streams")
 
 # Who signs with something else, or not at all, is told what is wrong.
 wrong = boto3.client("iot", aws_secret_access_key="umbel_pat_wrong", aws_access_key_id="boto")

@@ -143,11 +143,15 @@ thing = client.describe_thing(thingName="lamp-2")["thingArn"]
 group = client.describe_thing_group(thingGroupName="building")["thingGroupArn"]
 assert (tags(thing), tags(group)) == ({}, {"cost": "7"})
 for arn in (thing, group, made["thingTypeArn"]):
-    wanted = [{"Key": "cost", "Value": "8"}, {"Key": "owner", "Value": "anna"}]
+    wanted = [{"Key": "cost", "Value": "8"}, {"Key": "Größe cm", "Value": "anna"}]
     client.tag_resource(resourceArn=arn, tags=wanted)
     client.untag_resource(resourceArn=arn, tagKeys=["cost", "nothing"])
-    assert tags(arn) == {"owner": "anna"}, tags(arn)
+    assert tags(arn) == {"Größe cm": "anna"}, tags(arn)
 assert names("list_thing_groups_for_thing", thingName="lamp-2") == ["building"]
+assert client.describe_thing(thingName="lamp-2")["version"] == 1, "groups and tags do not count"
+other = client.create_thing_group(thingGroupName="other")["thingGroupArn"]
+client.tag_resource(resourceArn=other, tags=wanted)
+assert client.create_thing_group(thingGroupName="other")["thingGroupArn"] == other and tags(other)
 refused("ResourceNotFoundException", client.tag_resource, resourceArn=thing + "9", tags=[])
 refused("InvalidRequestException", client.list_tags_for_resource, resourceArn=thing.replace(":thing/", ":cert/"))
 

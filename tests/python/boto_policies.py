@@ -8,6 +8,7 @@ import boto3
 from botocore import UNSIGNED
 from botocore.config import Config
 from botocore.exceptions import ClientError
+from common import eventually
 from iot import args, client, everything, refused
 
 folder = tempfile.mkdtemp()
@@ -36,6 +37,7 @@ refused("ResourceNotFoundException", client.get_policy, policyName="nothing")
 for name in ["doors", "gates"]:
     client.create_policy(policyName=name, policyDocument=allowing(name))
 assert names(everything("list_policies", "policies")) == ["doors", "gates", "lamps"]
+assert names(everything("list_policies", "policies", ascendingOrder=True)) == ["lamps", "doors", "gates"]
 
 
 # Versions: five, and no number twice.
@@ -118,7 +120,24 @@ refused("ResourceNotFoundException", client.attach_policy, policyName="nothing",
 unknown = arn.replace(name, "0" * 64)
 refused("ResourceNotFoundException", client.attach_policy, policyName="lamps", target=unknown)
 group = arn.split(":cert/")[0] + ":thinggroup/lamps"
-refused("InvalidRequestException", client.attach_policy, policyName="lamps", target=group)
+refused("ResourceNotFoundException", client.attach_policy, policyName="lamps", target=group)
+
+# It has those of its groups, too, and of the groups above them.
+client.create_thing_group(thingGroupName="lamps")
+hall = client.create_thing_group(thingGroupName="hall", parentGroupName="lamps")["thingGroupArn"]
+for policy in ["gates", "doors", "doors"]:
+    client.attach_policy(policyName=policy, target=group)
+assert everything("list_targets_for_policy", "targets", policyName="doors") == [group, arn]
+assert client.list_targets_for_policy(policyName="doors")["targets"] == [group, arn]
+assert everything("list_attached_policies", "policies", target=hall) == []
+assert names(everything("list_attached_policies", "policies", target=hall, recursive=True)) == ["doors", "gates"]
+refused("DeleteConflictException", client.delete_policy, policyName="gates")
+client.add_thing_to_thing_group(thingName="lamp", thingGroupName="hall")
+eventually("the policy of the group holds", lambda: reads() == ["6", "doors", "gates"])
+client.remove_thing_from_thing_group(thingName="lamp", thingGroupName="hall")
+assert reads() == ["6", "doors"], reads()
+for policy in ["gates", "doors"]:
+    client.detach_policy(policyName=policy, target=group)
 
 # What changes holds for the next request.
 client.set_default_policy_version(policyName="lamps", policyVersionId="1")

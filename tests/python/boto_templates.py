@@ -138,7 +138,13 @@ missing = registered(by_id, Name="attic", Id=known)
 refused("InvalidRequestException", client.register_thing, **{**missing, "parameters": {"Name": "attic"}})
 missing["templateBody"] = missing["templateBody"].replace('"device"', '"nothing"')
 refused("ResourceRegistrationFailureException", client.register_thing, **missing)
+grouped = registered({"CertificateSigningRequest": {"Ref": "Csr"}}, Name="attic", Csr=request)
+grouped["templateBody"] = grouped["templateBody"].replace('"ThingTypeName"', '"ThingGroups": ["roof"], "ThingTypeName"')
+assert "roof" in refused("ResourceRegistrationFailureException", client.register_thing, **grouped)["Error"]["Message"]
 refused("ResourceNotFoundException", client.describe_thing, thingName="attic")
+client.create_thing_group(thingGroupName="roof")
+client.register_thing(**grouped)
+assert everything("list_things_in_thing_group", "things", thingGroupName="roof") == ["attic"]
 task = {"templateBody": "{}", "inputFileBucket": "bucket", "inputFileKey": "key", "roleArn": ROLE}
 refused("InvalidRequestException", client.start_thing_registration_task, **task)
 

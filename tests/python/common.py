@@ -2,6 +2,9 @@
 
 import argparse
 import threading
+import time
+from collections.abc import Callable
+from typing import Any
 
 PATIENCE = 30
 
@@ -11,6 +14,15 @@ def arguments():
     for name in ("host", "port", "mqtt", "mqtts", "ws", "aws", "ca", "cert", "key", "thing", "version", "token"):
         parser.add_argument(f"--{name}")
     return parser.parse_args()
+
+
+def eventually(what: str, look: Callable[[], Any]) -> Any:
+    """Looks until something is found."""
+    deadline = time.monotonic() + PATIENCE
+    while not (found := look()):
+        assert time.monotonic() < deadline, f"did not happen: {what}"
+        time.sleep(0.05)
+    return found
 
 
 class Inbox:

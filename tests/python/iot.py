@@ -12,6 +12,8 @@ os.environ.update(
     AWS_DEFAULT_REGION="eu-central-1",
     AWS_ACCESS_KEY_ID="boto",
     AWS_SECRET_ACCESS_KEY=args.token,
+    AWS_SHARED_CREDENTIALS_FILE=os.path.join(os.path.dirname(args.ca), "..", "aws-credentials"),
+    AWS_CONFIG_FILE=os.devnull,
     AWS_EC2_METADATA_DISABLED="true",
 )
 

@@ -1,94 +1,192 @@
-"""Measures how long a revoked device stays connected, beside many idle sessions.
+"""Measures revocation on three nodes, which it starts in a temporary folder.
 
-Run `umbel dev --nodes 3 --any-port --ports-file ports.json` first. Each of DEVICES gets a certificate of its own, is spread over the nodes and
-revoked through the first one; what counts is the time from the request to the end of its connection.
+Devices with certificates of their own are revoked at a steady pace beside many idle sessions; what counts is the time from the first
+request to the end of the device's connection. With --restart, the node that leads the meta group gets this signal meanwhile and is
+started again, and its sessions move to the others. With --list it measures what so many revoked ids cost instead.
 """
 
 import argparse
 import asyncio
+import contextlib
+import http.client
 import json
-import pathlib
+import os
 import resource
+import signal
 import ssl
+import statistics
 import subprocess
+import tempfile
 import time
-import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+Node = dict[str, Any]
+Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+PATIENCE = 120
+BETWEEN_REVOCATIONS = 0.04
+AT_ONCE = 100
 
 
-def text(value):
-    data = value.encode()
-    return len(data).to_bytes(2, "big") + data
+def ask(api: http.client.HTTPConnection, method: str, path: str) -> Any:
+    """Asks until the cluster can answer, as whoever revokes a stolen device would."""
+    deadline = time.monotonic() + PATIENCE
+    while True:
+        api.request(method, f"/api/v1/{path}", "{}" if method == "POST" else None, {"Content-Type": "application/json"})
+        answer = api.getresponse()
+        body = json.load(answer)
+        if answer.status == 200:
+            return body
+        assert answer.status >= 500 and time.monotonic() < deadline, body
+        time.sleep(0.05)
 
 
-def hello(client):
-    body = text("MQTT") + b"\x04\x02" + (600).to_bytes(2, "big") + text(client)
-    return bytes([0x10, len(body)]) + body
+def api_of(node: Node) -> http.client.HTTPConnection:
+    return http.client.HTTPConnection(node["http"], timeout=PATIENCE)
 
 
-async def opened(port, client, tls=None):
-    name = "localhost" if tls else None
-    reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=tls, server_hostname=name)
-    writer.write(hello(client))
-    answer = await reader.readexactly(4)
-    assert answer == b"\x20\x02\x00\x00", f"{client}: {answer!r}"
-    return reader, writer
+async def connect(node: Node, client: str, tls: ssl.SSLContext | None = None) -> Connection:
+    host, port = node["mqtts" if tls else "mqtt"].rsplit(":", 1)
+    body = b"\x00\x04MQTT\x04\x02\x02\x58" + len(client).to_bytes(2, "big") + client.encode()
+    async with asyncio.timeout(PATIENCE):
+        while True:
+            reader, writer = await asyncio.open_connection(host, int(port), ssl=tls)
+            writer.write(bytes([0x10, len(body)]) + body)
+            if await reader.read(4) == b"\x20\x02\x00\x00":
+                return reader, writer
+            writer.close()
+            await asyncio.sleep(0.5)
 
 
-def revoke(http, device):
-    request = urllib.request.Request(
-        f"http://127.0.0.1:{http}/api/v1/devices/{device}/certificates/revoke",
-        data=b"{}",
-        headers={"Content-Type": "application/json"},
-    )
-    with urllib.request.urlopen(request) as answer:
-        return json.load(answer)["disconnected"]
+async def ended(connection: Connection) -> None:
+    with contextlib.suppress(OSError):
+        await connection[0].read()
+    connection[1].close()
 
 
-async def main():
+class Cluster:
+    """`umbel dev --nodes 3`, ended with `cleanup`."""
+
+    def __init__(self, umbel: str, cleanup: contextlib.ExitStack) -> None:
+        self.umbel, self.cleanup = umbel, cleanup
+        self.folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
+        self.nodes: list[Node] = self.start("dev", "--nodes", "3", "--any-port", "--data", str(self.folder))["nodes"]
+        self.leader = self.settled(self.nodes[0])["meta_leader"]
+
+    def start(self, *arguments: str) -> Node:
+        ports = self.folder / f"ports-{time.monotonic_ns()}.json"
+        command = [self.umbel, *arguments, "--ports-file", str(ports)]
+        process = self.cleanup.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
+        self.cleanup.callback(process.terminate)
+        while not ports.exists():
+            assert process.poll() is None, f"ended: {command}"
+            time.sleep(0.05)
+        return {**json.loads(ports.read_text()), "pid": process.pid}
+
+    def settled(self, node: Node) -> Any:
+        for _ in range(PATIENCE * 10):
+            state = ask(api_of(node), "GET", "cluster")
+            if state["shards_ok"] == state["shards"]:
+                return state
+            time.sleep(0.1)
+        raise TimeoutError(f"shards lack copies: {state}")
+
+    def restart(self, node: Node, how: str) -> None:
+        os.kill(node["pid"], signal.Signals[f"SIG{how}"])
+        while Path(f"/proc/{node['pid']}/exe").exists():
+            time.sleep(0.05)
+        node.update(self.start("node", "--config", node["config"]))
+        self.settled(node)
+
+    def issue(self, device: str) -> ssl.SSLContext:
+        authority, out = self.folder / "ca", self.folder / "issued"
+        subprocess.run([self.umbel, "ca", "--dir", authority, "issue", device, "--out", out], check=True, capture_output=True)
+        tls = ssl.create_default_context(cafile=authority / "ca.pem")
+        tls.load_cert_chain(out / f"{device}.pem", out / f"{device}.key")
+        return tls
+
+
+async def latency(cluster: Cluster, sessions: int, devices: int, restart: str | None) -> dict[str, object]:
+    leader = next(node for node in cluster.nodes if node["node"] == cluster.leader)
+    staying = [node for node in cluster.nodes if not restart or node is not leader]
+    turn = asyncio.Semaphore(AT_ONCE)
+
+    async def idle(number: int, nodes: list[Node]) -> Connection:
+        async with turn:
+            return await connect(nodes[number % len(nodes)], f"idle-{number}")
+
+    async def move(number: int, connection: Connection) -> Connection:
+        await ended(connection)
+        return await idle(number, staying)
+
+    async def revoke(device: str, connection: Connection) -> float:
+        began = time.perf_counter()
+        asking = asyncio.create_task(asyncio.to_thread(ask, api_of(staying[0]), "POST", f"devices/{device}/certificates/revoke"))
+        await asyncio.wait_for(ended(connection), PATIENCE)
+        took = time.perf_counter() - began
+        assert (await asking)["certificates"], device
+        return took
+
+    held = await asyncio.gather(*(idle(number, cluster.nodes) for number in range(sessions)))
+    moving = [asyncio.create_task(move(*one)) for one in enumerate(held)]
+    stolen = {}
+    for number in range(devices):
+        device = f"stolen-{number}"
+        stolen[device] = await connect(staying[number % len(staying)], device, cluster.issue(device))
+    restarting = asyncio.create_task(asyncio.to_thread(cluster.restart, leader, restart)) if restart else None
+    revoking = []
+    while stolen and not (restarting and restarting.done()):
+        revoking.append(asyncio.create_task(revoke(*stolen.popitem())))
+        await asyncio.sleep(BETWEEN_REVOCATIONS)
+    if restarting:
+        await restarting
+        assert stolen, "the restart outlasted the revocations: take more --devices"
+    took = sorted(await asyncio.gather(*revoking))
+    shares = {"p50_ms": took[len(took) // 2], "p99_ms": took[len(took) * 99 // 100], "max_ms": took[-1]}
+    counts = {"sessions": sessions, "moved": sum(one.done() for one in moving), "revoked": len(took)}
+    return {**counts, **{name: round(seconds * 1000) for name, seconds in shares.items()}}
+
+
+async def cost(cluster: Cluster, ids: int) -> dict[str, object]:
+    tls = cluster.issue("good")
+
+    async def look() -> dict[str, object]:
+        took = []
+        for _ in range(500):
+            began = time.perf_counter()
+            _, writer = await connect(cluster.nodes[0], "good", tls)
+            took.append(time.perf_counter() - began)
+            writer.close()
+        pages = [int(Path(f"/proc/{node['pid']}/statm").read_text().split()[1]) for node in cluster.nodes]
+        resident = [round(count * resource.getpagesize() / 1e6) for count in pages]
+        return {"connect_p50_ms": round(statistics.median(took) * 1000, 2), "resident_mb": resident}
+
+    def revoke(worker: int) -> None:
+        api = api_of(cluster.nodes[worker % 3])
+        for _ in range(worker, ids, AT_ONCE):
+            ask(api, "POST", f"certificates/{os.urandom(32).hex()}/revoke")
+
+    before = await look()
+    await asyncio.gather(*(asyncio.to_thread(revoke, worker) for worker in range(AT_ONCE)))
+    return {"ids": ids, "before": before, "after": await look()}
+
+
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--umbel", default="target/release/umbel")
-    parser.add_argument("--ports", default="ports.json")
-    parser.add_argument("--devices", type=int, default=200)
+    parser.add_argument("--devices", type=int, default=1000)
     parser.add_argument("--sessions", type=int, default=10_000)
+    parser.add_argument("--restart", choices=["TERM", "KILL"])
+    parser.add_argument("--list", type=int, metavar="IDS")
     asked = parser.parse_args()
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-
-    ends = json.loads(pathlib.Path(asked.ports).read_text())
-    port_of = {name: [int(node[name].rsplit(":", 1)[1]) for node in ends["nodes"]] for name in ("http", "mqtt", "mqtts")}
-    idle = []
-    for first in range(0, asked.sessions, 200):
-        some = range(first, min(first + 200, asked.sessions))
-        ports = [port_of["mqtt"][number % len(port_of["mqtt"])] for number in some]
-        idle += await asyncio.gather(*(opened(port, f"idle-{n}") for port, n in zip(ports, some)))
-
-    folder = pathlib.Path(ends["ca"]).parent
-    issued = folder.parent / "measured"
-    devices = []
-    for number in range(asked.devices):
-        device = f"stolen-{time.time_ns()}-{number}"
-        issue = [asked.umbel, "ca", "--dir", folder, "issue", device, "--out", issued]
-        subprocess.run(issue, check=True, capture_output=True)
-        tls = ssl.create_default_context(cafile=folder / "ca.pem")
-        tls.load_cert_chain(issued / f"{device}.pem", issued / f"{device}.key")
-        port = port_of["mqtts"][number % len(port_of["mqtts"])]
-        devices.append((device, *await opened(port, device, tls)))
-
-    took = []
-    for device, reader, _writer in devices:
-        began = time.perf_counter()
-        asking = asyncio.create_task(asyncio.to_thread(revoke, port_of["http"][0], device))
-        try:
-            while await reader.read(1024):
-                pass
-        except ConnectionError:
-            pass
-        took.append(time.perf_counter() - began)
-        assert await asking == [device], device
-    took.sort()
-    part = {name: took[min(len(took) - 1, int(len(took) * share))] for name, share in [("p50", 0.5), ("p99", 0.99)]}
-    told = {name: f"{seconds * 1000:.0f} ms" for name, seconds in {**part, "max": took[-1]}.items()}
-    print(json.dumps({"sessions": len(idle), "revoked": len(took), **told}))
+    with contextlib.ExitStack() as cleanup, asyncio.Runner() as runner:
+        runner.get_loop().set_default_executor(ThreadPoolExecutor(2 * AT_ONCE))
+        cluster = Cluster(asked.umbel, cleanup)
+        measured = cost(cluster, asked.list) if asked.list else latency(cluster, asked.sessions, asked.devices, asked.restart)
+        print(json.dumps(runner.run(measured)), flush=True)
 
 
-asyncio.run(main())
+main()

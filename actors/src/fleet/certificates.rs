@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use futures_util::future::try_join_all;
 use umbel_core::{
     certificate::{
-        Certificate, CertificateId, Conflict, Expect, Filter, Kept, Month, Status, Within, keep,
+        ByAge, Certificate, CertificateId, Conflict, Expect, Filter, Kept, Month, Status, Within,
+        keep,
     },
     ids::{ClientId, DeviceId, ShardId},
     time::Timestamp,
@@ -46,7 +47,9 @@ pub(super) fn subject(fleet: &LocalFleet, ask: &Ask) -> Option<Arc<Shard>> {
         Ask::Assign { device, .. } | Ask::Of(device) => {
             Some(Arc::clone(fleet.shard(&device.clone().into())))
         },
-        Ask::Find { .. } | Ask::Ends { .. } | Ask::Used(_) | Ask::Unassign(_) => None,
+        Ask::Find { .. } | Ask::Ends { .. } | Ask::ByAge(..) | Ask::Used(_) | Ask::Unassign(_) => {
+            None
+        },
     }
 }
 
@@ -83,6 +86,10 @@ pub(super) async fn serve(fleet: &LocalFleet, ask: Ask) -> Result<Told, Refused>
             let count = move |shards: &[Arc<Shard>]| ends(shards, &filter);
             let ends = fleet.read_all(&shards, count).await?;
             Ok(Told::Ends(ends.into_iter().collect()))
+        },
+        Ask::ByAge(shards, filter, order) => {
+            let find = move |shards: &[Arc<Shard>]| by_age(shards, &filter, order);
+            fleet.read_all(&shards, find).await.map(Told::Page)
         },
         Ask::Used(uses) => fleet.note_uses(uses).await,
         Ask::Unassign(pairs) => fleet.unassign(pairs).await,
@@ -395,20 +402,43 @@ impl CertificatePage {
 
 fn ends(shards: &[Arc<Shard>], filter: &Filter) -> Result<BTreeMap<Month, u64>, Refused> {
     let mut ends = BTreeMap::new();
+    scan(shards, filter, |some| {
+        for one in some.iter().filter(|one| one.has_known_end()) {
+            *ends.entry(Month::of(one.not_after)).or_default() += 1;
+        }
+    })?;
+    Ok(ends)
+}
+
+fn by_age(
+    shards: &[Arc<Shard>],
+    filter: &Filter,
+    order: ByAge,
+) -> Result<CertificatePage, Refused> {
+    let mut page = CertificatePage::default();
+    scan(shards, filter, |some| {
+        order.merge(&mut page.certificates, some);
+    })?;
+    Ok(page)
+}
+
+/// Shows all that match, a few at a time.
+fn scan(
+    shards: &[Arc<Shard>],
+    filter: &Filter,
+    mut see: impl FnMut(Vec<Certificate>),
+) -> Result<(), Refused> {
     for shard in shards {
         let mut after = None;
         loop {
-            let rows = following(shard, after.as_ref(), ROWS)?;
-            for one in rows.iter().filter(|one| filter.matches(one)) {
-                if one.has_known_end() {
-                    *ends.entry(Month::of(one.not_after)).or_default() += 1;
-                }
-            }
-            after = rows.last().map(|last| last.id);
-            if rows.len() < ROWS {
+            let mut rows = following(shard, after.as_ref(), ROWS)?;
+            after = rows.get(ROWS - 1).map(|last| last.id);
+            rows.retain(|one| filter.matches(one));
+            see(rows);
+            if after.is_none() {
                 break;
             }
         }
     }
-    Ok(ends)
+    Ok(())
 }

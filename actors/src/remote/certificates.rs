@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    certificate::{Certificate, CertificateId, Conflict, Expect, Filter, Month},
+    certificate::{ByAge, Certificate, CertificateId, Conflict, Expect, Filter, Month},
     ids::{DeviceId, ShardId},
     time::Timestamp,
 };
@@ -59,6 +59,8 @@ pub enum Ask {
     Used(Vec<(CertificateId, Timestamp)>),
     /// These devices have these certificates no more.
     Unassign(Vec<(DeviceId, CertificateId)>),
+    /// A page of those in these shards, by age.
+    ByAge(Vec<ShardId>, Filter, ByAge),
 }
 
 /// An answer. The order is part of the format.

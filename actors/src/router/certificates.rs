@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use umbel_core::{
-    certificate::{Certificate, CertificateId, Expect, Filter, Month},
+    certificate::{ByAge, Certificate, CertificateId, Expect, Filter, Month},
     cluster::Release,
     ids::{DeviceId, ShardId},
     time::Timestamp,
@@ -133,6 +133,26 @@ impl FleetRouter {
             page.certificates.extend(some.certificates);
         }
         page.cut(limit);
+        Ok(page)
+    }
+
+    /// A page by age. Rows lie in the order of their ids, so owners read them all for it.
+    pub async fn certificates_by_age(
+        &self,
+        filter: Filter,
+        order: ByAge,
+    ) -> Result<Vec<Certificate>, Refused> {
+        let mut page = Vec::new();
+        if !self.has_certificates() {
+            return Ok(page);
+        }
+        let ask = |shards| Ask::ByAge(shards, filter.clone(), order);
+        for told in self.ask_all(ask).await? {
+            let Told::Page(some) = told else {
+                return Err(strange());
+            };
+            order.merge(&mut page, some.certificates);
+        }
         Ok(page)
     }
 

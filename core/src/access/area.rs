@@ -83,7 +83,7 @@ impl Area {
                 | Kind::Command
                 | Kind::Rollout,
             ) => Audience::Local,
-            Self::Catalog(Kind::Role | Kind::Template) => Audience::Known,
+            Self::Catalog(Kind::Role | Kind::Setting | Kind::Template) => Audience::Known,
             Self::Audit
             | Self::Catalog(Kind::User | Kind::Token | Kind::Session | Kind::Authority) => {
                 Audience::Administrators

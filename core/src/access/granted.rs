@@ -49,11 +49,16 @@ fn given(catalog: &Catalog, kind: Kind, spec: &Members) -> Rights {
             }
         },
         Kind::Rollout => used_by_rollout(spec),
+        // Giving policies to its devices is the same as giving them to their certificates.
+        Kind::Group if spec.get("policies").is_some() => {
+            Rights::that(|area, verb| (area, verb) == (Area::Certificates, super::Verb::Write))
+        },
         Kind::Site
         | Kind::Command
         | Kind::Group
         | Kind::Policy
         | Kind::Session
+        | Kind::Setting
         | Kind::Authority
         | Kind::Template
         | Kind::Type

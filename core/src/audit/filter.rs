@@ -20,6 +20,8 @@ pub struct Filter {
     pub since: Option<Timestamp>,
     /// Before this time.
     pub until: Option<Timestamp>,
+    /// One of these was done; an empty list means anything.
+    pub verbs: Vec<String>,
 }
 
 impl Filter {
@@ -33,6 +35,7 @@ impl Filter {
             && fits(&self.kind, Some(&entry.kind))
             && fits(&self.name, entry.name.as_ref())
             && fits(&self.device, entry.device.as_ref())
+            && (self.verbs.is_empty() || self.verbs.contains(&entry.verb))
             && self.since.is_none_or(|since| at >= since)
             && self.until.is_none_or(|until| at < until)
     }
@@ -57,9 +60,14 @@ mod tests {
             device: text("lamp"),
             since: time(10),
             until: time(11),
+            verbs: vec!["create".to_owned(), "change".to_owned()],
         };
         assert!(all.matches(&entry) && Filter::default().matches(&entry));
         for other in [
+            Filter {
+                verbs: vec!["create".to_owned()],
+                ..all.clone()
+            },
             Filter {
                 by: text("ann"),
                 ..all.clone()

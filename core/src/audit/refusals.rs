@@ -14,17 +14,17 @@ pub const PERIOD: Duration = Duration::from_mins(1);
 /// Most pairs of somebody and an address that are told apart in that time. The others are told as one, without a name.
 pub const SUMS_MAX: usize = 256;
 
-/// Tries of the last moment, by who and from where.
+/// Tries of the last moment, by who, from where, and by cause if the entry names one.
 #[derive(Debug, Default)]
-pub struct Refusals(BTreeMap<(String, Option<IpAddr>), Entry>);
+pub struct Refusals(BTreeMap<(String, Option<IpAddr>, Option<String>), Entry>);
 
 impl Refusals {
     /// Counts a try. The first of its kind is given back, to be written at once.
     pub fn add(&mut self, entry: Entry) -> Option<Entry> {
         let mut entry = entry;
-        let mut who = (entry.by.clone(), entry.address);
+        let mut who = (entry.by.clone(), entry.address, entry.after.clone());
         if self.0.len() >= SUMS_MAX && !self.0.contains_key(&who) {
-            who = (String::new(), None);
+            who = (String::new(), None, None);
             entry = Entry {
                 by: String::new(),
                 proof: Proof::Nothing,

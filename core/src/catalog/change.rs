@@ -395,7 +395,7 @@ fn free(catalog: &Catalog, kind: Kind, name: &Name) -> Result<(), Rejected> {
     }
 }
 
-/// Whether what a resource needs is there and fits. Devices get the policies of a template, and apps all others.
+/// Whether what a resource needs is there and fits. Apps get the policy of a role, and devices all others.
 fn check_uses(catalog: &Catalog, kind: Kind, uses: &[Use]) -> Result<(), Rejected> {
     for used in uses {
         let invalid = |detail| Rejected::Invalid(Fault::new(used.pointer.clone(), detail));
@@ -403,7 +403,7 @@ fn check_uses(catalog: &Catalog, kind: Kind, uses: &[Use]) -> Result<(), Rejecte
             let detail = format!("there is no {} `{}`", used.kind, used.name);
             return Err(invalid(detail));
         };
-        if used.kind == Kind::Policy && kind != Kind::Template {
+        if used.kind == Kind::Policy && kind == Kind::Role {
             policy::check_for(Subject::App, &said_of(used.kind, found)).map_err(|fault| {
                 let detail = format!(
                     "the policy `{}` is none for apps: {}",
@@ -424,7 +424,7 @@ fn check_users(
     wanted: &Members,
 ) -> Result<(), Rejected> {
     let mut users = catalog.users(kind, name);
-    match users.find(|(kind, _)| *kind != Kind::Template) {
+    match users.find(|(kind, _)| *kind == Kind::Role) {
         Some((user, whose)) if kind == Kind::Policy => policy::check_for(Subject::App, wanted)
             .map_err(|fault| {
                 let detail = format!("{}; the {user} `{whose}` gives it to apps", fault.detail);

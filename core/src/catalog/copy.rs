@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use super::kind::{Kind, Name};
+use super::{
+    group::Group,
+    kind::{Kind, Name},
+};
 use crate::{
     json::{self, DEPTH_MAX, Json, JsonError, JsonLimits, Members},
     time::Timestamp,
@@ -67,6 +70,8 @@ struct Entry {
 pub struct Catalog {
     kinds: BTreeMap<Kind, BTreeMap<Name, Entry>>,
     resources: usize,
+    /// Counted, because every change of a device asks whether there are any.
+    pub(super) groups_with_policies: usize,
     bytes: usize,
 }
 
@@ -107,10 +112,13 @@ impl Catalog {
 
     /// Takes a resource as it is from now on; `None` if there is none any more.
     pub fn put(&mut self, kind: Kind, name: &Name, resource: Option<Resource>) {
+        let has_policies =
+            |one: &Resource| kind == Kind::Group && !Group::of(one).policies.is_empty();
         let entries = self.kinds.entry(kind).or_default();
         let before = match resource {
             Some(resource) => {
                 self.resources += 1;
+                self.groups_with_policies += usize::from(has_policies(&resource));
                 self.bytes += weight(name, &resource);
                 let entry = Entry {
                     uses: uses(kind, name, &resource),
@@ -122,14 +130,15 @@ impl Catalog {
         };
         if let Some(before) = before {
             self.resources -= 1;
+            self.groups_with_policies -= usize::from(has_policies(&before.resource));
             self.bytes -= weight(name, &before.resource);
         }
     }
 
-    /// The resources that need this one: all are of later kinds.
+    /// The resources that need this one.
     pub fn users(&self, kind: Kind, name: &Name) -> impl Iterator<Item = (Kind, &Name)> {
-        let later = (Bound::Excluded(kind), Bound::Unbounded);
-        let all = self.kinds.range(later);
+        let all = self.kinds.iter();
+        let all = all.filter(move |(other, _)| other.needs().contains(&kind));
         let all = all.flat_map(|(kind, entries)| entries.iter().map(|entry| (*kind, entry)));
         let needs = move |entry: &Entry| {
             let mut uses = entry.uses.iter();

@@ -42,7 +42,7 @@ pub enum Newcomers {
 /// What a newcomer becomes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Recipe {
-    /// What this template says. It need not be there yet.
+    /// What this template says.
     Named(Name),
     /// What this document says: a template that is for one authority alone.
     Document(String),
@@ -117,22 +117,24 @@ pub(super) fn read(spec: &Spec<'_>) -> Result<FirstConnect, Fault> {
     Ok(read)
 }
 
-/// The policies that the document gives to each device.
+/// The template that is named, or the policies that the document gives to each device.
 pub(super) fn uses(spec: &Spec<'_>, first: &FirstConnect) -> Vec<Use> {
-    let Some(Recipe::Document(text)) = &first.recipe else {
-        return Vec::new();
+    let used = |kind, name| Use {
+        kind,
+        name,
+        pointer: spec.pointer("template"),
+    };
+    let text = match &first.recipe {
+        None => return Vec::new(),
+        Some(Recipe::Named(name)) => return vec![used(Kind::Template, name.clone())],
+        Some(Recipe::Document(text)) => text,
     };
     let Ok(document) = provisioning::Template::parse(text) else {
         return Vec::new();
     };
     // The policy of all devices holds whether it is defined or not.
     let named = document.policies().filter(|name| name.as_str() != "device");
-    let named = named.map(|name| Use {
-        kind: Kind::Policy,
-        name,
-        pointer: spec.pointer("template"),
-    });
-    named.collect()
+    named.map(|name| used(Kind::Policy, name)).collect()
 }
 
 /// A name, or a document as an object or as the text that AWS's tools send.

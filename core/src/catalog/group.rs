@@ -3,11 +3,12 @@
 use super::{
     copy::{Catalog, Resource},
     kind::{Kind, Name},
-    spec::{Fault, Spec},
+    spec::{Fault, Spec, Use},
 };
 use crate::{
     device::Attributes,
     json::{self, Json, Members},
+    policy::OF_DEVICES,
     query::Query,
 };
 
@@ -15,6 +16,8 @@ use crate::{
 const DESCRIPTION_BYTES_MAX: usize = 2028;
 /// Levels of groups below each other (AWS: the same).
 const LEVELS_MAX: usize = 7;
+/// Policies of one group (AWS: the same).
+const POLICIES_MAX: usize = 2;
 /// Groups with a query (AWS: the same): who asks for groups by a pattern asks for all that fit.
 pub(super) const WITH_QUERY_MAX: usize = 100;
 
@@ -25,6 +28,8 @@ pub struct Group {
     pub query: Option<Query>,
     /// The group that it belongs to.
     pub parent: Option<Name>,
+    /// What its devices may do, and those of the groups below it.
+    pub policies: Vec<Name>,
 }
 
 impl Group {
@@ -34,20 +39,41 @@ impl Group {
     }
 }
 
-pub(super) fn check(spec: &Spec<'_>) -> Result<(), Fault> {
-    read(spec).map(drop)
+pub(super) fn check(spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
+    // The policy of all devices holds whether it is defined or not.
+    let policies = read(spec)?
+        .policies
+        .into_iter()
+        .filter(|name| name.as_str() != OF_DEVICES);
+    let used = |name| Use {
+        kind: Kind::Policy,
+        name,
+        pointer: spec.pointer("policies"),
+    };
+    Ok(policies.map(used).collect())
 }
 
 fn read(spec: &Spec<'_>) -> Result<Group, Fault> {
-    spec.only(&["description", "query", "parent", "attributes", "tags"])?;
+    spec.only(&[
+        "description",
+        "query",
+        "parent",
+        "policies",
+        "attributes",
+        "tags",
+    ])?;
     describe(spec)?;
     entries(spec, "attributes")?;
     let group = Group {
         query: query(spec, "query")?,
         parent: spec.name("parent")?,
+        policies: spec.names("policies", POLICIES_MAX)?,
     };
     if group.query.is_some() && group.parent.is_some() {
         return Err(spec.fault("parent", "a group with a query belongs to no other"));
+    }
+    if group.query.is_some() && !group.policies.is_empty() {
+        return Err(spec.fault("policies", "a group with a query has no policies"));
     }
     Ok(group)
 }
@@ -98,6 +124,21 @@ pub(super) fn check_place(catalog: &Catalog, name: &Name, wanted: &Members) -> R
 }
 
 impl Catalog {
+    /// Whether any group has a policy.
+    pub fn has_group_policies(&self) -> bool {
+        self.groups_with_policies > 0
+    }
+
+    /// The policies of a group and of those above it.
+    pub fn policies_of_group(&self, group: &Name) -> Vec<Name> {
+        let above = self.above(group);
+        let groups = above
+            .iter()
+            .chain([group])
+            .filter_map(|name| self.get(Kind::Group, name));
+        groups.flat_map(|group| Group::of(group).policies).collect()
+    }
+
     /// The groups above another one, from its parent to the root.
     pub fn above(&self, group: &Name) -> Vec<Name> {
         let parent = |name: &Name| Group::of(self.get(Kind::Group, name)?).parent;

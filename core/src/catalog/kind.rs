@@ -6,14 +6,14 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{
-    authority, command, configuration, device_type, group, policy, role, rollout, session, site,
+    authority, command, configuration, device_type, group, policy, role, rollout, session, setting,
+    site,
     spec::{Fault, Spec, Use},
     template, token, user,
 };
 use crate::json::Members;
 
-/// What a resource is. The order is part of the format between nodes and on disk. A kind refers only to those before it, so
-/// that resources which are made in this order find what they need.
+/// What a resource is. The order is part of the format between nodes and on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Kind {
     /// A place with devices.
@@ -42,11 +42,13 @@ pub enum Kind {
     Command,
     /// One action for many devices.
     Rollout,
+    /// Switches that hold for the whole cluster.
+    Setting,
 }
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Site,
         Self::Group,
         Self::Policy,
@@ -60,6 +62,7 @@ impl Kind {
         Self::Configuration,
         Self::Command,
         Self::Rollout,
+        Self::Setting,
     ];
 
     /// Whether people write it down. The others are made by nodes; people look at them and take them away.
@@ -83,6 +86,7 @@ impl Kind {
             Self::Configuration => "configuration",
             Self::Command => "command",
             Self::Rollout => "rollout",
+            Self::Setting => "setting",
         }
     }
 
@@ -102,6 +106,7 @@ impl Kind {
             Self::Configuration => "configurations",
             Self::Command => "commands",
             Self::Rollout => "rollouts",
+            Self::Setting => "settings",
         }
     }
 
@@ -127,6 +132,7 @@ impl Kind {
             Self::Configuration => 11,
             Self::Command => 12,
             Self::Rollout => 13,
+            Self::Setting => 20,
         }
     }
 
@@ -139,17 +145,23 @@ impl Kind {
     pub const fn needs(self) -> &'static [Self] {
         match self {
             Self::Site
-            | Self::Group
             | Self::Policy
             | Self::Type
             | Self::Configuration
-            | Self::Command => &[],
+            | Self::Command
+            | Self::Setting => &[],
             Self::Rollout => &[Self::Group, Self::Type, Self::Configuration, Self::Command],
-            Self::Authority => &[Self::Site, Self::Policy],
-            Self::Role | Self::Template => &[Self::Policy],
+            Self::Authority => &[Self::Site, Self::Policy, Self::Template],
+            Self::Group | Self::Role | Self::Template => &[Self::Policy],
             Self::User => &[Self::Policy, Self::Role],
             Self::Token | Self::Session => &[Self::Policy, Self::Role, Self::User],
         }
+    }
+
+    /// A sort key: resources that are made in this order find what they need.
+    pub fn dependency_order(self) -> (Self, bool) {
+        let later = self.needs().iter().copied().filter(|needed| *needed > self);
+        later.max().map_or((self, false), |needed| (needed, true))
     }
 
     /// Checks a spec by itself, and tells which other resources it needs.
@@ -157,13 +169,14 @@ impl Kind {
         let spec = Spec::new(spec);
         match self {
             Self::Site => site::check(&spec).map(|()| Vec::new()),
-            Self::Group => group::check(&spec).map(|()| Vec::new()),
+            Self::Group => group::check(&spec),
             Self::Policy => policy::check(name, spec.members()).map(|()| Vec::new()),
             Self::Role => role::check(name, &spec),
             Self::User => user::check(name, &spec),
             Self::Token => token::check(&spec),
             Self::Session => session::check(&spec),
             Self::Authority => authority::check(&spec),
+            Self::Setting => setting::check(name, &spec).map(|()| Vec::new()),
             Self::Template => template::check(name, &spec),
             Self::Type => device_type::check(&spec).map(|()| Vec::new()),
             Self::Configuration => configuration::check(&spec).map(|()| Vec::new()),

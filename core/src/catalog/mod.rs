@@ -23,6 +23,7 @@ mod role;
 mod rollout;
 mod secret;
 mod session;
+mod setting;
 mod site;
 mod spec;
 mod status;
@@ -45,6 +46,7 @@ pub use merge::merged;
 pub use role::policy_of_role;
 pub use secret::SHOWN;
 pub use session::{IDLE_MAX, LIFE_MAX, SIGNED_ON_MAX, Session};
+pub use setting::{EVENTS_SETTING, EventType};
 pub use spec::Fault;
 pub use template::{
     Template, VERSIONS_MAX as TEMPLATE_VERSIONS_MAX, Version as TemplateVersion, VersionError,

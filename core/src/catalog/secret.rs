@@ -28,6 +28,7 @@ impl Kind {
             | Self::Group
             | Self::Policy
             | Self::Role
+            | Self::Setting
             | Self::Template
             | Self::Type
             | Self::Configuration

@@ -52,6 +52,18 @@ impl Template {
         read(&Spec::new(&resource.members())).ok()
     }
 
+    /// A document that stands in an authority, for its devices alone.
+    pub const fn inline(document: provisioning::Template) -> Self {
+        Self {
+            document,
+            is_enabled: true,
+            policies: Vec::new(),
+            per_minute: PER_MINUTE,
+            hook: None,
+            is_for_first_connect: true,
+        }
+    }
+
     /// Whether devices get any policy by it but the one of all devices.
     pub fn has_policies(&self) -> bool {
         let mut beside = self.policies.iter();

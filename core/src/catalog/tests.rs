@@ -353,6 +353,9 @@ fn names_can_stand_in_a_path() {
         assert_eq!(Kind::parse(kind.singular()), Some(kind));
         assert_eq!(Kind::parse(kind.plural()), Some(kind));
         assert_eq!(Kind::from_number(kind.number()), Some(kind));
+        for needed in kind.needs() {
+            assert!(needed.dependency_order() < kind.dependency_order());
+        }
     }
 }
 

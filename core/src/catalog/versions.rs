@@ -162,13 +162,14 @@ fn number(members: &Members, name: &str) -> Option<u64> {
     }
 }
 
-/// Whether certificates may have policies at all: one was attached, or a template names some. Where neither is so, nobody has to
+/// Whether certificates may have policies at all: one was attached, or a template or group names some. Otherwise, nobody has to
 /// ask what a certificate has. A policy stays marked until it is deleted, which nobody can while a certificate has it.
 pub fn may_attach(catalog: &Catalog) -> bool {
     let mut policies = catalog.list(Kind::Policy, None);
     let mut templates = catalog.list(Kind::Template, None);
     // Reading all policies would cost more than to look for the member.
     policies.any(|(_, policy)| policy.spec.contains(MEMBER) && Versions::of(policy).is_attached)
+        || catalog.has_group_policies()
         || templates.any(|(_, template)| {
             Template::of(template).is_some_and(|template| template.has_policies())
         })

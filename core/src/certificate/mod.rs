@@ -5,6 +5,7 @@
 //! ones are asked for only where it matters, and bad ones are known everywhere: [`Revocations`] is a copy of all that are refused,
 //! changed by [`Order`]s.
 
+mod by_age;
 mod ending;
 mod filter;
 mod id;
@@ -17,6 +18,7 @@ mod status;
 mod tests;
 mod waiting;
 
+pub use by_age::ByAge;
 pub use ending::{KEPT_AFTER_END, Within, expiring};
 pub use filter::{Filter, Month};
 pub use id::{CertificateId, CertificateIdError};

@@ -12,6 +12,7 @@ use thiserror::Error;
 
 pub use self::location::Location;
 use super::Derived;
+use super::ENROLMENT;
 use crate::{
     catalog::{Name, NameError},
     json::{self, JsonError, JsonLimits},
@@ -63,6 +64,8 @@ pub struct Attributes {
     pub maintenance: bool,
     /// What follows from its shadows. No patch changes it; it stands here because it is stored among the tags.
     pub derived: Derived,
+    /// Revisions that AWS would not count in the version of a thing: those of groups, tags and what only Umbel knows.
+    pub unversioned: u64,
 }
 
 /// Why attributes are not acceptable. Nothing was changed.
@@ -95,7 +98,9 @@ pub enum AttributesError {
         max: usize,
     },
     /// A name is empty, too long or holds a character that names cannot hold.
-    #[error("{field}: '{name}' is not a name: 1 to 128 of a-z, A-Z, 0-9 and _.,@/:#-")]
+    #[error(
+        "{field}: '{name}' is not a name: 1 to 128 of a-z, A-Z, 0-9 and _.,@/:#-; tags may also have blanks, = + and letters of any script"
+    )]
     Name {
         /// Which part.
         field: &'static str,
@@ -135,6 +140,16 @@ pub enum AttributesError {
 }
 
 impl Attributes {
+    /// The attributes of a thing of AWS: without the mark of enrolment, which scripts that replace all must not take away.
+    pub fn of_thing(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.free.iter().filter(|(name, _)| *name != ENROLMENT)
+    }
+
+    /// Whether both have the same type and attributes, which is all that AWS keeps in a thing.
+    pub fn is_same_thing(&self, other: &Self) -> bool {
+        self.device_type == other.device_type && self.of_thing().eq(other.of_thing())
+    }
+
     /// The attributes after a JSON merge patch: null removes, maps are merged, everything else is replaced, groups as a whole.
     pub fn patched(&self, patch: &Bytes) -> Result<Self, AttributesError> {
         let mut next = self.clone();
@@ -239,7 +254,7 @@ fn merge(
             entries.remove(&name);
             continue;
         }
-        if !is_name(&name) {
+        if !is_name(&name, field == "tags") {
             return Err(AttributesError::Name {
                 field,
                 name: cut(&name),
@@ -266,9 +281,11 @@ fn text(field: &'static str, value: Value, max: usize) -> Result<String, Attribu
     Ok(text)
 }
 
-fn is_name(name: &str) -> bool {
-    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.,@/:#-".contains(&byte);
-    (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(allowed)
+fn is_name(name: &str, is_tag: bool) -> bool {
+    let in_any = |c: char| c.is_ascii_alphanumeric() || "_.,@/:#-".contains(c);
+    let in_tags = |c: char| " =+".contains(c) || !(c.is_ascii() || c.is_control());
+    let allowed = |c| in_any(c) || is_tag && in_tags(c);
+    (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(allowed)
 }
 
 /// A stranger's text, short enough to be shown.

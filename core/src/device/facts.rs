@@ -53,7 +53,7 @@ impl Facts for Known<'_> {
             Field::ConfigVersion => {
                 record.config_version > 0 && passes(number(record.config_version))
             },
-            Field::Revision => passes(number(record.revision)),
+            Field::Revision => passes(number(record.thing_version())),
             Field::ConnectionChanged => {
                 let changed = record.connection_changed();
                 changed.is_some_and(|at| passes(number(at.millis())))

@@ -340,6 +340,11 @@ impl DeviceRecord {
         }
     }
 
+    /// Its version as a thing of AWS, where only type and attributes count.
+    pub const fn thing_version(&self) -> u64 {
+        self.revision.saturating_sub(self.attributes.unversioned)
+    }
+
     /// Whether its connections break so often that its presence says little.
     pub fn is_flapping(&self, now: Timestamp, rule: &FlappingRule) -> bool {
         rule.breaks > 0 && self.flaps.level(now, rule) >= rule.breaks

@@ -107,7 +107,12 @@ fn describe(mut turn: Turn<'_>, patch: &Bytes) -> Change {
         Ok(next) if next.needs_0_2(now) && !turn.rules.groups => {
             answer(Reply::Invalid(AttributesError::GroupsTooEarly))
         },
-        Ok(attributes) => {
+        Ok(mut attributes) => {
+            let is_unversioned = attributes != *now && attributes.is_same_thing(now);
+            // Release 0.1 would show the count as a tag.
+            if is_unversioned && turn.record.revision > 1 && turn.rules.groups {
+                attributes.unversioned += 1;
+            }
             turn.record.attributes = attributes;
             turn.keep();
             let record = Arc::new(turn.record.clone());

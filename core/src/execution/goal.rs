@@ -348,6 +348,7 @@ fn as_patch(said: &Attributes) -> Members {
         location,
         maintenance,
         derived: _,
+        unversioned: _,
     } = said;
     let patch = json!({ "type": device_type, "site": site, "region": region, "groups": groups, "tags": tags, "attributes": free,
         "location": location, "maintenance": maintenance });

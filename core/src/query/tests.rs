@@ -25,6 +25,7 @@ fn camera() -> DeviceRecord {
             device_type: Some("camera".to_owned()),
             site: Some("North Hall".to_owned()),
             region: None,
+            unversioned: 0,
             groups: ["doors", "Floor-3"]
                 .map(|group| Name::parse(group).expect(group))
                 .into(),

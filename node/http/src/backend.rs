@@ -31,10 +31,12 @@ use crate::{
     port::{Backend, BoxFuture, Check, ClientPage, EventStream, Feed},
 };
 
+mod edits;
 mod elsewhere;
 mod groups;
 mod relay;
 
+use edits::change_device;
 use relay::Relay;
 
 pub use elsewhere::Elsewhere;
@@ -194,7 +196,8 @@ impl Backend for Api {
         id: &'a DeviceId,
         registration: Bytes,
     ) -> BoxFuture<'a, Result<DeviceView, EditError>> {
-        self.router.create_device(id, registration).boxed()
+        let change = self.router.create_device(id, registration).boxed();
+        change_device(self, id, change, |device| Some(device)).boxed()
     }
 
     fn patch_device<'a>(
@@ -203,7 +206,8 @@ impl Backend for Api {
         patch: Bytes,
         if_revision: Option<u64>,
     ) -> BoxFuture<'a, Result<DeviceView, EditError>> {
-        self.router.set_attributes(id, patch, if_revision).boxed()
+        let change = self.router.set_attributes(id, patch, if_revision).boxed();
+        change_device(self, id, change, |device| Some(device)).boxed()
     }
 
     fn delete_device<'a>(
@@ -211,7 +215,8 @@ impl Backend for Api {
         id: &'a DeviceId,
         if_revision: Option<u64>,
     ) -> BoxFuture<'a, Result<(), EditError>> {
-        self.router.delete_device(id, if_revision).boxed()
+        let change = self.router.delete_device(id, if_revision).boxed();
+        change_device(self, id, change, |()| None).boxed()
     }
 
     fn lists(&self) -> Option<Lists> {

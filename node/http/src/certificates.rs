@@ -6,7 +6,7 @@ use thiserror::Error;
 use umbel_actors::{CertificateError, CertificatePage};
 use umbel_core::{
     catalog::Name,
-    certificate::{Certificate, CertificateId, Filter, Month, Status},
+    certificate::{ByAge, Certificate, CertificateId, Filter, Month, Status},
     ids::{ClientId, DeviceId},
     time::Timestamp,
 };
@@ -62,6 +62,12 @@ pub trait Certificates: Send + Sync + 'static {
         after: Option<CertificateId>,
         limit: usize,
     ) -> BoxFuture<'_, Result<CertificatePage, Refused>>;
+    /// A page by age, for which all are read.
+    fn by_age(
+        &self,
+        filter: Filter,
+        order: ByAge,
+    ) -> BoxFuture<'_, Result<Vec<Certificate>, Refused>>;
     /// How many end in which month.
     fn ends(&self, filter: Filter) -> BoxFuture<'_, Result<BTreeMap<Month, u64>, Refused>>;
     /// Says what a certificate is worth from now on. When it returns, connections that it opened are over if it is worth nothing.

@@ -30,7 +30,7 @@ use tokio::{
 };
 
 use crate::{
-    aws::AwsError,
+    aws::{AwsError, unknown_operation},
     limits::{DISCARDED_BYTES_MAX, Limits, REQUEST_ID_BYTES_MAX},
     metrics as names,
     problem::{self, Kind, Problem},
@@ -67,7 +67,14 @@ pub(crate) fn around(router: Router, role: Role, limits: &Limits) -> Router {
         count: AtomicU64::new(0),
     });
     router
-        .fallback(async || Problem::new(Kind::NotFound).with_detail("there is no such path"))
+        .fallback(async move |request: Request| {
+            match unknown_operation(&request).filter(|_| role == Role::Aws) {
+                Some(unknown) => unknown.into_response(),
+                None => Problem::new(Kind::NotFound)
+                    .with_detail("there is no such path")
+                    .into_response(),
+            }
+        })
         .method_not_allowed_fallback(async || Problem::new(Kind::MethodNotAllowed))
         // The body is bounded before any extractor sees it.
         .layer(DefaultBodyLimit::disable())
@@ -319,6 +326,7 @@ fn status_label(status: StatusCode) -> &'static str {
         406 => "406",
         408 => "408",
         409 => "409",
+        410 => "410",
         412 => "412",
         413 => "413",
         415 => "415",

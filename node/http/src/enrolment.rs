@@ -18,11 +18,47 @@ use umbel_pki::SigningRequest;
 pub use crate::api::{Declined, claim};
 use crate::port::BoxFuture;
 
+/// Requests for an identity, by `outcome`: accepted, waiting, or the code of the refusal.
+pub const REQUESTS: &str = "umbel_provisioning_requests_total";
+
+/// How a device asks for its identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Door {
+    /// AWS's fleet provisioning, over MQTT.
+    Claim,
+    /// It just connects, with a certificate of its maker.
+    FirstConnect,
+    /// EST.
+    Est,
+    /// `POST /api/v1/devices/register`, which `umbel device register` and `umbel ca issue --from` use, too.
+    Register,
+}
+
+impl Door {
+    /// What the provisioning log calls it, and certificates their origin.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Claim => certificate::BY_CLAIM,
+            Self::FirstConnect => certificate::BY_FIRST_CONNECT,
+            Self::Est => "est",
+            Self::Register => "register",
+        }
+    }
+
+    /// What the audit log says was done there.
+    pub const fn verb(self) -> &'static str {
+        match self {
+            Self::Claim | Self::FirstConnect => "provision",
+            Self::Est | Self::Register => "enrol",
+        }
+    }
+}
+
 /// Signs certificates of devices, and knows what is good for getting one.
 pub trait Enrolment: Send + Sync + 'static {
     /// Whether a certificate is there for enrolment and good now. The chain, leaf first, was verified when its TLS session
     /// began.
-    fn is_bootstrap(&self, chain: &[CertificateDer<'static>]) -> bool;
+    fn judge_bootstrap(&self, chain: &[CertificateDer<'static>]) -> Result<(), String>;
     /// Which devices are admitted.
     fn admission(&self) -> Admission;
     /// Whom devices are to trust: who signed the certificates of servers and of devices.
@@ -53,8 +89,8 @@ pub trait Enrolment: Send + Sync + 'static {
         status: Status,
         door: &'static str,
     ) -> BoxFuture<'_, Result<Made, Unsigned>>;
-    /// Whether a certificate lets its bearer ask for an identity by a template, or why not.
-    fn judge_claim(&self, chain: &[CertificateDer<'_>], template: &Name) -> Result<(), String>;
+    /// By which door a chain that no handshake has verified would lead to a template, or why by none.
+    fn try_proof(&self, chain: &[CertificateDer<'_>], template: &Name) -> Result<Door, String>;
     /// Makes a certificate with which somebody may ask for identities by one template for a few minutes. It is on no list.
     fn claim(&self, template: &Name) -> Result<Claim, Unsigned>;
     /// Whether there is somebody of this name who is asked before a device gets its identity.

@@ -35,4 +35,4 @@ pub use period::{CLOCK_SKEW, Issuers, Moment, Period, shown};
 pub use request::{RequestError, SigningRequest};
 pub use revocation_list::{LIST_LIFE, Listed, revocation_list_pem};
 pub use signer::{Signed, Signer, SignerError, pem, public_key_pem, template_of_claim};
-pub use tls::{client_verifier, provider};
+pub use tls::{client_verifier, provider, verify_client};

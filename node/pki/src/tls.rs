@@ -17,6 +17,7 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
+use umbel_core::time::Timestamp;
 
 use crate::period::CLOCK_SKEW;
 
@@ -65,6 +66,21 @@ pub fn client_verifier(
         builder
     };
     Ok(Arc::new(Tolerant(builder.build()?)))
+}
+
+/// What a handshake would say of a chain, leaf first, if its bearer had the key.
+pub fn verify_client(
+    authorities: &[CertificateDer<'_>],
+    chain: &[CertificateDer<'_>],
+    now: Timestamp,
+) -> Result<(), Error> {
+    let (leaf, above) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(authorities.iter().cloned());
+    let verifier = client_verifier(Arc::new(roots), false);
+    let verifier = verifier.map_err(|_no_authority| CertificateError::UnknownIssuer)?;
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(now.seconds()));
+    verifier.verify_client_cert(leaf, above, now).map(drop)
 }
 
 /// Takes certificates that begin within [`CLOCK_SKEW`]: whoever issued them has a clock that is a little ahead of ours.
@@ -137,7 +153,7 @@ mod tests {
         pki_types::{PrivateKeyDer, ServerName, pem::PemObject},
         version::{TLS12, TLS13},
     };
-    use umbel_core::{ids::DeviceId, time::Timestamp};
+    use umbel_core::ids::DeviceId;
 
     use super::*;
     use crate::{Authority, Issued};

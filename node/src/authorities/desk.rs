@@ -1,5 +1,6 @@
 //! Where the doors of the API get certificates for devices.
 
+mod proof;
 mod revocation_list;
 
 use std::{sync::Arc, time::Duration};
@@ -14,18 +15,17 @@ use umbel_core::{
     ids::DeviceId,
 };
 use umbel_http::enrolment::{
-    Certificate, Claim, Enrolment, Fresh, Keys, Made, Order, Unsigned, Waiting,
+    Certificate, Claim, Door, Enrolment, Fresh, Keys, Made, Order, Unsigned, Waiting,
 };
 use umbel_pki::{
     Bearer, NewKey, Period, SignerError, SigningRequest, certificate_id, public_key_pem,
-    template_of_claim,
 };
 
 use super::{Issued, SignError, Signers, Wish};
 use crate::{
     certificates::read,
     config::{self, Config, Identity, ListenerKind},
-    identity::{AccessControl, Invalid},
+    identity::AccessControl,
     key_maker::KeyMaker,
     provisioning::Hooks,
 };
@@ -127,25 +127,6 @@ impl Desk {
         Ok((kept.id, issued))
     }
 
-    /// Who shows a certificate for bootstrap that is good now, or why it is none.
-    fn bootstrap(&self, chain: &[CertificateDer<'_>]) -> Result<Bearer, String> {
-        let judged = self
-            .signers
-            .trusted
-            .judge_bootstrap(chain, self.signers.now());
-        let valid = judged.map_err(|(_, why)| match why {
-            Invalid::Untrusted => {
-                "none of the authorities for bootstrap signed the certificate: `umbel ca import FOLDER --bootstrap` adds one"
-                    .to_owned()
-            },
-            Invalid::Nameless | Invalid::Early(_) | Invalid::Late(_) => why.to_string(),
-        })?;
-        if self.access.has_revoked(&valid.bearer.certificate_id) {
-            return Err("the certificate is revoked or inactive".to_owned());
-        }
-        Ok(valid.bearer)
-    }
-
     /// Has a certificate that waits for its device speak for it.
     async fn name(&self, device: &DeviceId, waiting: &Waiting) -> Result<Certificate, Unsigned> {
         let known = &waiting.certificate;
@@ -186,6 +167,27 @@ impl Desk {
             ..row
         };
         self.put(row, Expect::Anything).await.map(drop)
+    }
+
+    /// What is known of the certificate that a device is connected with while it gets the next one over MQTT; nothing if others
+    /// need it, too. It goes on record, by its id, if nobody spoke of it before: it will be over.
+    pub(crate) async fn renewed(
+        &self,
+        id: CertificateId,
+        device: &DeviceId,
+    ) -> Result<Option<certificate::Certificate>, Unsigned> {
+        if self.shared.iter().any(|name| name == device.as_str()) {
+            return Ok(None);
+        }
+        if let Some(known) = self.router.certificate(&id).await? {
+            return Ok(Some(known));
+        }
+        let row = certificate::Certificate {
+            device: Some(device.clone()),
+            origin: "seen".to_owned(),
+            ..certificate::Certificate::unseen(id, Status::Active)
+        };
+        self.put(row, Expect::Nothing).await.map(Some)
     }
 
     /// Whether many devices have a certificate: the others need it when one of them has renewed it.
@@ -301,20 +303,12 @@ impl Desk {
 }
 
 impl Enrolment for Desk {
-    fn is_bootstrap(&self, chain: &[CertificateDer<'static>]) -> bool {
-        let judged = self.bootstrap(chain);
-        // One that is for a template opens no door without templates.
-        judged.is_ok_and(|bearer| template_of_claim(&bearer.common_name).is_none())
+    fn judge_bootstrap(&self, chain: &[CertificateDer<'static>]) -> Result<(), String> {
+        self.check_claim(chain, None)
     }
 
-    fn judge_claim(&self, chain: &[CertificateDer<'_>], template: &Name) -> Result<(), String> {
-        let bearer = self.bootstrap(chain)?;
-        match template_of_claim(&bearer.common_name) {
-            Some(other) if other != template.as_str() => Err(format!(
-                "the certificate is for the template `{other}` only"
-            )),
-            Some(_) | None => Ok(()),
-        }
+    fn try_proof(&self, chain: &[CertificateDer<'_>], template: &Name) -> Result<Door, String> {
+        self.door(chain, template)
     }
 
     fn claim(&self, template: &Name) -> Result<Claim, Unsigned> {

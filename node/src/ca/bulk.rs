@@ -5,7 +5,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    io,
     path::{Path, PathBuf},
 };
 
@@ -78,9 +78,9 @@ pub(super) async fn issue(
     is_dry: bool,
 ) -> Result<()> {
     let text = if list == Path::new("-") {
-        io::read_to_string(io::stdin())
+        crate::text_file::read_from(io::stdin())
     } else {
-        fs::read_to_string(list)
+        crate::text_file::read(list)
     };
     let text = text.with_context(|| list.display().to_string())?;
     let client = Client::of(connection)?;

@@ -30,7 +30,7 @@ use crate::{
     authorities::Desk,
     config::{self, Config, ListenerKind, NodeRole},
     identity::{AccessControl, listener_id},
-    provisioning::{Gatehouse, Office},
+    provisioning::Office,
 };
 
 /// Time an HTTP request in flight may take once the node drains.
@@ -44,8 +44,6 @@ pub(super) struct Edges {
     tls: TlsListeners,
     /// Answers new devices as long as it is here.
     _provisioning: Arc<Office>,
-    /// Receives devices that nobody knows, likewise.
-    _gatehouse: Arc<Gatehouse>,
 }
 
 /// Who answers what comes in.
@@ -67,8 +65,8 @@ impl Edges {
             backends.access.authorities(),
             Named::of(&backends.enrolment.signers.authorities()),
         )?;
-        let (gatehouse, bell) = Gatehouse::open(&backends.enrolment, &backends.api);
-        backends.access.receive_by(Arc::new(bell));
+        let (office, counter) = Office::open(Arc::clone(&backends.enrolment), &backends.api);
+        backends.access.receive_by(Arc::new(counter.clone()));
         let limits = umbel_http::Limits::default();
         let wanted = ConnectionLimits {
             mqtt: config.mqtt.max_connections,
@@ -83,7 +81,6 @@ impl Edges {
         let api = start_api(config, &backends, &limits).await?;
         let secure = start_secure_api(config, &backends, &mut tls, &limits).await?;
         let aws = start_aws(config, &backends, &mut tls, &limits).await?;
-        let (office, counter) = Office::open(Arc::clone(&backends.enrolment), &backends.api);
         backends.broker.provision_by(Arc::new(counter));
         let mqtt = start_mqtt(config, backends, &mut tls, connections.mqtt)?;
         let listeners = mqtt.addresses().iter();
@@ -102,7 +99,6 @@ impl Edges {
             endpoints,
             tls,
             _provisioning: office,
-            _gatehouse: gatehouse,
         })
     }
 

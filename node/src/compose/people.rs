@@ -131,6 +131,7 @@ pub(super) async fn found(
     let first = FirstUser {
         file: config.node.admin_password_file.clone(),
     };
+    let credentials = config.node.aws_credentials_file.clone();
     let ca = config.tls.as_ref().map(|tls| tls.ca.clone());
     let (people, signers) = (Arc::clone(people), Arc::clone(signers));
     let mut found = AbortOnDropHandle::new(tokio::spawn(async move {
@@ -139,7 +140,10 @@ pub(super) async fn found(
         {
             signers.take_over(&ca).await;
         }
-        first.found(people).await;
+        first.found(Arc::clone(&people)).await;
+        if let Some(file) = credentials.filter(|file| !file.exists()) {
+            people.write_aws_credentials(&file).await;
+        }
     }));
     if cluster.is_alone() && timeout(FOUND_WITHIN, &mut found).await.is_err() {
         tracing::debug!("there is no first user yet");

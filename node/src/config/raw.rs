@@ -62,6 +62,8 @@ section!(
         data_dir: PathBuf = PathBuf::from("/var/lib/umbel"),
         /// The file that the password of the first user is written to, instead of to the log.
         admin_password_file: Option<PathBuf> = None,
+        /// If this file is not there, a token `aws` of the first user is made and written to it, as `~/.aws/credentials` has keys.
+        aws_credentials_file: Option<PathBuf> = None,
         /// Longest time from SIGTERM to the end.
         drain: Span = seconds(30),
         /// Sessions sent to other nodes in a second, when an operator drains this node.

@@ -166,6 +166,7 @@ fn node(raw: &raw::Node) -> Result<Node, ConfigError> {
         id: raw.id.map(|id| positive("node.id", id)).transpose()?,
         data_dir: raw.data_dir.clone(),
         admin_password_file: raw.admin_password_file.clone(),
+        aws_credentials_file: raw.aws_credentials_file.clone(),
         drain: raw.drain.0,
         drain_rate: positive("node.drain_rate", raw.drain_rate)?,
     })

@@ -90,6 +90,7 @@ pub struct Node {
     pub id: Option<u64>,
     pub data_dir: PathBuf,
     pub admin_password_file: Option<PathBuf>,
+    pub aws_credentials_file: Option<PathBuf>,
     pub drain: Duration,
     pub drain_rate: u32,
 }

@@ -220,7 +220,7 @@ pub enum Command {
         #[command(subcommand)]
         command: CertificateCommand,
     },
-    /// Try a template by which new devices get their identity.
+    /// See why new devices were refused, or try a template by which they get their identity.
     Provisioning {
         /// What to do.
         #[command(subcommand)]

@@ -51,6 +51,17 @@ pub(super) async fn run(
     filter: AuditFilter,
     style: Style,
 ) -> Result<Printed, Failure> {
+    entries(client, &["api", "v1", "audit"], filter, style, show).await
+}
+
+/// Lists the audit log, or a part of it that has a path of its own.
+pub(super) async fn entries(
+    client: &Client,
+    path: &[&str],
+    filter: AuditFilter,
+    style: Style,
+    show: fn(&Value, Style) -> String,
+) -> Result<Printed, Failure> {
     let time = |moment: Option<Moment>| moment.map(|moment| moment.to_string());
     let texts = [
         ("by", filter.by),
@@ -64,7 +75,7 @@ pub(super) async fn run(
         .into_iter()
         .filter_map(|(name, text)| Some((name, text?)));
     let limit = wanted(filter.limit, filter.all);
-    let page = list(client, &["api", "v1", "audit"], query.collect(), limit).await?;
+    let page = list(client, path, query.collect(), limit).await?;
     Ok(page.print(style, show))
 }
 

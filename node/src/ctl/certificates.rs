@@ -281,7 +281,7 @@ fn named(id: &str) -> Result<String, Failure> {
 /// The first certificate of a file: what follows is its authority's.
 fn read(file: &str) -> Result<String, Failure> {
     const END: &str = "-----END CERTIFICATE-----";
-    let text = std::fs::read_to_string(file);
+    let text = crate::text_file::read(file);
     let text = text.map_err(|error| Failure::Usage(format!("{file}: {error}")))?;
     let end = text.find(END).map(|at| at + END.len());
     let begin = text.find("-----BEGIN CERTIFICATE-----");

@@ -1,4 +1,4 @@
-//! Trying a template: what a device would become by it.
+//! Provisioning: who got an identity and who did not, and what a device would become by a template.
 
 use std::path::PathBuf;
 
@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::{
     Printed,
+    audit::{self, AuditFilter},
     client::Client,
     cluster::post,
     failure::Failure,
@@ -18,6 +19,8 @@ use super::{
 /// What to do with provisioning.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ProvisioningCommand {
+    /// Who asked for a certificate, at which door, and why they got none; the latest first.
+    Log(AuditFilter),
     /// Say what a device would become by a template, or everything that is in its way. Nothing is made, and hooks are not
     /// asked.
     Test {
@@ -26,7 +29,7 @@ pub enum ProvisioningCommand {
         /// What the device sends of itself. May be repeated.
         #[arg(short, long = "parameter", value_name = "NAME=VALUE", value_parser = parameter)]
         parameters: Vec<(String, String)>,
-        /// The certificate for bootstrap that it comes with (PEM): whether that would be let in.
+        /// The certificate that it comes with (PEM), for bootstrap or of its maker: whether that would be let in.
         #[arg(long, value_name = "FILE")]
         certificate: Option<PathBuf>,
     },
@@ -37,21 +40,59 @@ pub(super) async fn run(
     command: ProvisioningCommand,
     style: Style,
 ) -> Result<Printed, Failure> {
-    let ProvisioningCommand::Test {
-        template,
-        parameters,
-        certificate,
-    } = command;
+    match command {
+        ProvisioningCommand::Log(filter) => {
+            audit::entries(
+                client,
+                &["api", "v1", "provisioning", "log"],
+                filter,
+                style,
+                show_log,
+            )
+            .await
+        },
+        ProvisioningCommand::Test {
+            template,
+            parameters,
+            certificate,
+        } => attempt(client, &template, parameters, certificate, style).await,
+    }
+}
+
+fn show_log(log: &Value, style: Style) -> String {
+    let rows = items(log, "items").map(|entry| {
+        let color = if entry["why"].is_string() {
+            Color::Bad
+        } else {
+            Color::None
+        };
+        let who = ["at", "door", "by", "address", "device"].map(|member| cell(entry, member));
+        let what = ["outcome", "count", "why"].map(|member| cell(entry, member).colored(color));
+        who.into_iter().chain(what).collect()
+    });
+    let head = [
+        "AT", "DOOR", "BY", "FROM", "DEVICE", "OUTCOME", "TIMES", "WHY",
+    ];
+    columns(&head, rows.collect(), style.is_colored)
+}
+
+async fn attempt(
+    client: &Client,
+    template: &str,
+    parameters: Vec<(String, String)>,
+    certificate: Option<PathBuf>,
+    style: Style,
+) -> Result<Printed, Failure> {
     let parameters: Map<_, _> = parameters
         .into_iter()
         .map(|(name, value)| (name, Value::from(value)))
         .collect();
     let certificate = certificate.map(|file| {
-        let read = std::fs::read_to_string(&file);
+        let read = crate::text_file::read(&file);
         read.map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))
     });
     let attempt = json!({ "parameters": parameters, "certificate": certificate.transpose()? });
-    let path = ["api", "v1", "templates", &template, "test"];
+    let path = ["api", "v1", "templates", template, "test"];
     let tried = post(client, &path, attempt).await?;
     let shown = style.value(&tried, show);
     if tried.get("allowed") == Some(&Value::Bool(true)) {

@@ -23,6 +23,8 @@ use crate::{cli::DevArgs, clock::SystemClock, compose::Endpoints};
 
 /// Where the password of the first user is, beside the authority.
 const PASSWORD_FILE: &str = "admin-password";
+/// Where the keys for tools of AWS are.
+const CREDENTIALS_FILE: &str = "aws-credentials";
 /// The device whose certificate the copy-paste commands use.
 const SAMPLE_DEVICE: &str = "lamp";
 
@@ -102,7 +104,7 @@ fn configuration(data: &Path, authority: &Path, ports: Option<u16>, cluster: &st
     let text = |path: PathBuf| toml::Value::String(path.display().to_string());
     format!(
         "# Written by `umbel dev`, every time it starts.\n\
-         [node]\ndata_dir = {data}\nadmin_password_file = {password}\n\n\
+         [node]\ndata_dir = {data}\nadmin_password_file = {password}\naws_credentials_file = {credentials}\n\n\
          {cluster}\
          [tls]\nca = {ca}\ncertificate = {certificate}\nkey = {key}\n\n\
          [http]\nbind = \"127.0.0.1:{http}\"\n\n\
@@ -113,6 +115,7 @@ fn configuration(data: &Path, authority: &Path, ports: Option<u16>, cluster: &st
          [[listener]]\nname = \"ws\"\nkind = \"ws\"\nbind = \"127.0.0.1:{ws}\"\nidentity = \"anonymous\"\norigins = [\"localhost\"]\n",
         data = text(data.to_owned()),
         password = text(authority.with_file_name(PASSWORD_FILE)),
+        credentials = text(authority.with_file_name(CREDENTIALS_FILE)),
         ca = text(authority.join("ca.pem")),
         certificate = text(authority.join("server.pem")),
         key = text(authority.join("server.key")),
@@ -156,7 +159,7 @@ pub fn welcome(files: &Files, at: &Endpoints, devices: usize) -> String {
          \x20 MQTT, WebSocket   {ws}\n\
          \x20 API               {http}/api/v1/devices   /readyz   /metrics\n\
          \x20 API, with login   {api}\n\
-         \x20 AWS data plane    {aws}\n\n\
+         \x20 AWS data plane    {aws}   (also the control plane; keys: {credentials})\n\n\
          Watch a device's shadow change:\n\
          \x20 mosquitto_sub -h 127.0.0.1 -p {mqtt_port} -t '$aws/things/{thing}/shadow/update/#' -v\n\n\
          Tell it what to be:\n\
@@ -167,6 +170,7 @@ pub fn welcome(files: &Files, at: &Endpoints, devices: usize) -> String {
         mqtt = address("mqtt"),
         api = secure(at.api),
         aws = secure(at.aws),
+        credentials = files.authority.with_file_name(CREDENTIALS_FILE).display(),
         mqtts = address("mqtts"),
         ws = address("ws"),
         mqtt_port = port("mqtt"),

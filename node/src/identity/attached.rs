@@ -18,7 +18,6 @@ use umbel_actors::Refused;
 use umbel_core::{
     catalog::Name,
     certificate::{Certificate, CertificateId, Status},
-    policy::Policy,
     time::Timestamp,
 };
 use umbel_pki::Bearer;
@@ -27,7 +26,7 @@ use super::AccessControl;
 
 /// How often what is remembered is looked through before it goes with nobody connected: connects that are under way now are over by
 /// the second time.
-const LOOKS: u8 = 2;
+pub(super) const LOOKS: u8 = 2;
 
 /// What is attached to a certificate, as nodes tell each other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,25 +136,25 @@ impl Attached {
 }
 
 impl AccessControl {
-    /// What a device may do that showed this certificate. `row` is what is known of it, if somebody has asked already. Whoever
+    /// The policies of a certificate. `row` is what is known of it, if somebody has asked already. Whoever
     /// connects is asked for each time; requests come in great numbers, and nodes tell each other what changes.
-    pub(super) async fn rules(
+    pub(super) async fn policies_of(
         &self,
         bearer: &Bearer,
         row: Option<Certificate>,
         is_request: bool,
-    ) -> Result<Policy, Refused> {
+    ) -> Result<Arc<[Name]>, Refused> {
         let Ok(id) = bearer.certificate_id.parse::<CertificateId>() else {
-            return Ok(self.policies.device());
+            return Ok(Arc::default());
         };
         let known = || self.attached.get(&id);
         if row.is_none() && !self.policies.may_attach() {
             // Another node may have told of it before this one heard what the catalog says.
-            return Ok(self.policies.of(&known().unwrap_or_default()));
+            return Ok(known().unwrap_or_default());
         }
         let fresh = (is_request && row.is_none()).then(|| self.attached.fresh(&id));
         if let Some(attached) = fresh.flatten() {
-            return Ok(self.policies.of(&attached));
+            return Ok(attached);
         }
         let row = if row.is_some() {
             Ok(row)
@@ -176,14 +175,14 @@ impl AccessControl {
             // Nobody owns its shard at the moment; the device was here before.
             Err(refused) => known().ok_or(refused)?,
         };
-        Ok(self.policies.of(&attached))
+        Ok(attached)
     }
 
     /// The same of a connection that is open, from what is remembered.
-    pub(super) fn rules_now(&self, bearer: &Bearer) -> Policy {
+    pub(super) fn policies_now(&self, bearer: &Bearer) -> Arc<[Name]> {
         let id = bearer.certificate_id.parse::<CertificateId>().ok();
         let attached = id.and_then(|id| self.attached.get(&id));
-        self.policies.of(&attached.unwrap_or_default())
+        attached.unwrap_or_default()
     }
 
     /// Whether what a certificate has was changed a moment ago.
@@ -203,8 +202,9 @@ impl AccessControl {
     }
 
     /// Forgets certificates that nobody is connected with; `each` shows the principals of all connections.
-    pub(crate) fn tidy(&self, each: impl FnOnce(&dyn Fn(&str))) {
-        self.attached.tidy(each);
+    pub(crate) fn tidy(&self, each: impl Fn(&dyn Fn(&str))) {
+        self.attached.tidy(&each);
+        self.members.tidy(&each);
     }
 }
 

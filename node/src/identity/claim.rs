@@ -6,10 +6,13 @@ use umbel_core::{
     ids::ClientId,
     policy::{Context, Policy},
 };
-use umbel_mqtt::{authenticate::Identity, peer::ListenerId};
+use umbel_mqtt::{
+    authenticate::{AuthError, Credentials, Identity},
+    peer::ListenerId,
+};
 use umbel_pki::template_of_claim;
 
-use super::{AccessControl, certificates::Valid};
+use super::{AccessControl, Invalid, Newcomer, certificates::Valid, denied};
 use crate::config;
 
 /// How their names begin here. No device can be called so: whatever such a client calls itself, it takes nobody's place.
@@ -75,10 +78,37 @@ impl AccessControl {
         self.bootstrap(chain).is_some()
     }
 
-    /// Whether a client has shown a certificate for bootstrap: on such a listener everybody else is a device.
-    pub fn is_claim(&self, listener: &ListenerId, kind: Kind) -> bool {
+    /// Whether each client of a listener shows a certificate of its own or, if it is no device, one for bootstrap.
+    pub fn takes_own_certificates(&self, listener: &ListenerId) -> bool {
         let rule = self.rules.get(listener.as_str());
-        kind == Kind::App && rule.is_some_and(|rule| rule.identity == config::Identity::Certificate)
+        rule.is_some_and(|rule| rule.identity == config::Identity::Certificate)
+    }
+
+    /// What somebody is told whose certificate is one for bootstrap, and not good any more. The provisioning log hears of it.
+    pub(super) fn refuse_claim(
+        &self,
+        client: &ClientId,
+        shown: Credentials<'_>,
+    ) -> Option<AuthError> {
+        let chain = shown.certificates?;
+        let (Err((Some(bearer), Invalid::Early(_) | Invalid::Late(_))) | Ok(Valid { bearer, .. })) =
+            self.authorities.judge_bootstrap(chain, self.clock.wall())
+        else {
+            return None;
+        };
+        let newcomer = Newcomer {
+            client,
+            listener: shown.listener,
+            address: shown.address,
+            chain,
+        };
+        let why = self.reception.get()?.refuse_claim(newcomer)?;
+        Some(denied(
+            client.clone(),
+            Kind::App,
+            &bearer.certificate_id,
+            &why,
+        ))
     }
 
     fn bootstrap(&self, chain: &[CertificateDer<'_>]) -> Option<Valid> {

@@ -17,6 +17,7 @@
 mod attached;
 mod certificates;
 mod claim;
+mod groups;
 mod newcomers;
 mod registry;
 mod revoked;
@@ -57,7 +58,7 @@ pub(crate) use newcomers::{Newcomer, Received, Reception};
 pub use registry::Registry;
 pub use revoked::RevocationList;
 
-use self::{attached::Attached, rulebook::Rulebook, uses::Uses};
+use self::{attached::Attached, groups::Members, rulebook::Rulebook, uses::Uses};
 use crate::{
     config::{self, Admission, Config},
     people::{PasswordChecks, PasswordError},
@@ -90,6 +91,7 @@ pub struct AccessControl {
     uses: Uses,
     /// Which policies they have.
     attached: Attached,
+    members: Members,
     admission: Admission,
     clock: Arc<dyn Clock>,
 }
@@ -113,6 +115,7 @@ impl AccessControl {
             reception: OnceLock::new(),
             uses: Uses::default(),
             attached: Attached::default(),
+            members: Members::default(),
             admission: config.devices.admission,
             clock,
         }
@@ -194,7 +197,7 @@ impl AccessControl {
             Ok(valid) => valid,
             Err(refused) => {
                 let claim = self.by_bootstrap(&client, shown.certificates);
-                return claim.ok_or(refused);
+                return claim.ok_or_else(|| self.refuse_claim(&client, shown).unwrap_or(refused));
             },
         };
         let Valid { bearer, until } = valid;
@@ -241,7 +244,7 @@ impl AccessControl {
         bearer: Bearer,
         until: umbel_core::time::Timestamp,
     ) -> Result<Identity, AuthError> {
-        let policy = self.rules(&bearer, row, false).await;
+        let policy = self.rules(&device, &bearer, row, false).await;
         let policy = policy.map_err(|_unreachable| AuthError::Busy)?;
         self.note_use(&bearer);
         Ok(Identity {
@@ -353,22 +356,13 @@ impl AccessControl {
             tracing::debug!(%device, "a caller of the data plane is not listed");
             return Ok(None);
         }
-        let policy = self.rules(&bearer, row, true).await?;
+        let policy = self.rules(&device, &bearer, row, true).await?;
         self.note_use(&bearer);
         Ok(Some(Caller {
             policy: policy.compile(&device_context(&device, &bearer)),
             principal: bearer.certificate_id,
             device,
         }))
-    }
-
-    /// What an MQTT session asks the device's record about when it opens.
-    async fn is_admitted(&self, device: &DeviceId) -> Result<bool, Refused> {
-        match (self.admission, self.registry.get()) {
-            (Admission::Open, _) => Ok(true),
-            (Admission::Listed, Some(registry)) => registry.is_listed(device).await,
-            (Admission::Listed, None) => Err(Refused::Stopping),
-        }
     }
 }
 
@@ -475,7 +469,7 @@ impl Authenticator for AccessControl {
                     return Standing::Over;
                 }
                 let context = device_context(&device, &bearer);
-                Standing::Under(self.rules_now(&bearer).compile(&context))
+                Standing::Under(self.rules_now(&device, &bearer).compile(&context))
             },
         }
     }

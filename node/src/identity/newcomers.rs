@@ -44,6 +44,8 @@ pub(crate) enum Received {
 pub(crate) trait Reception: Send + Sync {
     /// Whether a certificate is good only if it is on record. The chain, leaf first, was verified.
     fn wants_record_of(&self, chain: &[CertificateDer<'_>]) -> bool;
+    /// Notes that a certificate for bootstrap is not good, and says why.
+    fn refuse_claim(&self, newcomer: Newcomer<'_>) -> Option<String>;
     /// Takes one in, if that may be.
     fn receive<'a>(&'a self, newcomer: Newcomer<'a>) -> BoxFuture<'a, Received>;
 }

@@ -5,17 +5,22 @@ use std::sync::Weak;
 use rustls::pki_types::CertificateDer;
 use umbel_actors::{FleetRouter, Refused, ports::BoxFuture};
 use umbel_core::{
+    catalog::Name,
     certificate::{Certificate, CertificateId, Status},
     ids::DeviceId,
 };
 use umbel_pki::Bearer;
 
-use super::AccessControl;
+use super::{AccessControl, Admission};
 
 /// What owners know of devices and their certificates.
 pub trait Registry: Send + Sync {
     /// Whether a device is on the list of those that are admitted.
     fn is_listed<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, Result<bool, Refused>>;
+    /// The groups that a device was put into.
+    fn groups<'a>(&'a self, _device: &'a DeviceId) -> BoxFuture<'a, Result<Vec<Name>, Refused>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
     /// What is known of a certificate.
     fn certificate<'a>(
         &'a self,
@@ -25,6 +30,21 @@ pub trait Registry: Send + Sync {
 
 /// As long as the node is there.
 impl Registry for Weak<FleetRouter> {
+    fn groups<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, Result<Vec<Name>, Refused>> {
+        Box::pin(async move {
+            let view = self
+                .upgrade()
+                .ok_or(Refused::Stopping)?
+                .device(device)
+                .await?;
+            Ok(view
+                .iter()
+                .flat_map(|view| &view.record.attributes.groups)
+                .cloned()
+                .collect())
+        })
+    }
+
     fn is_listed<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, Result<bool, Refused>> {
         Box::pin(async move {
             let router = self.upgrade().ok_or(Refused::Stopping)?;
@@ -45,6 +65,15 @@ impl Registry for Weak<FleetRouter> {
 }
 
 impl AccessControl {
+    /// What an MQTT session asks the device's record about when it opens.
+    pub(super) async fn is_admitted(&self, device: &DeviceId) -> Result<bool, Refused> {
+        match (self.admission, self.registry.get()) {
+            (Admission::Open, _) => Ok(true),
+            (Admission::Listed, Some(registry)) => registry.is_listed(device).await,
+            (Admission::Listed, None) => Err(Refused::Stopping),
+        }
+    }
+
     /// The device that a certificate speaks for, or why for none; and what is known of the certificate, if that had to be asked.
     /// Some authorities want theirs to be on record, whatever their names say.
     pub(super) async fn device_of(

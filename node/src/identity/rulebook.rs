@@ -1,7 +1,7 @@
 //! The policies in force, and the apps they are for: what the configuration says, and where it says nothing, the catalog.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
@@ -39,12 +39,14 @@ pub(super) struct Rulebook {
 #[derive(Debug, Default)]
 struct Catalogued {
     /// Tells this state from the next: how many there are of each kind, and the sum of their revisions.
-    mark: [(usize, u64); 4],
+    mark: [(usize, u64); 5],
     device: Option<Policy>,
     /// As apps may have them.
     policies: BTreeMap<Name, Policy>,
     /// As devices may have them; none while no certificate can have any.
     attachable: Option<BTreeMap<Name, Policy>>,
+    /// The policies that groups have or inherit.
+    of_groups: BTreeMap<Name, Vec<Name>>,
     /// What several policies of a certificate allow together.
     unions: Mutex<HashMap<Box<[Name]>, Policy>>,
     users: BTreeMap<Name, Account>,
@@ -75,6 +77,24 @@ impl Rulebook {
     /// Whether certificates can have policies at all.
     pub(super) fn may_attach(&self) -> bool {
         self.catalogued.read().attachable.is_some()
+    }
+
+    /// Whether it matters which groups a device is in.
+    pub(super) fn has_groups(&self) -> bool {
+        !self.catalogued.read().of_groups.is_empty()
+    }
+
+    /// What a device in these groups may do whose certificate has these policies.
+    pub(super) fn of_member(&self, attached: &[Name], groups: &[Name]) -> Policy {
+        if groups.is_empty() {
+            return self.of(attached);
+        }
+        let catalogued = Arc::clone(&self.catalogued.read());
+        let inherited = groups
+            .iter()
+            .filter_map(|group| catalogued.of_groups.get(group));
+        let all: BTreeSet<_> = inherited.flatten().chain(attached).cloned().collect();
+        self.of(&Vec::from_iter(all))
     }
 
     /// What a device may do whose certificate has these policies. One that is not there allows nothing.
@@ -143,9 +163,16 @@ impl Rulebook {
 
     /// Takes in what the catalog says now; whether anything is different.
     pub(super) fn adopt(&self, catalog: &Catalog) -> bool {
-        let kinds = [Kind::Policy, Kind::Role, Kind::User, Kind::Template];
+        let kinds = [
+            Kind::Policy,
+            Kind::Role,
+            Kind::User,
+            Kind::Template,
+            Kind::Group,
+        ];
         let mark = kinds.map(|kind| {
-            let all = catalog.list(kind, None);
+            let matters = kind != Kind::Group || catalog.has_group_policies();
+            let all = catalog.list(kind, None).take_while(|_| matters);
             all.fold((0, 0), |(count, sum), (_, one)| {
                 (count + 1, sum + one.revision)
             })
@@ -160,7 +187,7 @@ impl Rulebook {
 }
 
 impl Catalogued {
-    fn read(catalog: &Catalog, mark: [(usize, u64); 4]) -> Self {
+    fn read(catalog: &Catalog, mark: [(usize, u64); 5]) -> Self {
         // One for devices only is none for apps.
         let all_for = |subject| {
             let policies = catalog.list(Kind::Policy, None);
@@ -173,7 +200,14 @@ impl Catalogued {
         let device = Name::parse(OF_DEVICES).ok();
         let device = device.and_then(|name| catalog.get(Kind::Policy, &name).cloned());
         let device = device.map(|device| Kind::Policy.shown(&device.spec).into_owned());
+        let groups = catalog
+            .list(Kind::Group, None)
+            .take_while(|_| catalog.has_group_policies());
+        let of_groups = groups.map(|(name, _)| (name.clone(), catalog.policies_of_group(name)));
         let mut known = Self {
+            of_groups: of_groups
+                .filter(|(_, policies)| !policies.is_empty())
+                .collect(),
             mark,
             device: device.and_then(|document| Policy::parse(&document).ok()),
             policies: all_for(Subject::App).collect(),

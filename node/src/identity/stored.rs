@@ -6,7 +6,7 @@ use tokio::time::sleep;
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
     device::Session,
-    ids::ClientId,
+    ids::{ClientId, DeviceId},
     policy::{Compiled, Context, Policy},
 };
 use umbel_pki::Bearer;
@@ -57,7 +57,7 @@ impl AccessControl {
                 };
                 let access = Arc::clone(self);
                 return Box::pin(async move {
-                    let policy = access.asked(&bearer).await?;
+                    let policy = access.asked(context.thing.as_ref()?, &bearer).await?;
                     Some(policy.compile(&context))
                 });
             },
@@ -66,9 +66,9 @@ impl AccessControl {
     }
 
     /// What somebody may do who came with a certificate, once anybody can say it.
-    async fn asked(&self, bearer: &Bearer) -> Option<Policy> {
+    async fn asked(&self, device: &DeviceId, bearer: &Bearer) -> Option<Policy> {
         for _ in 0..ATTEMPTS {
-            match self.rules(bearer, None, false).await {
+            match self.rules(device, bearer, None, false).await {
                 Ok(policy) => return Some(policy),
                 Err(why) => tracing::debug!(%why, "what a certificate has is not known yet"),
             }

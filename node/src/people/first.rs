@@ -1,4 +1,4 @@
-//! The way in for whoever has none: a first user, and the machine's own key.
+//! The way in for whoever has none: a first user, keys for tools of AWS, and the machine's own key.
 
 use std::{
     fs::{self, OpenOptions},
@@ -15,14 +15,16 @@ use umbel_core::{
     catalog::{Change, Conditions, Kind, Name, Rejected, User, Verb},
     people::secret::Purpose,
 };
-use umbel_http::catalog::Refused;
+use umbel_http::{catalog::Refused, guard::Secret};
 
-use super::{LOCAL, People, new_secret};
+use super::{LOCAL, People, new_secret, prepared, with_signing_key};
 
 /// The file with the machine's own key, in the data folder.
 pub(crate) const KEY_FILE: &str = "local-admin-token";
 /// The first user.
 const ADMIN: &str = "admin";
+/// The token that signs for tools of AWS.
+const AWS_TOKEN: &str = "aws";
 /// Letters and digits that nobody takes for another.
 const LETTERS: &[u8] = b"abcdefghjkmnpqrstuvwxyz23456789";
 /// Groups of five: 99 bits.
@@ -119,6 +121,56 @@ impl FirstUser {
 }
 
 impl People {
+    /// Gives the first user a token that signs, and writes it down as tools of AWS read keys. Of several nodes one does it.
+    pub(crate) async fn write_aws_credentials(&self, path: &Path) {
+        let (mut tried, mut pause) = (Vec::new(), PAUSE_MIN);
+        while let Err(refused) = self.make_aws_token(&mut tried).await {
+            if let Refused::Rejected(why) = &refused
+                && !matches!(why, Rejected::TooOld { .. })
+            {
+                break;
+            }
+            tracing::debug!(%refused, "there are no keys for tools of AWS yet");
+            sleep(pause).await;
+            pause = PAUSE_MAX.min(pause * 2);
+        }
+        // The answer to an earlier try may have been lost.
+        let Ok((_, secret)) = self.signer_of(AWS_TOKEN) else {
+            return;
+        };
+        if tried.iter().any(|ours| ours.reveal() == secret.reveal()) {
+            let text = format!(
+                "[default]\naws_access_key_id = {AWS_TOKEN}\naws_secret_access_key = {}",
+                secret.reveal()
+            );
+            if let Err(error) = write_private(path, &text) {
+                tracing::error!(path = %path.display(), %error, "the keys for tools of AWS are not written; `umbel token create NAME --aws` makes others");
+            }
+        }
+    }
+
+    /// Notes in `tried` the secret of a token that was made, or may have been.
+    async fn make_aws_token(&self, tried: &mut Vec<Secret>) -> Result<(), Refused> {
+        let Some(vault) = &self.vault else {
+            return Ok(());
+        };
+        let spec = format!(r#"{{"user":"{ADMIN}","aws":true}}"#);
+        let change = by_this_machine(Kind::Token, AWS_TOKEN, Verb::Create(spec));
+        let made = prepared(
+            &self.checks,
+            self.records.as_ref(),
+            self.clock.wall(),
+            change,
+        )
+        .await?;
+        let made = with_signing_key(vault.as_ref(), made).await?;
+        let outcome = self.change(made.change).await.map(drop);
+        if matches!(outcome, Ok(()) | Err(Refused::Unknown)) {
+            tried.extend(made.secret);
+        }
+        outcome
+    }
+
     /// Whether this is the hash of the first user's password.
     fn is_admin(&self, hash: &str) -> bool {
         let mut is_admin = false;
@@ -130,16 +182,19 @@ impl People {
     }
 
     async fn make_admin(&self, hash: &str) -> Result<(), Refused> {
-        let name = Name::parse(ADMIN).map_err(|error| Refused::Internal(error.to_string()))?;
         let spec = format!(r#"{{"password":"{hash}","roles":["admin"]}}"#);
-        let change = Change {
-            kind: Kind::User,
-            name,
-            verb: Verb::Found(spec),
-            conditions: Conditions::default(),
-            by: LOCAL.to_owned(),
-        };
+        let change = by_this_machine(Kind::User, ADMIN, Verb::Found(spec));
         self.change(change).await.map(drop)
+    }
+}
+
+fn by_this_machine(kind: Kind, name: &str, verb: Verb) -> Change {
+    Change {
+        kind,
+        name: Name::parse(name).expect("our own name is one"),
+        verb,
+        conditions: Conditions::default(),
+        by: LOCAL.to_owned(),
     }
 }
 

@@ -53,6 +53,7 @@ pub(crate) fn check(
         | Kind::Policy
         | Kind::Role
         | Kind::Session
+        | Kind::Setting
         | Kind::Template
         | Kind::Type
         | Kind::Configuration
@@ -100,6 +101,7 @@ pub(crate) async fn prepared(
             | Kind::Policy
             | Kind::Role
             | Kind::Session
+            | Kind::Setting
             | Kind::Authority
             | Kind::Template
             | Kind::Type

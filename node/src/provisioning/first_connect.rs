@@ -5,32 +5,24 @@
 //! let in at once, by the rules of all doors; otherwise somebody has to activate it. Whoever is interrupted finds the certificate
 //! on record when its device comes again, so that it is one device whatever happens.
 
-use std::{
-    net::IpAddr,
-    sync::{Arc, Weak},
-};
+use std::{net::IpAddr, sync::Arc};
 
-use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use umbel_actors::{CertificateError, ports::BoxFuture};
 use umbel_core::{
-    catalog::{Kind, Name, Recipe, Template},
+    catalog::{Recipe, Template},
     certificate::{BY_FIRST_CONNECT, Certificate, Conflict, Expect, Status, registered},
-    device::Kind as ClientKind,
+    device::Kind,
     ids::DeviceId,
-    provisioning::{self, Described, Rights, Said, Source},
+    provisioning,
 };
-use umbel_http::{
-    enrolment::{Waiting, claim},
-    policies::of_template,
-    port::Backend,
-};
+use umbel_http::enrolment::{Door, Enrolment as _};
 use umbel_mqtt::broker::Asker;
 use umbel_pki::{certificate_id, template_parameters};
 
-use super::{journal::Journal, pace::Pace, refusal::Refusal};
+use super::{Counter, Office, Renewal, refusal::Refusal};
 use crate::{
-    authorities::{Desk, Registrar},
+    authorities::Registrar,
     certificates::read,
     identity::{Newcomer, Received, Reception},
 };
@@ -38,44 +30,17 @@ use crate::{
 /// How often one device that waits is looked at in a minute.
 const AGAIN_PER_MINUTE: u64 = 10;
 
-/// See the module. As long as the node has it, its doors reach it by a [`Bell`].
-pub(crate) struct Gatehouse {
-    desk: Arc<Desk>,
-    backend: Arc<dyn Backend>,
-    pace: Mutex<Pace>,
-    journal: Journal,
-}
-
-/// Where newcomers ask. It keeps nothing alive that the node wants to stop.
-pub(crate) struct Bell(Weak<Gatehouse>);
-
-impl Gatehouse {
-    pub(crate) fn open(desk: &Arc<Desk>, backend: &Arc<dyn Backend>) -> (Arc<Self>, Bell) {
-        let gatehouse = Arc::new(Self {
-            desk: Arc::clone(desk),
-            backend: Arc::clone(backend),
-            pace: Mutex::default(),
-            journal: Journal::new(backend),
-        });
-        let bell = Bell(Arc::downgrade(&gatehouse));
-        (gatehouse, bell)
-    }
-
+impl Office {
     async fn receive(&self, newcomer: Newcomer<'_>) -> Received {
         let registrar = self.desk.signers.registrar(newcomer.chain);
         let (Some(registrar), Some(leaf)) = (registrar, newcomer.chain.first()) else {
             return Received::Later("its authority changed in this moment".to_owned());
         };
-        let asker = Asker {
-            client: newcomer.client.clone(),
-            kind: ClientKind::App,
-            listener: newcomer.listener.clone(),
-            principal: Arc::from(certificate_id(leaf).to_string()),
-            address: newcomer.address,
-        };
+        let asker = asker(newcomer, leaf);
         let received = self.take_in(&registrar, &asker, leaf).await;
         received.unwrap_or_else(|refusal| {
-            self.journal.turned_away(&asker, &registrar.name, &refusal);
+            self.journal
+                .refused(&asker, Door::FirstConnect, Some(&registrar.name), &refusal);
             match refusal.status {
                 403 => Received::Never(refusal.why),
                 _ => Received::Later(refusal.why),
@@ -98,7 +63,7 @@ impl Gatehouse {
         if known.status != Status::PendingActivation {
             return Ok(standing(&known));
         }
-        if !is_new && !self.allows(&asker.principal, AGAIN_PER_MINUTE) {
+        if !is_new && !self.allows(&self.registrations, &asker.principal, AGAIN_PER_MINUTE) {
             return Ok(waits(&known));
         }
         let rules = &registrar.first_connect;
@@ -133,7 +98,11 @@ impl Gatehouse {
                 "a node of the cluster runs a release that knows no certificates: update it first";
             return Err(Refusal::new(500, "InternalError", why));
         }
-        if !self.allows(&Arc::from(name.as_str()), rules.per_minute) {
+        if !self.allows(
+            &self.certificates,
+            &Arc::from(name.as_str()),
+            rules.per_minute,
+        ) {
             let most = rules.per_minute;
             let why = format!(
                 "more than {most} certificates of the authority `{name}` that nobody knows came to this node in a minute: \
@@ -171,40 +140,24 @@ impl Gatehouse {
         recipe: &Recipe,
         (known, leaf): (Certificate, &CertificateDer<'static>),
     ) -> Result<Received, Refusal> {
-        let (document, policies) = self.template(registrar, recipe)?;
-        let described = document.describe(&template_parameters(leaf));
-        let Described {
-            thing,
-            source,
-            status,
-            policies: rights,
-            ..
-        } = described.map_err(|why| {
+        let id = known.id;
+        let described = self
+            .template_of(recipe)?
+            .claimed(&id.to_string(), template_parameters(leaf));
+        let described = described.map_err(|why| {
             let why = format!("{why}; what there is comes from the subject of the certificate");
             Refusal::new(400, "InvalidParameters", why)
         })?;
-        let id = known.id;
-        if source != Source::Id(id.to_string()) {
-            let why = "the template does not take the certificate of the device: its `CertificateId` has to be \
-                       {\"Ref\": \"AWS::IoT::Certificate::Id\"}";
-            return Err(Refusal::new(400, "InvalidParameters", why));
-        }
-        let rights = policies.into_iter().map(Rights::Named).chain(rights);
-        let by = registrar.name.as_str();
-        let policies = of_template(self.backend.as_ref(), rights, by).await?;
-        let device = thing.name.clone();
-        let waiting = Waiting {
-            certificate: known,
-            status,
-            policies,
-            is_its_own: self.has_vouched(registrar, &device).await?,
-        };
-        let done = claim(&self.backend, device.clone(), Said::from(&thing), waiting).await;
+        let device = &described.thing.name;
+        let renewal = self.predecessor(&known, device).await?;
+        let done = self
+            .apply(&registrar.name, &described, known, renewal)
+            .await;
         let now = self.desk.router.certificate(&id).await?;
         if let Some(now) = now.filter(|now| now.status != Status::PendingActivation) {
             // Also if its device came through another node meanwhile, and was faster there.
             if done.is_ok() {
-                self.journal.received(asker, &registrar.name, Some(&device));
+                self.journal.received(asker, &registrar.name, Some(device));
             }
             return Ok(standing(&now));
         }
@@ -213,45 +166,36 @@ impl Gatehouse {
         Err(Refusal::new(400, "InvalidParameters", why))
     }
 
-    fn template(
-        &self,
-        registrar: &Registrar,
-        recipe: &Recipe,
-    ) -> Result<(provisioning::Template, Vec<Name>), Refusal> {
-        let authority = &registrar.name;
-        let name = match recipe {
-            Recipe::Named(name) => name,
-            Recipe::Document(text) => {
-                let read = provisioning::Template::parse(text);
-                let read = read.map_err(|mistake| {
-                    let why = format!("the template of the authority `{authority}`: {mistake}");
-                    Refusal::new(500, "InternalError", why)
-                })?;
-                return Ok((read, Vec::new()));
-            },
-        };
-        let found = self.desk.signers.read(|catalog| {
-            let template = catalog.get(Kind::Template, name);
-            template.and_then(|template| Template::of(template))
-        });
-        let found = found.filter(|template| template.is_enabled);
-        let found = found.ok_or_else(|| {
-            let why = format!(
-                "the authority `{authority}` names the template `{name}`, which is not there or not enabled: apply it with \
-                 `enabled: true`"
-            );
-            Refusal::new(404, "ResourceNotFound", why)
-        })?;
-        Ok((found.document, found.policies))
+    fn template_of(&self, recipe: &Recipe) -> Result<Template, Refusal> {
+        match recipe {
+            Recipe::Named(name) => self.template(name, |template| template.is_enabled),
+            Recipe::Document(text) => provisioning::Template::parse(text)
+                .map(Template::inline)
+                .map_err(|mistake| {
+                    Refusal::new(
+                        500,
+                        "InternalError",
+                        format!("the template of the authority: {mistake}"),
+                    )
+                }),
+        }
     }
 
-    /// Whether a device has a good certificate of this authority already: this is the next one. Others get no name that
+    /// Whether a device has a good certificate of the same authority already: this is the next one. Others get no name that
     /// somebody has.
-    async fn has_vouched(&self, registrar: &Registrar, device: &DeviceId) -> Result<bool, Refusal> {
-        let known = self.desk.router.certificates_of(device).await?;
-        let is_one =
-            |one: &Certificate| one.issuer == Some(registrar.id) && one.status == Status::Active;
-        Ok(known.iter().any(is_one))
+    async fn predecessor(
+        &self,
+        next: &Certificate,
+        device: &DeviceId,
+    ) -> Result<Option<Renewal>, Refusal> {
+        let mut known = self.desk.router.certificates_of(device).await?;
+        known.retain(|one| one.issuer == next.issuer && one.status == Status::Active);
+        let latest = known.into_iter().max_by_key(|one| one.not_before);
+        Ok(latest.map(|latest| Renewal {
+            device: device.clone(),
+            // An older one that turns up late ends no newer one.
+            replaces: Some(latest).filter(|latest| latest.not_before <= next.not_before),
+        }))
     }
 
     /// Tells listeners of a certificate that waits for them; again when its device comes again, for those who come late.
@@ -261,12 +205,6 @@ impl Gatehouse {
         if let Err(error) = self.backend.publish(event).await {
             tracing::debug!(%error, certificate = %known.id, "not everybody hears that it waits");
         }
-    }
-
-    fn allows(&self, whose: &Arc<str>, most: u64) -> bool {
-        self.pace
-            .lock()
-            .allows(whose, most, self.desk.signers.now())
     }
 }
 
@@ -293,18 +231,38 @@ fn unfit(why: impl Into<String>) -> Refusal {
     Refusal::new(403, "InvalidCertificate", why)
 }
 
-impl Reception for Bell {
+fn asker(newcomer: Newcomer<'_>, leaf: &CertificateDer<'_>) -> Asker {
+    Asker {
+        client: newcomer.client.clone(),
+        kind: Kind::App,
+        listener: newcomer.listener.clone(),
+        principal: Arc::from(certificate_id(leaf).to_string()),
+        address: newcomer.address,
+    }
+}
+
+impl Reception for Counter {
+    fn refuse_claim(&self, newcomer: Newcomer<'_>) -> Option<String> {
+        let (office, leaf) = (self.0.upgrade()?, newcomer.chain.first()?);
+        let why = office.desk.judge_bootstrap(newcomer.chain).err()?;
+        let refusal = Refusal::new(403, "AccessDenied", why);
+        office
+            .journal
+            .refused(&asker(newcomer, leaf), Door::Claim, None, &refusal);
+        Some(refusal.why)
+    }
+
     fn wants_record_of(&self, chain: &[CertificateDer<'_>]) -> bool {
         // Whoever stops lets nobody in for want of an answer.
-        let gatehouse = self.0.upgrade();
-        gatehouse.is_none_or(|gatehouse| gatehouse.desk.signers.wants_record_of(chain))
+        let office = self.0.upgrade();
+        office.is_none_or(|office| office.desk.signers.wants_record_of(chain))
     }
 
     fn receive<'a>(&'a self, newcomer: Newcomer<'a>) -> BoxFuture<'a, Received> {
-        let gatehouse = self.0.upgrade();
+        let office = self.0.upgrade();
         Box::pin(async move {
-            match gatehouse {
-                Some(gatehouse) => gatehouse.receive(newcomer).await,
+            match office {
+                Some(office) => office.receive(newcomer).await,
                 None => Received::Later("this node stops".to_owned()),
             }
         })

@@ -1,7 +1,6 @@
 //! Who got an identity and who did not, in the audit log: with the cause and what to do.
 
 use std::{
-    collections::BTreeMap,
     sync::{
         Arc, Weak,
         atomic::{AtomicU64, Ordering},
@@ -17,22 +16,22 @@ use umbel_core::{
     audit::{Entry, Proof, Refusals, Stamp},
     catalog::Name,
     ids::DeviceId,
-    topic::aws::Step,
 };
-use umbel_http::port::Backend;
+use umbel_http::{
+    enrolment::{Door, REQUESTS},
+    port::Backend,
+};
 use umbel_mqtt::broker::Asker;
 
 use super::refusal::Refusal;
 
-/// Requests for an identity, by `outcome`: accepted, waiting, or the code of the refusal.
-const REQUESTS: &str = "umbel_provisioning_requests_total";
 /// When refusals of one certificate are summed up, a little after their minute.
 const SUM_AFTER: Duration = Duration::from_secs(61);
 
 pub(crate) fn describe() {
     describe_counter!(
         REQUESTS,
-        "Requests of new devices for an identity over MQTT, first connects included, by outcome (accepted, waiting, or the code of the refusal)"
+        "Requests of devices for an identity, at all doors, by outcome (accepted, waiting, or the code of the refusal)"
     );
     counter!(REQUESTS, "outcome" => "accepted").increment(0);
 }
@@ -42,8 +41,7 @@ pub(super) struct Journal {
     /// With `count` it names entries: no other run of a node has this number.
     origin: u64,
     count: AtomicU64,
-    /// By their code: each cause is told.
-    refusals: Arc<Mutex<BTreeMap<&'static str, Refusals>>>,
+    refusals: Arc<Mutex<Refusals>>,
 }
 
 impl Journal {
@@ -59,7 +57,7 @@ impl Journal {
     /// A device got its name.
     pub(super) fn made(&self, asker: &Asker, template: &Name, device: &DeviceId) {
         counter!(REQUESTS, "outcome" => "accepted").increment(1);
-        let said = json!({ "template": template.as_str() }).to_string();
+        let said = json!({ "door": Door::Claim.word(), "template": template.as_str() }).to_string();
         let entry = self.entry(asker, 200).map(|entry| Entry {
             name: Some(device.as_str().to_owned()),
             device: Some(device.as_str().to_owned()),
@@ -70,22 +68,34 @@ impl Journal {
         self.write(entry.into_iter().collect());
     }
 
-    /// A device got nothing. A thousand refusals of one client for one cause are one entry that counts them.
-    pub(super) fn refused(&self, asker: &Asker, step: &Step, refusal: &Refusal) {
+    /// A device got nothing by the template or authority of this name. A thousand refusals of one client for one cause are one
+    /// entry that counts them.
+    pub(super) fn refused(
+        &self,
+        asker: &Asker,
+        door: Door,
+        name: Option<&Name>,
+        refusal: &Refusal,
+    ) {
         counter!(REQUESTS, "outcome" => refusal.code).increment(1);
-        tracing::info!(client = %asker.client, address = %asker.address, code = refusal.code, why = refusal.why,
-            "a device gets no identity");
-        let name = match step {
-            Step::CreateKeys | Step::SignRequest => None,
-            Step::Register(template) => Some(template.as_str().to_owned()),
+        let said = json!({ "door": door.word(), "code": refusal.code, "why": refusal.why });
+        let kind = if door == Door::FirstConnect {
+            "authority"
+        } else {
+            "template"
         };
-        let said = json!({ "code": refusal.code, "why": refusal.why }).to_string();
         let entry = self.entry(asker, refusal.status).map(|entry| Entry {
-            name,
-            after: Some(said),
+            kind: kind.to_owned(),
+            name: name.map(Name::to_string),
+            after: Some(said.to_string()),
             ..entry
         });
-        self.sum_up(refusal.code, entry);
+        let first = entry.and_then(|entry| self.refusals.lock().add(entry.bounded()));
+        let Some(first) = first else { return };
+        tracing::info!(client = %asker.client, address = %asker.address, door = door.word(), code = refusal.code, why = refusal.why,
+            "a device gets no identity");
+        self.write(vec![first]);
+        self.sum_up_later();
     }
 
     /// An authority's certificate that nobody knew is on record. Its device has a name, or waits for people.
@@ -96,7 +106,7 @@ impl Journal {
             "waiting"
         };
         counter!(REQUESTS, "outcome" => outcome).increment(1);
-        let said = json!({ "authority": authority.as_str(), "outcome": outcome }).to_string();
+        let said = json!({ "door": Door::FirstConnect.word(), "authority": authority.as_str(), "outcome": outcome }).to_string();
         let device = device.map(|device| device.as_str().to_owned());
         let certificate = asker.principal.as_ref().to_owned();
         let entry = self.entry(asker, 200).map(|entry| Entry {
@@ -114,26 +124,7 @@ impl Journal {
         self.write(entry.into_iter().collect());
     }
 
-    /// A device with a certificate of this authority that nobody knows got nothing.
-    pub(super) fn turned_away(&self, asker: &Asker, authority: &Name, refusal: &Refusal) {
-        counter!(REQUESTS, "outcome" => refusal.code).increment(1);
-        tracing::info!(client = %asker.client, address = %asker.address, %authority, code = refusal.code, why = refusal.why,
-            "a newcomer is not let in");
-        let said = json!({ "code": refusal.code, "why": refusal.why }).to_string();
-        let entry = self.entry(asker, refusal.status).map(|entry| Entry {
-            kind: "authority".to_owned(),
-            name: Some(authority.as_str().to_owned()),
-            after: Some(said),
-            ..entry
-        });
-        self.sum_up(refusal.code, entry);
-    }
-
-    fn sum_up(&self, code: &'static str, entry: Option<Entry>) {
-        let Some(entry) = entry else { return };
-        let first = self.refusals.lock().entry(code).or_default().add(entry);
-        let Some(first) = first else { return };
-        self.write(vec![first]);
+    fn sum_up_later(&self) {
         let (refusals, backend) = (Arc::clone(&self.refusals), Weak::clone(&self.backend));
         // Ends by itself, and there are no more of them than refusals that are told apart.
         drop(tokio::spawn(async move {
@@ -142,11 +133,7 @@ impl Journal {
                 return;
             };
             let now = Some(backend.now());
-            let sums = refusals
-                .lock()
-                .values_mut()
-                .flat_map(|sums| sums.take(now))
-                .collect();
+            let sums = refusals.lock().take(now);
             note(backend.as_ref(), sums).await;
         }));
     }
@@ -162,7 +149,7 @@ impl Journal {
             by: asker.client.as_str().to_owned(),
             proof: Proof::Certificate(asker.principal.as_ref().to_owned()),
             address: Some(asker.address),
-            verb: "provision".to_owned(),
+            verb: Door::Claim.verb().to_owned(),
             kind: "template".to_owned(),
             name: None,
             device: None,

@@ -69,11 +69,6 @@ impl From<Unsigned> for Refusal {
 
 impl From<Declined> for Refusal {
     fn from(declined: Declined) -> Self {
-        match declined.status {
-            403 => Self::new(403, "AccessDenied", declined.why),
-            409 => Self::new(409, "ResourceConflict", declined.why),
-            400..=499 => Self::new(400, "InvalidParameters", declined.why),
-            _ => Self::ours(declined.why),
-        }
+        Self::new(declined.status.min(500), declined.code(), declined.why)
     }
 }

@@ -5,8 +5,8 @@ use std::{fmt::Write as _, time::Duration};
 use futures_util::FutureExt as _;
 use umbel_core::{
     certificate::{
-        BY_FIRST_CONNECT, Certificate, CertificateId, Conflict, Expect, Filter, KEPT_AFTER_END,
-        Month, Status,
+        BY_FIRST_CONNECT, ByAge, Certificate, CertificateId, Conflict, Expect, Filter,
+        KEPT_AFTER_END, Month, Status,
     },
     cluster::Release,
     ids::{DeviceId, ShardId, Term},
@@ -407,6 +407,11 @@ fn questions_about_certificates_keep_their_bytes() {
         statuses: vec![Status::Active],
         ..Filter::default()
     };
+    let order = ByAge {
+        is_ascending: true,
+        after: None,
+        limit: 9,
+    };
     let asks = [
         Ask::Get(id),
         Ask::Keep {
@@ -428,6 +433,7 @@ fn questions_about_certificates_keep_their_bytes() {
             after: Some(id),
             limit: 9,
         },
+        Ask::ByAge(shards.clone(), filter.clone(), order),
         Ask::Ends { shards, filter },
         Ask::Used(vec![(id, Timestamp::from_millis(9))]),
         Ask::Unassign(vec![(device(1), id)]),
@@ -455,13 +461,14 @@ fn questions_about_certificates_keep_their_bytes() {
     assert_eq!(said, MESSAGES, "{said:#?}");
 }
 
-const MESSAGES: [&str; 17] = [
+const MESSAGES: [&str; 18] = [
     "1600ID",
     "1601ID0300000000fd18fcffffe7030000000000000000000000000203",
     "1602ID00",
     "16030563616d2d31ID",
     "16040563616d2d31",
     "160501040101000000000001ID09",
+    "1609010401010000000000010009",
     "1606010401010000000000",
     "160701ID09",
     "1608010563616d2d31ID",

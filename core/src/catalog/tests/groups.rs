@@ -50,7 +50,7 @@ fn what_a_group_and_a_type_say_is_checked() {
     for (kind, spec, pointer) in [
         (Kind::Group, r#"{"parent":"a","query":"*"}"#, "/spec/parent"),
         (Kind::Group, r#"{"query":"sit:a"}"#, "/spec/query"),
-        (Kind::Group, r#"{"tags":{"a b":"c"}}"#, "/spec/tags"),
+        (Kind::Group, r#"{"tags":{"a*b":"c"}}"#, "/spec/tags"),
         (Kind::Group, r#"{"attributes":["a"]}"#, "/spec/attributes"),
         (Kind::Type, r#"{"deprecated":"yes"}"#, "/spec/deprecated"),
         (

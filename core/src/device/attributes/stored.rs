@@ -54,6 +54,9 @@ impl Attributes {
         if self.maintenance {
             put("is", "maintenance", "");
         }
+        if self.unversioned > 0 {
+            put("count", "unversioned", &self.unversioned.to_string());
+        }
         for (version, mark) in &self.derived.issued {
             put("issued", &version.to_string(), &format!("{mark:x}"));
         }
@@ -75,6 +78,7 @@ impl Attributes {
             ("at", "description") => self.location.description = Some(value.to_owned()),
             ("at", "gps") => self.location.gps = Some(value.parse().ok()?),
             ("is", "maintenance") => self.maintenance = true,
+            ("count", "unversioned") => self.unversioned = value.parse().ok()?,
             ("issued", version) => {
                 let mark = u32::from_str_radix(value, 16).ok()?;
                 self.derived.issued.insert(version.parse().ok()?, mark);
@@ -169,9 +173,17 @@ mod tests {
         let fact = || prop::option::of("[a-z ]{0,5}");
         let entries = || prop::collection::btree_map("[a-z_./#]{1,8}", "[a-z]{0,5}", 0..4);
         let groups = prop::collection::btree_set("[a-z0-9][a-z0-9:.-]{0,7}", 0..4);
-        let parts = (fact(), fact(), fact(), groups, entries(), entries());
+        let parts = (
+            fact(),
+            fact(),
+            fact(),
+            groups,
+            entries(),
+            entries(),
+            0..3_u64,
+        );
         parts.prop_map(
-            |(device_type, site, region, groups, tags, free)| Attributes {
+            |(device_type, site, region, groups, tags, free, unversioned)| Attributes {
                 device_type,
                 site,
                 region,
@@ -181,6 +193,7 @@ mod tests {
                     .collect(),
                 tags,
                 free,
+                unversioned,
                 ..Attributes::default()
             },
         )
@@ -219,7 +232,7 @@ mod tests {
 
         #[test]
         fn without_groups_it_is_written_as_release_0_1_writes_it(said in attributes()) {
-            let said = Attributes { groups: BTreeSet::new(), ..said };
+            let said = Attributes { groups: BTreeSet::new(), unversioned: 0, ..said };
             let old = Old {
                 device_type: said.device_type.clone(),
                 site: said.site.clone(),

@@ -59,7 +59,7 @@ fn attributes_have_limits() {
         json!({"tags": []}),
         json!({"tags": {"a": 1}}),
         json!({"tags": {"": "x"}}),
-        json!({"tags": {"a b": "x"}}),
+        json!({"tags": {"a*b": "x"}}),
         json!({"tags": {"a": "x".repeat(257)}}),
         json!({"attributes": {"a": "x".repeat(801)}}),
         json!({ "attributes": many }),

@@ -42,7 +42,7 @@ const LOOKS: usize = 20;
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `filter` reads")]
-struct Which {
+pub(super) struct Which {
     /// Done by this one: a person, `token:…`, `local`.
     #[param(required = false, min_length = 1, max_length = 128)]
     by: String,
@@ -91,6 +91,22 @@ pub(super) async fn list(
         let wanted = parameters.one("limit").map(|_| limit);
         return export(&context, filter, before, wanted);
     }
+    let page = page(&context, &filter, before, limit).await?;
+    let next = page.next.map(Stamp::text);
+    Ok(parameters.page(next.as_deref(), |next| AuditEntries {
+        items: page.entries.into_iter().map(AuditEntry::from).collect(),
+        next,
+        missing_shards: numbers(&page.missing),
+    }))
+}
+
+/// A page that is as full as a few questions make it.
+pub(super) async fn page(
+    context: &Context,
+    filter: &Filter,
+    before: Option<Stamp>,
+    limit: usize,
+) -> Result<AuditPage, Refused> {
     let mut page = AuditPage {
         next: before,
         ..AuditPage::default()
@@ -106,19 +122,14 @@ pub(super) async fn list(
             break;
         }
     }
-    let next = page.next.map(Stamp::text);
-    Ok(parameters.page(next.as_deref(), |next| AuditEntries {
-        items: page.entries.into_iter().map(AuditEntry::from).collect(),
-        next,
-        missing_shards: numbers(&page.missing),
-    }))
+    Ok(page)
 }
 
-fn numbers(shards: &[ShardId]) -> Vec<u16> {
+pub(super) fn numbers(shards: &[ShardId]) -> Vec<u16> {
     shards.iter().map(|shard| shard.0).collect()
 }
 
-fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
+pub(super) fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
     let single = [
         "by", "kind", "name", "device", "since", "until", "limit", "cursor",
     ];
@@ -140,6 +151,7 @@ fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
         device: parameters.text("device")?,
         since: time("since")?,
         until: time("until")?,
+        verbs: Vec::new(),
     })
 }
 

@@ -19,7 +19,7 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 use crate::{
     audit::Audit,
     edge,
-    guard::{Gatekeeper, Guard},
+    guard::{Gatekeeper, Guard, Rates},
     limits::Limits,
     port::Backend,
     problem::ProblemBody,
@@ -75,6 +75,8 @@ struct Context {
     limits: Arc<Limits>,
     /// Whether this is the listener with TLS.
     is_secure: bool,
+    /// How often certificates were refused at the doors for new devices.
+    refusals: Arc<Rates>,
     /// One permit per event stream.
     streams: Arc<Semaphore>,
     /// Becomes true when the server stops: streams end, for nothing else would end them.
@@ -122,6 +124,7 @@ pub fn router(
         backend: Arc::clone(&backend),
         gatekeeper: Arc::clone(guard.gatekeeper()),
         is_secure: guard.role() == Role::SecureApi,
+        refusals: Arc::new(Rates::new(enrolment::visit::REFUSALS_PER_MINUTE)),
         streams: Arc::new(Semaphore::new(limits.streams_max)),
         limits: Arc::new(limits.clone()),
         stop,
@@ -136,7 +139,13 @@ pub fn router(
     ));
     let role = guard.role();
     let est = match role {
-        Role::SecureApi => guard.recognising(enrolment::est::routes(), Arc::clone(&backend)),
+        Role::SecureApi => guard
+            .recognising(
+                enrolment::est::routes(),
+                Arc::clone(&audit),
+                Arc::clone(&backend),
+            )
+            .route_layer(middleware::map_response(enrolment::est::in_plain_text)),
         Role::Api | Role::Aws => Router::new(),
     };
     let router = guard
@@ -272,6 +281,7 @@ fn of_configurations() -> OpenApiRouter<Context> {
 fn of_new_and_broken_devices() -> OpenApiRouter<Context> {
     OpenApiRouter::new()
         .routes(routes!(enrolment::register::register))
+        .routes(routes!(enrolment::log::list))
         .routes(routes!(enrolment::trial::attempt))
         .routes(routes!(heartbeat::send))
         .routes(routes!(quarantine::list))

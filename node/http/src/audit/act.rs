@@ -7,8 +7,8 @@ use axum::{
 };
 use umbel_core::{audit::Entry, catalog::Kind, ids::DeviceId};
 
-use super::{About, Change};
-use crate::aws::ACTS;
+use super::{About, Change, enrolment};
+use crate::{aws::ACTS, enrolment::Door};
 
 /// Something that somebody wants done.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,10 +19,12 @@ pub(super) struct Act {
     device: Option<String>,
     /// Nothing is to be changed.
     pub(super) is_trial: bool,
+    /// Where a device asks for its certificate, if that is what this is.
+    pub(super) door: Option<Door>,
 }
 
 /// Routes that say in words of their own what they do: method and route, kind, verb.
-const SPECIAL: [(&str, &str, &str); 36] = [
+const SPECIAL: &[(&str, &str, &str)] = &[
     (
         "POST /api/v1/certificates/{id}/revoke",
         "certificate",
@@ -102,7 +104,6 @@ const SPECIAL: [(&str, &str, &str); 36] = [
     // Nothing changes, and whoever has a backup has everything.
     ("GET /api/v1/cluster/backup", "cluster", "backup"),
     ("POST /api/v1/cluster/backup", "cluster", "backup"),
-    ("POST /api/v1/devices/register", "device", "enrol"),
     ("POST /api/v1/templates/{name}/test", "template", "test"),
     ("POST /api/v1/devices/{id}/heartbeat", "device", "heartbeat"),
     (
@@ -133,6 +134,16 @@ impl Act {
         query: &str,
     ) -> Option<Self> {
         let route = format!("{method} {path}");
+        if let Some(door) = enrolment::door(&route) {
+            return Some(Self {
+                verb: door.verb(),
+                kind: "device".to_owned(),
+                name: None,
+                device: None,
+                is_trial: false,
+                door: Some(door),
+            });
+        }
         let mut known = SPECIAL.iter().chain(ACTS);
         let special = known.find(|(special, ..)| *special == route);
         let (kind, verb) = match special {
@@ -150,6 +161,7 @@ impl Act {
         Some(Self {
             verb,
             kind,
+            door: None,
             name: named.or_else(|| segments.last()).map(text),
             device: id.filter(|(_, id)| DeviceId::parse(id).is_ok()).map(text),
             is_trial: form_urlencoded::parse(query.as_bytes())

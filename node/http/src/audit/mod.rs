@@ -6,6 +6,7 @@
 
 mod act;
 mod change;
+mod enrolment;
 mod journal;
 mod resource;
 mod stream;
@@ -94,6 +95,9 @@ pub(crate) async fn record(
             let after = resource::look(audit.journal.backend(), kind, name);
             resource::tell(response, before.as_ref(), after.as_ref());
         }
+        if let (Ok(response), Some(door)) = (&mut answer, act.door) {
+            enrolment::tell(response, door);
+        }
         let nothing = Response::default();
         let (status, told) = match &answer {
             Ok(response) => (response.status(), response),
@@ -149,6 +153,7 @@ fn verdict(act: &Act, status: StatusCode, answer: &Response) -> Verdict {
     let change = answer.extensions().get::<Change>();
     match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Verdict::Refused,
+        _ if act.door.is_some() && !status.is_success() => Verdict::Refused,
         _ if act.is_trial || matches!(change, Some(Change::Nothing)) => Verdict::Nothing,
         // What a handler said was done was done, whatever went wrong afterwards.
         _ if change.is_some() || status.is_success() => Verdict::Changed,

@@ -45,6 +45,7 @@ pub(crate) enum Exception {
     UnrecognizedClient,
     InvalidSignature,
     InvalidAggregation,
+    UnknownOperation,
 }
 
 impl Exception {
@@ -101,40 +102,22 @@ impl Exception {
             },
             Self::UnrecognizedClient => ("UnrecognizedClientException", StatusCode::FORBIDDEN),
             Self::InvalidSignature => ("InvalidSignatureException", StatusCode::FORBIDDEN),
+            Self::UnknownOperation => ("UnknownOperationException", StatusCode::NOT_FOUND),
             Self::InvalidAggregation => ("InvalidAggregationException", StatusCode::BAD_REQUEST),
         }
     }
 
     /// What the control plane says for it: it has fewer words, and other numbers.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "all others are the same there"
+    )]
     const fn of_control(self) -> Self {
         match self {
             Self::Forbidden => Self::Unauthorized,
             Self::Throttling => Self::SlowDown,
             Self::RequestEntityTooLarge | Self::UnsupportedDocumentEncoding => Self::InvalidRequest,
-            Self::InvalidRequest
-            | Self::Unauthorized
-            | Self::ResourceNotFound
-            | Self::MethodNotAllowed
-            | Self::Conflict
-            | Self::InternalFailure
-            | Self::ServiceUnavailable
-            | Self::SlowDown
-            | Self::ResourceAlreadyExists
-            | Self::VersionConflict
-            | Self::DeleteConflict
-            | Self::ConflictingResourceUpdate
-            | Self::VersionsLimitExceeded
-            | Self::LimitExceeded
-            | Self::ResourceRegistrationFailure
-            | Self::CertificateState
-            | Self::CertificateValidation
-            | Self::InvalidQuery
-            | Self::MalformedPolicy
-            | Self::RegistrationCodeValidation
-            | Self::MissingAuthenticationToken
-            | Self::UnrecognizedClient
-            | Self::InvalidSignature
-            | Self::InvalidAggregation => self,
+            _ => self,
         }
     }
 

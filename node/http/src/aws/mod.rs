@@ -32,8 +32,8 @@ mod rights;
 mod shadows;
 mod signature;
 
-pub(crate) use control::ACTS;
 pub use control::Control;
+pub(crate) use control::{ACTS, registry_events};
 pub(crate) use error::AwsError;
 pub use rights::Caller;
 
@@ -91,6 +91,15 @@ pub fn aws_router(
         .with_state(Plane { backend })
         .merge(control.unwrap_or_default());
     edge::around(router, Role::Aws, limits)
+}
+
+/// What a signed request hears whose path is none of ours. `ResourceNotFoundException` would tell a script that what it wants to
+/// delete is gone, or that it has to create what it looks for.
+pub(crate) fn unknown_operation(request: &Request) -> Option<AwsError> {
+    signature::Signature::read(request.headers()).ok()??;
+    let (method, path) = (request.method(), request.uri().path());
+    let why = format!("Umbel does not implement this call of AWS IoT: {method} {path}");
+    Some(AwsError::new(Exception::UnknownOperation, why))
 }
 
 /// Puts the [`Caller`] where handlers find it.

@@ -97,10 +97,13 @@ impl Guard {
     pub(crate) fn recognising<S: Clone + Send + Sync + 'static>(
         &self,
         router: Router<S>,
+        audit: Arc<Audit>,
         backend: Arc<dyn Backend>,
     ) -> Router<S> {
         let state = (self.clone(), backend);
-        router.route_layer(middleware::from_fn_with_state(state, recognise::recognise))
+        router
+            .route_layer(middleware::from_fn_with_state(audit, audit::record))
+            .route_layer(middleware::from_fn_with_state(state, recognise::recognise))
     }
 
     /// Puts the guard before the routes of a router. The audit log has to know who asks, and hears of refusals: it stands

@@ -66,6 +66,12 @@ impl Rates {
         Err((self.left(before - now), wait))
     }
 
+    /// How long a caller has to wait whose quota is used up. Nothing is counted.
+    pub(crate) fn wait(&self, caller: &str, now: Instant) -> Option<Duration> {
+        let after = *self.full_at.lock().get(caller)? + WINDOW / self.quota;
+        after.saturating_duration_since(now).checked_sub(WINDOW)
+    }
+
     fn left(&self, full_in: Duration) -> Left {
         let free = WINDOW.saturating_sub(full_in);
         let requests = free.as_nanos() / (WINDOW / self.quota).as_nanos().max(1);

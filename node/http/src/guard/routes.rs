@@ -103,6 +103,10 @@ const OPEN: &[Route] = &[
 const MORE: &[Route] = &[
     ("/api/v1/cluster/backup", &[("post", Right(Cluster, Write))]),
     ("/api/v1/devices/register", &[("post", Need::Enrolment)]),
+    (
+        "/api/v1/provisioning/log",
+        &[("get", Right(Certificates, Read))],
+    ),
     ("/api/v1/devices/count", &[("get", Right(Devices, Read))]),
     ("/api/v1/devices/counts", &[("get", Right(Devices, Read))]),
     (

@@ -166,6 +166,9 @@ pub(crate) struct GroupSpec {
     /// The group that it belongs to. Seven levels are the most, and a group with a query has none.
     #[schema(required = false, example = "building-7")]
     parent: String,
+    /// What its devices may do, and those of the groups below it, beside the policies of their certificates.
+    #[schema(required = false, max_items = 2)]
+    policies: Vec<String>,
     /// What is said of the group itself, as on AWS.
     #[schema(required = false)]
     attributes: BTreeMap<String, String>,

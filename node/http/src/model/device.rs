@@ -322,6 +322,7 @@ impl From<&Attributes> for Registration {
 
 const TEXT: &str = r"^[^\u0000-\u001f\u007f-\u009f]*$";
 const NAME: &str = "^[a-zA-Z0-9_.,@/:#-]+$";
+const TAG_NAME: &str = r"^([a-zA-Z0-9_.,@/:# =+-]|[^\u0000-\u009f])+$";
 
 fn fact() -> Object {
     let types = SchemaType::from_iter([Type::String, Type::Null]);
@@ -340,11 +341,11 @@ fn groups() -> Array {
 }
 
 fn tags() -> Object {
-    entries(TAG_BYTES_MAX)
+    entries(TAG_NAME, TAG_BYTES_MAX)
 }
 
 fn attributes() -> Object {
-    entries(ATTRIBUTE_BYTES_MAX)
+    entries(NAME, ATTRIBUTE_BYTES_MAX)
 }
 
 /// Bounds are in bytes and a schema counts characters: what it admits may still be too long.
@@ -355,10 +356,10 @@ fn text(bytes_max: usize) -> ObjectBuilder {
         .max_length(Some(bytes_max))
 }
 
-fn entries(bytes_max: usize) -> Object {
+fn entries(names: &str, bytes_max: usize) -> Object {
     let name = ObjectBuilder::new()
         .schema_type(Type::String)
-        .pattern(Some(NAME))
+        .pattern(Some(names))
         .min_length(Some(1))
         .max_length(Some(NAME_BYTES_MAX));
     ObjectBuilder::new()

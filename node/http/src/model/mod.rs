@@ -10,7 +10,9 @@ mod device;
 mod event;
 mod inventory;
 mod people;
+mod provisioning;
 mod rollout;
+mod setting;
 mod shadow;
 
 use serde::Serialize;
@@ -37,9 +39,11 @@ pub use device::{
 pub use event::{CHANGES, Change, Event};
 pub use inventory::Inventory;
 pub(crate) use people::{LoginSession, LoginSessions, Me, UserSessions};
+pub(crate) use provisioning::{ProvisioningEntry, ProvisioningLog};
 pub(crate) use rollout::{
     CommandSpec, Execution, Executions, NewCommand, RolloutOrder, RolloutSpec, RolloutStatus,
 };
+pub(crate) use setting::SettingSpec;
 pub(crate) use shadow::CLASSIC;
 pub use shadow::{Shadow, ShadowSections, ShadowWritten, Shadows};
 

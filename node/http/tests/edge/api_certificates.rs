@@ -10,7 +10,7 @@ use umbel_actors::{CertificateError, CertificatePage};
 use umbel_core::{
     catalog::Name,
     certificate::{
-        Certificate, CertificateId, Conflict, Expect, Filter, Kept, Month, Status, keep,
+        ByAge, Certificate, CertificateId, Conflict, Expect, Filter, Kept, Month, Status, keep,
     },
     ids::{ClientId, DeviceId},
     time::Timestamp,
@@ -122,6 +122,19 @@ impl Certificates for Drawer {
         certificates.truncate(limit);
         let next = certificates.last().filter(|_| is_more).map(|last| last.id);
         now(Ok(CertificatePage { certificates, next }))
+    }
+
+    fn by_age(
+        &self,
+        filter: Filter,
+        order: ByAge,
+    ) -> BoxFuture<'_, Result<Vec<Certificate>, Refused>> {
+        let (all, mut page) = (self.open(), Vec::new());
+        order.merge(
+            &mut page,
+            all.values().filter(|one| filter.matches(one)).cloned(),
+        );
+        now(Ok(page))
     }
 
     fn ends(&self, filter: Filter) -> BoxFuture<'_, Result<BTreeMap<Month, u64>, Refused>> {

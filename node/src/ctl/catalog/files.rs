@@ -46,7 +46,7 @@ pub(super) fn read(files: &[PathBuf]) -> Result<Vec<Found>, Failure> {
             return Err(Failure::Usage(twice));
         }
     }
-    found.sort_by_key(|found| found.document.kind);
+    found.sort_by_key(|found| found.document.kind.dependency_order());
     Ok(found)
 }
 

@@ -64,14 +64,8 @@ pub(super) struct Plan {
 impl Plan {
     /// Compares files with the catalog as it is.
     pub(super) async fn of(client: &Client, found: Vec<Found>) -> Result<Self, Failure> {
-        let mut kinds: BTreeSet<Kind> = found.iter().map(|found| found.document.kind).collect();
-        let needed: Vec<Kind> = kinds
-            .iter()
-            .flat_map(|kind| kind.needs())
-            .copied()
-            .collect();
-        kinds.extend(needed);
-        let mut catalog = fetch(client, kinds).await?;
+        let kinds: BTreeSet<Kind> = found.iter().map(|found| found.document.kind).collect();
+        let mut catalog = fetch(client, &kinds).await?;
         let steps = found.into_iter().map(|found| step(&mut catalog, found));
         Ok(Self {
             steps: steps.collect(),
@@ -126,10 +120,11 @@ fn step(catalog: &mut Catalog, Found { document, file }: Found) -> Step {
     }
 }
 
-/// Everything of these kinds.
-async fn fetch(client: &Client, kinds: BTreeSet<Kind>) -> Result<Catalog, Failure> {
+/// Everything of these kinds, and of those that they may need.
+async fn fetch(client: &Client, kinds: &BTreeSet<Kind>) -> Result<Catalog, Failure> {
     let mut catalog = Catalog::default();
-    for kind in kinds {
+    let needed = kinds.iter().flat_map(|kind| kind.needs());
+    for kind in needed.chain(kinds).copied().collect::<BTreeSet<_>>() {
         let path = ["api", "v1", kind.plural()];
         let mut cursor: Option<String> = None;
         loop {
@@ -143,6 +138,10 @@ async fn fetch(client: &Client, kinds: BTreeSet<Kind>) -> Result<Catalog, Failur
                     kind.plural()
                 );
                 return Err(Failure::Usage(why));
+            }
+            // Most resources need none, and whoever writes them need not be allowed to see those.
+            if matches!(page, Err(Failure::Refused { status: 403, .. })) && !kinds.contains(&kind) {
+                break;
             }
             let page = page?;
             let Json::Array(items) = member(&page, "items") else {

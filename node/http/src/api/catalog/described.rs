@@ -16,7 +16,7 @@ use utoipa_axum::{
 use super::super::Context;
 use crate::model::{
     AuthoritySpec, CommandSpec, ConfigurationSpec, GroupSpec, PolicySpec, RoleSpec, RolloutSpec,
-    SessionSpec, SiteSpec, TemplateSpec, TokenSpec, TypeSpec, UserSpec,
+    SessionSpec, SettingSpec, SiteSpec, TemplateSpec, TokenSpec, TypeSpec, UserSpec,
 };
 
 type Schemas = Vec<(String, RefOr<Schema>)>;
@@ -77,6 +77,7 @@ fn spec(kind: Kind) -> Schemas {
         Kind::User => with_parts::<UserSpec>(),
         Kind::Token => with_parts::<TokenSpec>(),
         Kind::Session => with_parts::<SessionSpec>(),
+        Kind::Setting => with_parts::<SettingSpec>(),
         Kind::Authority => with_parts::<AuthoritySpec>(),
         Kind::Template => with_parts::<TemplateSpec>(),
         Kind::Type => with_parts::<TypeSpec>(),

@@ -22,6 +22,7 @@ use super::{
     Definition, ResourcePath, conditions, made, problem, read,
 };
 use crate::{
+    aws::registry_events::change_catalog,
     catalog::Prepared,
     certificates::Refused,
     etag,
@@ -148,7 +149,7 @@ impl Wish {
             let tried = tried(context, &change).await;
             return tried.map_err(|rejected| problem(rejected.into(), &conditions));
         }
-        let changed = catalog.change(change).await;
+        let changed = change_catalog(context.backend.as_ref(), change).await;
         let outcome = changed.map_err(|refused| problem(refused, &conditions))?;
         let status = match outcome {
             Outcome::Deleted(_) => return Ok(StatusCode::NO_CONTENT.into_response()),

@@ -16,9 +16,25 @@ pub struct Declined {
     pub why: String,
 }
 
-/// Makes somebody with a certificate for bootstrap this device, with the certificate that waits for it.
+impl Declined {
+    /// What AWS's clients are told as `errorCode`, and what the provisioning log calls it.
+    pub const fn code(&self) -> &'static str {
+        match self.status {
+            401 | 403 => "AccessDenied",
+            404 => "ResourceNotFound",
+            409 => "ResourceConflict",
+            429 => "Throttled",
+            500.. => "InternalError",
+            _ => "InvalidParameters",
+        }
+    }
+}
+
+/// Makes somebody this device, with the certificate that waits for it. They showed the certificate of the device `renewing`, or
+/// else one of a maker.
 pub async fn claim(
     backend: &Arc<dyn Backend>,
+    renewing: Option<DeviceId>,
     device: DeviceId,
     said: Said,
     waiting: Waiting,
@@ -29,7 +45,8 @@ pub async fn claim(
         said,
         door: "claim",
     };
-    let enrolled = enrol(backend, &Proof::Bootstrap(None), wish).await;
+    let proof = renewing.map_or(Proof::Bootstrap(None), |own| Proof::Own(own, None));
+    let enrolled = enrol(backend, &proof, wish).await;
     enrolled.map(drop).map_err(Declined::from)
 }
 

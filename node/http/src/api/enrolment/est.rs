@@ -4,7 +4,7 @@
 //! content type, and base64 in lines.
 
 use axum::{
-    Extension, Router,
+    Router,
     extract::{Path, State},
     http::{HeaderMap, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
@@ -21,12 +21,11 @@ use umbel_core::{
 };
 use umbel_pki::{SigningRequest, certificates_only};
 
-use super::{Paper, Wish, enrol, proof, signers};
+use super::{Paper, Wish, claim::Declined, enrol, signers, visit::Visit};
 use crate::{
     api::Context,
-    guard::{self, Asker, Principal, Scope},
+    guard::{self, Scope},
     problem::{Kind, Problem},
-    serve::Peer,
 };
 
 /// Characters of a line: `openssl base64 -d` reads nothing from a longer one.
@@ -45,37 +44,53 @@ pub(in crate::api) fn routes() -> Router<Context> {
 }
 
 /// Whom devices are to trust.
-async fn authorities(State(context): State<Context>) -> Result<Response, Refusal> {
+async fn authorities(
+    State(context): State<Context>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     let authorities = signers(context.backend.as_ref())?.authorities();
-    Ok(bundle(&authorities, "application/pkcs7-mime"))
+    Ok(bundle(&headers, &authorities, "application/pkcs7-mime"))
 }
 
 /// A certificate for the device that the request names, by whoever may have it.
 async fn sign(
-    State(context): State<Context>,
-    Extension(asker): Extension<Asker>,
-    peer: Option<Extension<Peer>>,
+    mut visit: Visit,
     label: Option<Path<String>>,
     headers: HeaderMap,
     body: Bytes,
-) -> Result<Response, Refusal> {
-    let scope = if matches!(asker.principal.by, guard::Proof::Token(_)) {
-        reach(&asker.principal)
+) -> Response {
+    let outcome = signed(&mut visit, label, &headers, body).await;
+    visit.end(outcome)
+}
+
+async fn signed(
+    visit: &mut Visit,
+    label: Option<Path<String>>,
+    headers: &HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    if let Some(token) = password(headers) {
+        visit.principal = visit.context.gatekeeper.token(&token)?;
+    }
+    // A browser adds the cookie of a session by itself, also for another site's page.
+    let reach = if matches!(visit.principal.by, guard::Proof::Token(_)) {
+        visit.principal.rights.reach(Area::Devices, Verb::Write)
     } else {
-        by_password(&context, &headers)?
+        Reach::Nothing
     };
-    let proof = proof(&context, &asker, peer.as_ref(), scope)?;
-    let request = SigningRequest::read(&body).map_err(|error| Refusal::bad(error.to_string()))?;
+    let proof = visit.proof(Scope(reach))?;
+    let request = SigningRequest::read(&body).map_err(|error| bad(error.to_string()))?;
     let device = request.common_name().unwrap_or_default();
     let device = DeviceId::parse(device).map_err(|error| {
-        Refusal::bad(format!(
+        bad(format!(
             "the common name of the request has to be the device: {error}"
         ))
     })?;
+    visit.device = Some(device.clone());
     let authority = label.map(|Path(label)| Name::parse(&label));
     let authority = authority
         .transpose()
-        .map_err(|error| Refusal::bad(error.to_string()))?;
+        .map_err(|error| bad(error.to_string()))?;
     // A bootstrap certificate asks for another name than its own, and may only name an authority that signs devices.
     let wish = Wish {
         device,
@@ -83,41 +98,34 @@ async fn sign(
         said: Said::default(),
         door: "est",
     };
-    let enrolled = enrol(&context.backend, &proof, wish).await?;
+    let enrolled = enrol(&visit.context.backend, &proof, wish).await?;
     let certificate = [enrolled.certificate.der];
     let kind = "application/pkcs7-mime; smime-type=certs-only";
-    Ok(bundle(&certificate, kind))
+    Ok(bundle(headers, &certificate, kind))
 }
 
-/// How far somebody reaches who sends a token as the password of HTTP's own login; the name counts for nothing.
-fn by_password(context: &Context, headers: &HeaderMap) -> Result<Scope, Refusal> {
-    let given = headers.get(header::AUTHORIZATION);
-    let given = given.and_then(|given| given.to_str().ok());
-    let Some((scheme, digits)) = given.and_then(|given| given.split_once(' ')) else {
-        return Ok(Scope(Reach::Nothing));
-    };
-    if !scheme.eq_ignore_ascii_case("basic") {
-        return Ok(Scope(Reach::Nothing));
-    }
-    let text = BASE64.decode(digits.trim()).ok();
-    let text = text.and_then(|text| String::from_utf8(text).ok());
-    let token = text.as_deref().and_then(|text| text.split_once(':'));
-    let (_, token) = token.unwrap_or_default();
-    let principal = context.gatekeeper.token(token).map_err(Problem::from)?;
-    Ok(reach(&principal))
-}
-
-fn reach(principal: &Principal) -> Scope {
-    Scope(principal.rights.reach(Area::Devices, Verb::Write))
+/// The password of HTTP's own login, which is a token; the name counts for nothing.
+fn password(headers: &HeaderMap) -> Option<String> {
+    let given = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (_, digits) = given
+        .split_once(' ')
+        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    let text = String::from_utf8(BASE64.decode(digits.trim()).ok()?).ok()?;
+    text.split_once(':').map(|(_, token)| token.to_owned())
 }
 
 /// Certificates as EST clients read them.
-fn bundle(certificates: &[CertificateDer<'_>], kind: &'static str) -> Response {
+fn bundle(asked: &HeaderMap, certificates: &[CertificateDer<'_>], kind: &'static str) -> Response {
     let digits = BASE64.encode(certificates_only(certificates));
-    let lines = digits.as_bytes().chunks(LINE);
-    let body = lines.fold(String::new(), |body, line| {
-        body + &String::from_utf8_lossy(line) + "\n"
-    });
+    // Clients built on OpenSSL need lines. strongSwan, which names no agent, takes a line break for a digit.
+    let body = if asked.contains_key(header::USER_AGENT) {
+        let lines = digits.as_bytes().chunks(LINE);
+        lines.fold(String::new(), |body, line| {
+            body + &String::from_utf8_lossy(line) + "\n"
+        })
+    } else {
+        digits
+    };
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static(kind)),
         (
@@ -128,36 +136,20 @@ fn bundle(certificates: &[CertificateDer<'_>], kind: &'static str) -> Response {
     (headers, body).into_response()
 }
 
-/// A refusal in the words of EST: a status and a line of text.
-struct Refusal(StatusCode, String);
-
-impl Refusal {
-    fn bad(detail: impl Into<String>) -> Self {
-        Self(StatusCode::BAD_REQUEST, detail.into())
-    }
+fn bad(detail: String) -> Problem {
+    Problem::new(Kind::InvalidRequest).with_detail(detail)
 }
 
-impl From<Problem> for Refusal {
-    fn from(problem: Problem) -> Self {
-        let errors = problem.errors.into_iter().map(|error| error.detail);
-        let detail = problem.detail.into_iter().chain(errors).next();
-        let detail = detail.unwrap_or_else(|| problem.kind.title().to_owned());
-        Self(problem.kind.status(), detail)
+/// Puts a refusal into the words of EST: a status and a line of text.
+pub(in crate::api) async fn in_plain_text(mut response: Response) -> Response {
+    let Some(problem) = response.extensions_mut().remove::<Problem>() else {
+        return response;
+    };
+    let (mut head, _) = response.into_parts();
+    head.headers.remove(header::CONTENT_LENGTH);
+    if problem.kind == Kind::Unauthorized {
+        let how = HeaderValue::from_static(r#"Basic realm="est""#);
+        head.headers.insert(header::WWW_AUTHENTICATE, how);
     }
-}
-
-impl IntoResponse for Refusal {
-    fn into_response(self) -> Response {
-        let Self(status, detail) = self;
-        let mut response = (status, format!("{detail}\n")).into_response();
-        let headers = response.headers_mut();
-        if status == Kind::Unauthorized.status() {
-            let how = HeaderValue::from_static(r#"Basic realm="est""#);
-            drop(headers.insert(header::WWW_AUTHENTICATE, how));
-        }
-        if status == StatusCode::SERVICE_UNAVAILABLE {
-            drop(headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1")));
-        }
-        response
-    }
+    (head, format!("{}\n", Declined::from(problem).why)).into_response()
 }

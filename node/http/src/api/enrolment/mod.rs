@@ -6,12 +6,13 @@ mod again;
 pub(super) mod assign;
 pub(super) mod claim;
 pub(super) mod est;
+pub(super) mod log;
 pub(super) mod register;
 pub(super) mod trial;
+pub(super) mod visit;
 
 use std::{sync::Arc, time::Duration};
 
-use axum::Extension;
 use bytes::Bytes;
 use futures_util::future::Either;
 use rustls::pki_types::CertificateDer;
@@ -27,13 +28,12 @@ use umbel_core::{
 use umbel_pki::{RequestError, SigningRequest};
 
 use self::again::{before, own_key};
-use super::{Context, devices};
+use super::devices;
 use crate::{
     enrolment::{Certificate, Enrolment, Fresh, Order, Unsigned, Waiting},
-    guard::{Asker, Scope},
+    guard::Scope,
     port::Backend,
     problem::{Kind, Problem},
-    serve::Peer,
 };
 
 /// How often a write begins anew after somebody else was faster.
@@ -88,37 +88,9 @@ pub(super) fn signers(backend: &dyn Backend) -> Result<&dyn Enrolment, Problem> 
     signers.ok_or_else(|| Problem::new(Kind::NotFound).with_detail("this node signs nothing"))
 }
 
-/// What whoever asks has shown. Nobody reaches here with a wrong token or session.
-fn proof(
-    context: &Context,
-    asker: &Asker,
-    peer: Option<&Extension<Peer>>,
-    scope: Scope,
-) -> Result<Proof, Problem> {
-    if let Some(device) = asker.device() {
-        let shown = peer.and_then(|Extension(peer)| peer.certificates.first());
-        return Ok(Proof::Own(device.clone(), shown.cloned()));
-    }
-    if !scope.is_empty() {
-        return Ok(Proof::Person(scope));
-    }
-    let chain = peer.map(|Extension(peer)| &*peer.certificates);
-    let chain = chain.unwrap_or_default();
-    if !chain.is_empty() && signers(context.backend.as_ref())?.is_bootstrap(chain) {
-        return Ok(Proof::Bootstrap(chain.first().cloned()));
-    }
-    let detail = if chain.is_empty() {
-        "show a client certificate: that of the device, or one for bootstrap; or send a token"
-    } else {
-        "the client certificate is neither a device's nor one for bootstrap, or is not good any more"
-    };
-    Err(Problem::new(Kind::Unauthorized).with_detail(detail))
-}
-
 /// The key that a device proved to have in its handshake, for one that sends no request.
-fn key_of(proof: &Proof, peer: Option<&Extension<Peer>>) -> Result<SigningRequest, Problem> {
-    let leaf = peer.and_then(|Extension(peer)| peer.certificates.first());
-    if let (Proof::Own(..) | Proof::Bootstrap(_), Some(leaf)) = (proof, leaf) {
+fn key_of(proof: &Proof) -> Result<SigningRequest, Problem> {
+    if let Proof::Own(_, Some(leaf)) | Proof::Bootstrap(Some(leaf)) = proof {
         return SigningRequest::of_certificate(leaf).map_err(|error| wrong_request(&error));
     }
     let detail = "must be there: a certificate signing request (PKCS #10, PEM)";
@@ -141,21 +113,13 @@ async fn enrol(backend: &Arc<dyn Backend>, proof: &Proof, wish: Wish) -> Result<
     for _ in 0..ATTEMPTS {
         let current = backend.device(&device).await?;
         let before = before(signers, proof, (&device, current.as_ref()), &paper).await?;
-        let facts = Facts {
-            record: current.as_ref().map(|current| current.record.as_ref()),
-            admission: signers.admission(),
-            is_fresh: signers.fresh().has(&device),
-            is_its_own: before.is_repeat,
-        };
-        let patch = provisioning::enrol(proof.of_core(), &device, &said, facts)?;
-        let now = current.as_ref().map(|now| now.record.attributes.clone());
-        let now = now.unwrap_or_default();
-        if let Ok(next) = now.patched(&patch) {
-            devices::admitted(backend.as_ref(), &now, &next)?;
-            if let Proof::Person(scope) = proof {
-                scope.keeps(&device, current.as_ref(), &next)?;
-            }
-        }
+        let patch = decide(
+            backend.as_ref(),
+            proof,
+            (&device, current.as_ref()),
+            &said,
+            before.is_repeat,
+        )?;
         let signed = match &paper {
             Paper::New { request, authority } => {
                 let site = current.as_ref().map(|now| &now.record.attributes);
@@ -195,6 +159,39 @@ async fn enrol(backend: &Arc<dyn Backend>, proof: &Proof, wish: Wish) -> Result<
         }
     }
     Err(devices::outrun())
+}
+
+/// Whether a device gets a certificate, and the patch of its record. Nothing is changed.
+fn decide(
+    backend: &dyn Backend,
+    proof: &Proof,
+    (device, current): (&DeviceId, Option<&DeviceView>),
+    said: &Said,
+    is_its_own: bool,
+) -> Result<Bytes, Problem> {
+    let signers = signers(backend)?;
+    let facts = Facts {
+        record: current.map(|current| current.record.as_ref()),
+        admission: signers.admission(),
+        is_fresh: signers.fresh().has(device),
+        is_its_own,
+    };
+    let patch = provisioning::enrol(proof.of_core(), device, said, facts)?;
+    let now = current
+        .map(|now| now.record.attributes.clone())
+        .unwrap_or_default();
+    let next = now
+        .patched(&patch)
+        .map_err(|why| EditError::Invalid(why.to_string()))?;
+    devices::admitted(backend, &now, &next)?;
+    if let Proof::Person(scope) = proof {
+        // What is said of a device that is there must not be what brings it into reach.
+        if current.is_some() {
+            scope.keeps(device, current, &now)?;
+        }
+        scope.keeps(device, current, &next)?;
+    }
+    Ok(patch)
 }
 
 /// Says this of a device, unless it has changed since it was looked at.

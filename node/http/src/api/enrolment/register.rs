@@ -1,8 +1,7 @@
 //! `POST /api/v1/devices/register`: a device says who it is and gets its certificate, its configuration, and where to go.
 
 use axum::{
-    Extension, Json,
-    extract::State,
+    Json,
     http::{HeaderMap, StatusCode, header},
     response::{IntoResponse, Response},
 };
@@ -16,18 +15,16 @@ use umbel_core::{
     json::Json as Exact,
     provisioning::Said,
 };
-use umbel_pki::{Bearer, SigningRequest, pem};
+use umbel_pki::{SigningRequest, pem};
 use utoipa::ToSchema;
 
-use super::{Enrolled, Paper, Proof, Wish, enrol, key_of, proof, signers, wrong_request};
+use super::{Enrolled, Paper, Wish, enrol, key_of, signers, visit::Visit, wrong_request};
 use crate::{
     api::{Context, body, configurations, devices, docs::OnChange, shadows},
-    audit::About,
     edge::without_port,
-    guard::{Asker, Principal, Scope},
+    guard::Scope,
     model::Registration,
     problem::Problem,
-    serve::Peer,
     time::Moment,
 };
 
@@ -119,20 +116,30 @@ pub(crate) struct Endpoints {
     )
 )]
 pub(in crate::api) async fn register(
-    State(context): State<Context>,
-    Extension(asker): Extension<Asker>,
-    peer: Option<Extension<Peer>>,
+    mut visit: Visit,
+    scope: Scope,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Response {
+    let outcome = provision(&mut visit, scope, headers, body).await;
+    visit.end(outcome)
+}
+
+async fn provision(
+    visit: &mut Visit,
     scope: Scope,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let proof = proof(&context, &asker, peer.as_ref(), scope)?;
+    let proof = visit.proof(scope)?;
+    let context = &visit.context;
     let newcomer: Newcomer = body::shape(&headers, &body)?;
     let device = DeviceId::parse(&newcomer.device_id)
         .map_err(|error| Problem::invalid("#/device_id", "invalid", error.to_string()))?;
+    visit.device = Some(device.clone());
     let request = match &newcomer.csr {
         Some(csr) => SigningRequest::read(csr.as_bytes()).map_err(|error| wrong_request(&error))?,
-        None => key_of(&proof, peer.as_ref())?,
+        None => key_of(&proof)?,
     };
     let wish = Wish {
         device: device.clone(),
@@ -147,7 +154,7 @@ pub(in crate::api) async fn register(
         certificate,
         is_renewal,
     } = enrol(&context.backend, &proof, wish).await?;
-    report(&context, &device, &body).await?;
+    report(context, &device, &body).await?;
     let config = configurations::first(context.backend.as_ref(), &device).await;
     let signers = signers(context.backend.as_ref())?;
     let trusted: String = signers.authorities().iter().map(pem).collect();
@@ -180,27 +187,7 @@ pub(in crate::api) async fn register(
     } else {
         StatusCode::CREATED
     };
-    let mut response = (
-        status,
-        Extension(About(device)),
-        [(header::LOCATION, path)],
-        Json(answer),
-    )
-        .into_response();
-    // The audit log names the certificate that let the device in.
-    if matches!(proof, Proof::Bootstrap(_))
-        && let Some(who) = bearer(peer.as_ref())
-    {
-        response.extensions_mut().insert(who);
-    }
-    Ok(response)
-}
-
-/// Whoever came with a certificate that opens nothing but this.
-fn bearer(peer: Option<&Extension<Peer>>) -> Option<Principal> {
-    let Extension(peer) = peer?;
-    let bearer = Bearer::of(peer.certificates.first()?).ok()?;
-    Some(Principal::with_certificate(&bearer.common_name))
+    Ok((status, [(header::LOCATION, path)], Json(answer)).into_response())
 }
 
 /// What a device says of itself, as people would.

@@ -12,15 +12,16 @@ use umbel_core::{
     access::{Area, Verb},
     catalog::{Kind as Resource, Name, Template},
     certificate::CertificateId,
-    provisioning::{self, Described, Facts, Proof, Said},
+    provisioning::{Described, Said},
 };
+use umbel_pki::{certificate_id, template_parameters};
 use utoipa::ToSchema;
 
-use super::{claim::Declined, signers};
+use super::{Proof, claim::Declined, decide, signers};
 use crate::{
     api::{Context, body, docs::OnChange, input::Segments},
     audit::Change,
-    enrolment::Enrolment,
+    enrolment::{Door, Enrolment},
     guard::{Asker, Scope},
     policies::names,
     problem::{Kind, Problem},
@@ -42,7 +43,7 @@ pub(crate) struct Attempt {
     /// What it sends of itself.
     #[schema(required = false, example = json!({ "SerialNumber": "1" }))]
     parameters: BTreeMap<String, String>,
-    /// The certificate for bootstrap that it comes with, as PEM; what follows it is its authority's.
+    /// The certificate that it comes with, for bootstrap or of its maker, as PEM; what follows it is its authority's.
     #[schema(required = false)]
     certificate: Option<String>,
 }
@@ -126,14 +127,29 @@ pub(in crate::api) async fn attempt(
     let signers = signers(context.backend.as_ref())?;
     // The right to the route is one to templates.
     let scope = Scope(asker.principal.rights.reach(Area::Devices, Verb::Read));
-    let mut refusals = closed(&template, &name);
-    refusals.extend(shown(signers, &name, attempt.certificate.as_deref())?);
-    refusals.extend(unasked(signers, &template));
-    // Which certificate it will be is not known yet.
-    let certificate = CertificateId::new([0; 32]).to_string();
-    let device = match template.claimed(&certificate, attempt.parameters) {
+    let chain = attempt
+        .certificate
+        .as_deref()
+        .map(chain)
+        .transpose()?
+        .unwrap_or_default();
+    let judged = chain
+        .first()
+        .map(|_| signers.try_proof(&chain, &name))
+        .transpose();
+    let is_first_connect = judged == Ok(Some(Door::FirstConnect));
+    let mut refusals = Vec::from_iter(closed(&template, &name, is_first_connect));
+    refusals.extend(judged.err().map(|why| Hindrance::new("AccessDenied", why)));
+    let (certificate, parameters) = if let Some(leaf) = chain.first().filter(|_| is_first_connect) {
+        (certificate_id(leaf), template_parameters(leaf))
+    } else {
+        refusals.extend(unasked(signers, &template));
+        // Which certificate it will be is not known yet.
+        (CertificateId::new([0; 32]), attempt.parameters)
+    };
+    let device = match template.claimed(&certificate.to_string(), parameters) {
         Ok(described) => {
-            let (device, refusal) = outlook(&context, signers, &scope, described).await?;
+            let (device, refusal) = outlook(&context, &scope, described).await?;
             refusals.extend(refusal);
             Some(device)
         },
@@ -146,7 +162,7 @@ pub(in crate::api) async fn attempt(
         allowed: refusals.is_empty(),
         refusals,
         device,
-        hook: template.hook,
+        hook: template.hook.filter(|_| !is_first_connect),
     };
     Ok((Extension(Change::Nothing), Json(tried)))
 }
@@ -158,32 +174,25 @@ impl Hindrance {
     }
 }
 
-/// Whether devices may ask by a template at all.
-fn closed(template: &Template, name: &Name) -> Vec<Hindrance> {
-    let why = if template.is_for_claims() {
-        return Vec::new();
-    } else if template.is_for_first_connect {
-        format!("the template `{name}` is for devices that connect with a certificate of their own")
-    } else {
+/// Whether devices may come by a template at all.
+fn closed(template: &Template, name: &Name, is_first_connect: bool) -> Option<Hindrance> {
+    let why = if !template.is_enabled {
         format!("the template `{name}` is not enabled: say `enabled: true`")
+    } else if template.is_for_first_connect && !is_first_connect {
+        format!(
+            "the template `{name}` is for devices that connect with a certificate of their maker: try it with one"
+        )
+    } else {
+        return None;
     };
-    vec![Hindrance::new("ResourceNotFound", why)]
+    Some(Hindrance::new("ResourceNotFound", why))
 }
 
-/// Whether a certificate for bootstrap would be let in.
-fn shown(
-    signers: &dyn Enrolment,
-    template: &Name,
-    pem: Option<&str>,
-) -> Result<Option<Hindrance>, Problem> {
-    let Some(pem) = pem else { return Ok(None) };
+fn chain(pem: &str) -> Result<Vec<CertificateDer<'static>>, Problem> {
     let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
-    let chain = chain.ok_or_else(|| {
-        Problem::invalid("#/certificate", "invalid", "must be a certificate as PEM")
-    })?;
-    let judged = signers.judge_claim(&chain, template).err();
-    Ok(judged.map(|why| Hindrance::new("AccessDenied", why)))
+    chain
+        .ok_or_else(|| Problem::invalid("#/certificate", "invalid", "must be a certificate as PEM"))
 }
 
 /// Whether the hook of a template is somebody whom this node can ask.
@@ -196,7 +205,6 @@ fn unasked(signers: &dyn Enrolment, template: &Template) -> Option<Hindrance> {
 /// What a device would be, and why it would not.
 async fn outlook(
     context: &Context,
-    signers: &dyn Enrolment,
     scope: &Scope,
     described: Described,
 ) -> Result<(Outlook, Option<Hindrance>), Problem> {
@@ -206,26 +214,22 @@ async fn outlook(
         let detail = "your rights are for other devices than the one that this would be";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
-    let facts = Facts {
-        record: current.as_ref().map(|current| current.record.as_ref()),
-        admission: signers.admission(),
-        is_fresh: signers.fresh().has(&thing.name),
-        is_its_own: false,
-    };
-    let decided = provisioning::enrol(Proof::Claim, &thing.name, &Said::from(&thing), facts);
+    let (device, said) = ((&thing.name, current.as_ref()), Said::from(&thing));
+    let decided = decide(
+        context.backend.as_ref(),
+        &Proof::Bootstrap(None),
+        device,
+        &said,
+        false,
+    );
     let (changes, refusal) = match decided {
         Ok(patch) => {
             let patch = String::from_utf8(patch.to_vec()).unwrap_or_default();
             (RawValue::from_string(patch).ok(), None)
         },
         Err(why) => {
-            let declined = Declined::from(Problem::from(why));
-            let code = match declined.status {
-                403 => "AccessDenied",
-                409 => "ResourceConflict",
-                _ => "InvalidParameters",
-            };
-            (None, Some(Hindrance::new(code, declined.why)))
+            let declined = Declined::from(why);
+            (None, Some(Hindrance::new(declined.code(), declined.why)))
         },
     };
     let outlook = Outlook {

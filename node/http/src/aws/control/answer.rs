@@ -1,7 +1,5 @@
 //! Reading what clients send, and answering as they expect.
 
-use std::ops::RangeInclusive;
-
 use axum::{
     Json,
     response::{IntoResponse, Response},
@@ -11,12 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use umbel_core::json::{self, JsonLimits};
 
-use super::super::{error::AwsError, input::Parameters};
-
-/// What AWS allows on a page.
-const PAGE: RangeInclusive<u64> = 1..=250;
-/// What is on one if nobody says how much: many scripts look at the first only.
-const PAGE_DEFAULT: u64 = 250;
+use super::super::error::AwsError;
 
 /// A body of a known shape; none at all is one without members. Members that nobody knows say nothing, as with AWS.
 pub(super) fn shape<T: DeserializeOwned + Default>(body: &Bytes) -> Result<T, AwsError> {
@@ -51,10 +44,4 @@ fn strip(value: &mut Value) {
         Value::Array(items) => items.iter_mut().for_each(strip),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {},
     }
-}
-
-/// How much is wanted on a page; some calls say `maxResults` and others `pageSize`.
-pub(super) fn limit(parameters: &Parameters, name: &str) -> Result<usize, AwsError> {
-    let limit = parameters.number(name, PAGE_DEFAULT, PAGE)?;
-    Ok(usize::try_from(limit).unwrap_or(usize::MAX))
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use axum::{
     Extension,
-    extract::State,
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
@@ -16,10 +15,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use umbel_core::{
     access::{Area, Verb},
-    catalog::{
-        Authority, Change, Conditions, Kind, Name, Newcomers, Outcome, Recipe, Rejected, Resource,
-        Verb as Becomes,
-    },
+    catalog::{Authority, Kind, Name, Newcomers, Recipe, Resource, Verb as Becomes},
     certificate::{CertificateId, Filter, Status},
     time::Timestamp,
 };
@@ -30,13 +26,13 @@ use super::{
         error::{AwsError, Exception},
         input::{Parameters, Segment},
     },
-    Plane,
-    answer::{answer, both, limit, shape},
-    asker::Asker,
+    answer::{answer, both, shape},
+    call::Call,
     certificates::{self, refused as certificate_refused},
-    names::arn,
+    defined::{AUTHORITIES, TEMPLATES},
+    paging::Marked,
 };
-use crate::{audit, catalog::Refused};
+use crate::audit;
 
 /// An authority of the catalog.
 struct Known {
@@ -56,23 +52,17 @@ impl Known {
         }
     }
 
-    /// When it came into the catalog, as far as older revisions are kept.
-    fn made_at(&self, plane: &Plane) -> Timestamp {
-        let catalog = plane.backend.catalog();
-        let older = catalog.older(Kind::Authority, &self.name).ok().flatten();
-        let first = older.and_then(|older| older.last().map(|first| first.changed_at));
-        first.map_or(self.resource.changed_at, |first| {
-            first.min(self.resource.changed_at)
-        })
+    fn made_at(&self, call: &Call) -> Timestamp {
+        AUTHORITIES.made_at(call, &self.name, &self.resource)
     }
 
-    fn shown(&self, plane: &Plane, region: &str) -> Value {
+    fn shown(&self, call: &Call) -> Value {
         let id = self.id.to_string();
         json!({
-            "certificateArn": arn(region, "cacert", &id),
+            "certificateArn": call.arn("cacert", &id),
             "certificateId": id,
             "status": self.status(),
-            "creationDate": self.made_at(plane).seconds(),
+            "creationDate": self.made_at(call).seconds(),
         })
     }
 }
@@ -91,17 +81,14 @@ pub(super) type Members = Map<String, Value>;
 
 impl Registration {
     /// The members of an authority that say the same.
-    pub(super) fn said(self, plane: &Plane) -> Result<Members, AwsError> {
+    pub(super) fn said(self, call: &Call) -> Result<Members, AwsError> {
         let template = match (self.template_name, self.template_body) {
             (Some(_), Some(_)) => {
                 let why = "registrationConfig has either templateName or templateBody";
                 return Err(AwsError::invalid(why));
             },
-            (Some(name), None) if !has_template(plane, &name) => {
-                let why = format!("Provisioning template {name} does not exist");
-                return Err(AwsError::not_found(why));
-            },
-            (name, body) => name.or(body),
+            (Some(name), None) => Some(TEMPLATES.known(call, &name)?.0.into()),
+            (None, body) => body,
         };
         let said = [("template", template), ("role_arn", self.role_arn)];
         let said = said.into_iter();
@@ -110,36 +97,23 @@ impl Registration {
     }
 }
 
-fn has_template(plane: &Plane, name: &str) -> bool {
-    let (name, mut is_there) = (Name::parse(name), false);
-    plane.backend.catalog().read(&mut |catalog| {
-        let found = name.as_ref().ok();
-        is_there = found.is_some_and(|name| catalog.get(Kind::Template, name).is_some());
-    });
-    is_there
-}
-
 /// `GetRegistrationCode`.
-pub(super) async fn code(State(plane): State<Plane>, asker: Asker) -> Result<Response, AwsError> {
-    whole(&asker, Verb::Write)?;
-    let code = registration_code(&plane).await?;
+pub(super) async fn code(call: Call) -> Result<Response, AwsError> {
+    whole(&call, Verb::Write)?;
+    let code = registration_code(&call).await?;
     Ok(answer(json!({ "registrationCode": code })))
 }
 
 /// `DeleteRegistrationCode`. The code is the cluster's, and stays.
-pub(super) async fn keep_code(asker: Asker) -> Result<Response, AwsError> {
-    whole(&asker, Verb::Write)?;
+pub(super) async fn keep_code(call: Call) -> Result<Response, AwsError> {
+    whole(&call, Verb::Write)?;
     Ok((Extension(audit::Change::Nothing), answer(json!({}))).into_response())
 }
 
 /// `DescribeCACertificate`.
-pub(super) async fn describe(
-    State(plane): State<Plane>,
-    asker: Asker,
-    Segment(id): Segment,
-) -> Result<Response, AwsError> {
-    whole(&asker, Verb::Read)?;
-    let one = known(&plane, &id)?;
+pub(super) async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
+    whole(&call, Verb::Read)?;
+    let one = known(&call, &id)?;
     let said: Value = serde_json::from_str(&one.resource.spec).unwrap_or_default();
     let is_sni_only = said.get("sni_only") == Some(&Value::Bool(true));
     let first = &one.authority.first_connect;
@@ -163,64 +137,44 @@ pub(super) async fn describe(
         "certificateMode": if is_sni_only { "SNI_ONLY" } else { "DEFAULT" },
         "validity": validity,
     });
-    let shown = both(one.shown(&plane, &asker.region), more);
+    let shown = both(one.shown(&call), more);
     Ok(answer(
         json!({ "certificateDescription": shown, "registrationConfig": registration }),
     ))
 }
 
-/// `ListCACertificates`, in the order of their ids.
-pub(super) async fn list(
-    State(plane): State<Plane>,
-    asker: Asker,
-    parameters: Parameters,
-) -> Result<Response, AwsError> {
-    whole(&asker, Verb::Read)?;
-    let limit = limit(&parameters, "pageSize")?;
-    let after = parameters.get("marker").filter(|marker| !marker.is_empty());
-    let after = after.map(str::parse::<CertificateId>).transpose();
-    let after = after.map_err(|_foreign| AwsError::invalid("Invalid marker"))?;
+/// `ListCACertificates`.
+pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
+    whole(&call, Verb::Read)?;
+    let marked = Marked::read(&parameters)?;
     let wanted = parameters.get("templateName");
-    let mut all = all(&plane);
+    let mut all = all(&call);
     all.retain(|one| {
         let recipe = &one.authority.first_connect.recipe;
         let named = match recipe {
             Some(Recipe::Named(name)) => Some(name.as_str()),
             Some(Recipe::Document(_)) | None => None,
         };
-        after.is_none_or(|after| one.id > after) && (wanted.is_none() || wanted == named)
+        wanted.is_none() || wanted == named
     });
-    all.sort_by_key(|one| one.id);
-    let is_more = all.len() > limit;
-    all.truncate(limit);
-    let next = all
-        .last()
-        .filter(|_| is_more)
-        .map(|last| last.id.to_string());
-    let shown = all.iter().map(|one| one.shown(&plane, &asker.region));
+    let (all, next) = marked.page(all, |one| one.id, |one| one.made_at(&call));
+    let shown = all.iter().map(|one| one.shown(&call));
     let shown: Vec<_> = shown.collect();
     Ok(answer(json!({ "certificates": shown, "nextMarker": next })))
 }
 
-/// `ListCertificatesByCA`, in the order of their ids.
+/// `ListCertificatesByCA`.
 pub(super) async fn signed(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Read, Area::Certificates)?;
+    let scope = call.may(Verb::Read, Area::Certificates)?;
     let filter = Filter {
         issuer: Some(id_of(&id)?),
         ..Filter::default()
     };
-    let names = ("pageSize", "marker");
-    let page = certificates::page(&plane, &scope, &parameters, names, filter);
-    let (found, next) = page.await?;
-    let shown = found.iter();
-    let shown = shown.map(|one| certificates::shown(one, &asker.region));
-    let shown: Vec<_> = shown.collect();
-    Ok(answer(json!({ "certificates": shown, "nextMarker": next })))
+    certificates::listed(&call, &scope, &parameters, filter).await
 }
 
 /// What `UpdateCACertificate` says beside its parameters.
@@ -233,19 +187,15 @@ struct Update {
 
 /// `UpdateCACertificate`. Whoever is on record goes on, whatever becomes of the authority.
 pub(super) async fn update(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(id): Segment,
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    whole(&asker, Verb::Write)?;
-    let one = known(&plane, &id)?;
+    whole(&call, Verb::Write)?;
+    let one = known(&call, &id)?;
     let update: Update = shape(&body)?;
-    let mut patch = update
-        .registration_config
-        .unwrap_or_default()
-        .said(&plane)?;
+    let mut patch = update.registration_config.unwrap_or_default().said(&call)?;
     let mut say = |member: &str, value| drop(patch.insert(member.to_owned(), value));
     match parameters.get("newStatus") {
         None => {},
@@ -269,33 +219,31 @@ pub(super) async fn update(
     }
     only_registered(&one)?;
     let verb = Becomes::Merge(Value::Object(patch).to_string());
-    change(&plane, &asker, one.name, verb).await?;
+    AUTHORITIES.change(&call, &one.name, verb, None).await?;
     Ok(answer(json!({})))
 }
 
 /// `DeleteCACertificate`. With it all that it signed is worth nothing here, so none of that may be active any more.
-pub(super) async fn delete(
-    State(plane): State<Plane>,
-    asker: Asker,
-    Segment(id): Segment,
-) -> Result<Response, AwsError> {
-    whole(&asker, Verb::Delete)?;
-    let one = known(&plane, &id)?;
+pub(super) async fn delete(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
+    whole(&call, Verb::Delete)?;
+    let one = known(&call, &id)?;
     only_registered(&one)?;
     let state = |why: &str| Err(AwsError::new(Exception::CertificateState, why));
     if !one.authority.first_connect.is_inactive {
         return state("The CA certificate is active: make it INACTIVE before you delete it");
     }
-    if has_active(&plane, one.id).await? {
+    if has_active(&call, one.id).await? {
         return state(
             "Active certificates of devices are signed by this CA, and no device could connect with them any more: make them INACTIVE before you delete it",
         );
     }
-    change(&plane, &asker, one.name, Becomes::Delete).await?;
+    AUTHORITIES
+        .change(&call, &one.name, Becomes::Delete, None)
+        .await?;
     Ok(answer(json!({})))
 }
 
-async fn has_active(plane: &Plane, issuer: CertificateId) -> Result<bool, AwsError> {
+async fn has_active(call: &Call, issuer: CertificateId) -> Result<bool, AwsError> {
     let filter = Filter {
         issuer: Some(issuer),
         statuses: vec![Status::Active],
@@ -303,7 +251,7 @@ async fn has_active(plane: &Plane, issuer: CertificateId) -> Result<bool, AwsErr
     };
     let mut after = None;
     loop {
-        let page = plane.backend.certificates().list(filter.clone(), after, 1);
+        let page = call.backend.certificates().list(filter.clone(), after, 1);
         let page = page.await.map_err(certificate_refused)?;
         if !page.certificates.is_empty() {
             return Ok(true);
@@ -328,30 +276,24 @@ fn only_registered(one: &Known) -> Result<(), AwsError> {
 }
 
 /// What whoever brings an authority has it sign.
-pub(super) async fn registration_code(plane: &Plane) -> Result<String, AwsError> {
-    let signers = plane.backend.enrolment();
+pub(super) async fn registration_code(call: &Call) -> Result<String, AwsError> {
+    let signers = call.backend.enrolment();
     let signers = signers.ok_or_else(|| AwsError::invalid("this node signs nothing"))?;
     let code = signers.registration_code().await;
     code.map_err(|error| AwsError::new(Exception::ServiceUnavailable, error.to_string()))
 }
 
 /// Authorities are for those whose rights are for all devices.
-pub(super) fn whole(asker: &Asker, verb: Verb) -> Result<(), AwsError> {
-    if asker.may(verb, Area::Catalog(Kind::Authority))?.is_whole() {
+pub(super) fn whole(call: &Call, verb: Verb) -> Result<(), AwsError> {
+    if call.may(verb, Area::Catalog(Kind::Authority))?.is_whole() {
         return Ok(());
     }
     let why = "your rights are for some devices, and an authority may sign any";
     Err(AwsError::new(Exception::Forbidden, why))
 }
 
-fn all(plane: &Plane) -> Vec<Known> {
-    let mut all = Vec::new();
-    plane.backend.catalog().read(&mut |catalog| {
-        let found = catalog.list(Kind::Authority, None);
-        all = found
-            .map(|(name, resource)| (name.clone(), Arc::clone(resource)))
-            .collect();
-    });
+fn all(call: &Call) -> Vec<Known> {
+    let all = AUTHORITIES.all(call);
     let read = |(name, resource): (Name, Arc<Resource>)| {
         let authority = Authority::of(&resource)?;
         let certificate = CertificateDer::from_pem_slice(authority.certificate.as_bytes()).ok()?;
@@ -366,13 +308,13 @@ fn all(plane: &Plane) -> Vec<Known> {
     all.into_iter().filter_map(read).collect()
 }
 
-pub(super) fn is_known(plane: &Plane, id: CertificateId) -> bool {
-    all(plane).iter().any(|one| one.id == id)
+pub(super) fn is_known(call: &Call, id: CertificateId) -> bool {
+    all(call).iter().any(|one| one.id == id)
 }
 
-fn known(plane: &Plane, id: &str) -> Result<Known, AwsError> {
+fn known(call: &Call, id: &str) -> Result<Known, AwsError> {
     let wanted = id_of(id)?;
-    let found = all(plane).into_iter().find(|one| one.id == wanted);
+    let found = all(call).into_iter().find(|one| one.id == wanted);
     found.ok_or_else(|| AwsError::not_found(format!("CA certificate {id} does not exist")))
 }
 
@@ -381,45 +323,4 @@ fn id_of(id: &str) -> Result<CertificateId, AwsError> {
     read.map_err(|why: umbel_core::certificate::CertificateIdError| {
         AwsError::invalid(why.to_string())
     })
-}
-
-/// Has the catalog say this of an authority.
-pub(super) async fn change(
-    plane: &Plane,
-    asker: &Asker,
-    name: Name,
-    verb: Becomes,
-) -> Result<Outcome, AwsError> {
-    let catalog = plane.backend.catalog();
-    let change = Change {
-        kind: Kind::Authority,
-        name,
-        verb,
-        conditions: Conditions::default(),
-        by: asker.principal.name.as_ref().to_owned(),
-    };
-    let prepared = catalog.prepare(change).await.map_err(refused)?;
-    catalog.change(prepared.change).await.map_err(refused)
-}
-
-fn refused(refused: Refused) -> AwsError {
-    let why = refused.to_string();
-    let exception = match refused {
-        Refused::Rejected(rejected) => match rejected {
-            Rejected::NotFound(..) => Exception::ResourceNotFound,
-            Rejected::Exists(..) => Exception::ResourceAlreadyExists,
-            Rejected::InUse { .. } => Exception::DeleteConflict,
-            Rejected::Condition { .. }
-            | Rejected::Invalid(_)
-            | Rejected::TooLarge { .. }
-            | Rejected::Full { .. }
-            | Rejected::State(_)
-            | Rejected::TooOld { .. } => Exception::InvalidRequest,
-        },
-        Refused::NoQuorum | Refused::StorageFull | Refused::Busy(_) => {
-            Exception::ServiceUnavailable
-        },
-        Refused::Unknown | Refused::Internal(_) => Exception::InternalFailure,
-    };
-    AwsError::new(exception, why)
 }

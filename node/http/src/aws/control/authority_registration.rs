@@ -1,7 +1,6 @@
 //! `RegisterCACertificate`: an authority of somebody else, whose devices are registered from now on.
 
 use axum::{
-    extract::State,
     http::{HeaderValue, header},
     response::Response,
 };
@@ -20,11 +19,10 @@ use super::{
         error::{AwsError, Exception},
         input::Parameters,
     },
-    Plane,
     answer::{answer, both, shape},
-    asker::Asker,
-    authorities::{Registration, change, is_known, registration_code, whole},
-    names::arn,
+    authorities::{Registration, is_known, registration_code, whole},
+    call::Call,
+    defined::AUTHORITIES,
 };
 
 /// What `RegisterCACertificate` says.
@@ -39,38 +37,34 @@ struct Brought {
 
 /// `RegisterCACertificate`. In the catalog it is called as its certificate is.
 pub(super) async fn register(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    whole(&asker, Verb::Write)?;
+    whole(&call, Verb::Write)?;
     let brought: Brought = shape(&body)?;
     let pem = brought.ca_certificate;
     let unfit = |why: String| {
         let why = format!("caCertificate: {why}");
         AwsError::new(Exception::CertificateValidation, why)
     };
-    let now = plane.backend.now();
+    let now = call.backend.now();
     check_authority(&pem, now).map_err(|why| unfit(why.to_string()))?;
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes());
     let certificate = certificate.map_err(|_foreign| unfit("it cannot be read".to_owned()))?;
     let id = certificate_id(&certificate);
-    let (name, arn) = (
-        id.to_string(),
-        arn(&asker.region, "cacert", &id.to_string()),
-    );
-    let is_trusted = plane.backend.enrolment().is_some_and(|signers| {
+    let (name, arn) = (id.to_string(), call.arn("cacert", &id.to_string()));
+    let is_trusted = call.backend.enrolment().is_some_and(|signers| {
         let trusted = signers.authorities();
         trusted.contains(&certificate)
     });
-    if is_trusted || is_known(&plane, id) {
+    if is_trusted || is_known(&call, id) {
         let why = "The CA certificate is already registered";
         return Err(AwsError::exists(why, name, arn));
     }
     let is_sni_only = is_sni_only(brought.certificate_mode.as_deref())?;
     let proof = brought.verification_certificate;
-    check_proof(&plane, &certificate, proof.as_deref(), is_sni_only).await?;
+    check_proof(&call, &certificate, proof.as_deref(), is_sni_only).await?;
     let registers = parameters.flag("allowAutoRegistration")?;
     let registration = brought.registration_config.unwrap_or_default();
     let said = json!({
@@ -80,9 +74,11 @@ pub(super) async fn register(
         "sni_only": is_sni_only,
         "description": Some(subject(&certificate)).filter(|name| !name.trim().is_empty()),
     });
-    let spec = both(Value::Object(registration.said(&plane)?), said).to_string();
+    let spec = both(Value::Object(registration.said(&call)?), said).to_string();
     let called = Name::parse(&name).map_err(|error| AwsError::invalid(error.to_string()))?;
-    change(&plane, &asker, called, Becomes::Create(spec)).await?;
+    AUTHORITIES
+        .change(&call, &called, Becomes::Create(spec), None)
+        .await?;
     let mut made = answer(json!({ "certificateArn": arn, "certificateId": name }));
     // The audit log finds what was made by it.
     if let Ok(place) = HeaderValue::try_from(format!("/cacertificate/{name}")) {
@@ -104,13 +100,13 @@ fn is_sni_only(mode: Option<&str>) -> Result<bool, AwsError> {
 
 /// In the mode `SNI_ONLY` nobody has to show that they have the key of an authority.
 async fn check_proof(
-    plane: &Plane,
+    call: &Call,
     authority: &CertificateDer<'_>,
     proof: Option<&str>,
     is_sni_only: bool,
 ) -> Result<(), AwsError> {
     let why = match (proof, is_sni_only) {
-        (Some(proof), false) => return verify(plane, authority, proof).await,
+        (Some(proof), false) => return verify(call, authority, proof).await,
         (None, true) => return Ok(()),
         (Some(_), true) => "verificationCertificate must not be there in the mode SNI_ONLY",
         (None, false) => {
@@ -121,11 +117,7 @@ async fn check_proof(
 }
 
 /// Whether whoever brings an authority has its key.
-async fn verify(
-    plane: &Plane,
-    authority: &CertificateDer<'_>,
-    proof: &str,
-) -> Result<(), AwsError> {
+async fn verify(call: &Call, authority: &CertificateDer<'_>, proof: &str) -> Result<(), AwsError> {
     let wrong = |why: &str| {
         let why = format!("verificationCertificate: {why}");
         AwsError::new(Exception::RegistrationCodeValidation, why)
@@ -136,7 +128,7 @@ async fn verify(
     if !has_signed(authority, &proof) {
         return Err(wrong("the CA did not sign it"));
     }
-    if bearer.common_name != registration_code(plane).await? {
+    if bearer.common_name != registration_code(call).await? {
         let why = "its common name is not the registration code; `aws iot get-registration-code` tells that";
         return Err(wrong(why));
     }

@@ -5,7 +5,6 @@
 
 use axum::{
     Extension,
-    extract::State,
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
@@ -14,8 +13,9 @@ use serde_json::{Value, json};
 use umbel_actors::CertificateError;
 use umbel_core::{
     access::{Area, Verb},
-    certificate::{Certificate, CertificateId, Conflict, Filter, Status},
+    certificate::{ByAge, Certificate, CertificateId, Conflict, Filter, Status},
     json::{Json, Members},
+    time::Timestamp,
 };
 use umbel_pki::SigningRequest;
 
@@ -24,17 +24,14 @@ use super::{
         error::{AwsError, Exception},
         input::{Parameters, Segment},
     },
-    Plane,
-    answer::{answer, both, limit, shape},
-    asker::Asker,
+    answer::{answer, both, shape},
+    call::Call,
     names::arn,
+    paging::{self, Marked, marker},
+    templates::unsigned,
 };
 use crate::{
-    audit::Change,
-    certificates::Refused,
-    enrolment::{Made, Unsigned},
-    guard::Scope,
-    problem::Problem,
+    audit::Change, certificates::Refused, enrolment::Made, guard::Scope, problem::Problem,
 };
 
 /// By which door these certificates came.
@@ -44,11 +41,10 @@ const REQUEST_BYTES_MAX: usize = 4096;
 
 /// `CreateKeysAndCertificate`. The private key is told once and kept nowhere.
 pub(super) async fn create_with_keys(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    make(&plane, &asker, &parameters, None).await
+    make(&call, &parameters, None).await
 }
 
 /// What `CreateCertificateFromCsr` says.
@@ -60,8 +56,7 @@ struct Wanted {
 
 /// `CreateCertificateFromCsr`.
 pub(super) async fn create_from_request(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
@@ -77,16 +72,15 @@ pub(super) async fn create_from_request(
             "certificateSigningRequest cannot be signed: {error}"
         ))
     })?;
-    make(&plane, &asker, &parameters, Some(request)).await
+    make(&call, &parameters, Some(request)).await
 }
 
 async fn make(
-    plane: &Plane,
-    asker: &Asker,
+    call: &Call,
     parameters: &Parameters,
     request: Option<SigningRequest>,
 ) -> Result<Response, AwsError> {
-    if !asker.may(Verb::Write, Area::Certificates)?.is_whole() {
+    if !call.may(Verb::Write, Area::Certificates)?.is_whole() {
         let why = "your rights are for some devices, and a new certificate is nobody's yet";
         return Err(AwsError::new(Exception::Forbidden, why));
     }
@@ -95,22 +89,15 @@ async fn make(
     } else {
         Status::Inactive
     };
-    let signers = plane.backend.enrolment();
+    let signers = call.backend.enrolment();
     let signers = signers.ok_or_else(|| AwsError::invalid("this node signs nothing"))?;
     let made = signers.make(request, status, DOOR).await;
-    let Made { certificate, keys } = made.map_err(|error| match error {
-        Unsigned::Unwritten(refused) => refused.into(),
-        Unsigned::Failed(why) => {
-            tracing::warn!(%why, "no certificate was made");
-            AwsError::new(Exception::InternalFailure, why)
-        },
-        Unsigned::Nobody(_) | Unsigned::Unknown(_) => AwsError::invalid(error.to_string()),
-    })?;
+    let Made { certificate, keys } = made.map_err(unsigned)?;
     let change = Change::created(&said(&certificate));
     let id = certificate.id.to_string();
     let keys = keys.map(|keys| json!({ "PublicKey": keys.public, "PrivateKey": keys.private }));
     let made = answer(json!({
-        "certificateArn": arn(&asker.region, "cert", &id),
+        "certificateArn": call.arn("cert", &id),
         "certificateId": id,
         "certificatePem": certificate.pem,
         "keyPair": keys,
@@ -128,14 +115,13 @@ struct Brought {
 
 /// `RegisterCertificate` and `RegisterCertificateWithoutCA`: one that somebody else signed whom we trust.
 pub(super) async fn register(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Write, Area::Certificates)?;
+    let scope = call.may(Verb::Write, Area::Certificates)?;
     let brought: Brought = shape(&body)?;
-    let certificates = plane.backend.certificates();
+    let certificates = call.backend.certificates();
     let read = certificates.read(&brought.certificate_pem);
     let read = read.map_err(|refused| {
         AwsError::new(
@@ -153,12 +139,12 @@ pub(super) async fn register(
         None => Status::Inactive,
     };
     let id = read.id;
-    if !is_reached(&plane, &scope, &read).await {
+    if !is_reached(&call, &scope, &read).await {
         let why = "your rights are for some devices, and this is no certificate of them";
         return Err(AwsError::new(Exception::Forbidden, why));
     }
     let name = id.to_string();
-    let arn = arn(&asker.region, "cert", &name);
+    let arn = call.arn("cert", &name);
     if certificates.get(id).await.map_err(refused)?.is_some() {
         let why = "The certificate is already registered";
         return Err(AwsError::exists(why, name, arn));
@@ -175,13 +161,9 @@ pub(super) async fn register(
 }
 
 /// `DescribeCertificate`.
-pub(super) async fn describe(
-    State(plane): State<Plane>,
-    asker: Asker,
-    Segment(id): Segment,
-) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Read, Area::Certificates)?;
-    let one = known(&plane, &scope, &id).await?;
+pub(super) async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
+    let scope = call.may(Verb::Read, Area::Certificates)?;
+    let one = known(&call, &scope, &id).await?;
     let more = json!({
         "caCertificateId": one.issuer.map(|issuer| issuer.to_string()),
         "certificatePem": Some(&one.pem).filter(|pem| !pem.is_empty()),
@@ -190,42 +172,40 @@ pub(super) async fn describe(
         "certificateMode": "DEFAULT",
         "validity": { "notBefore": one.not_before.seconds(), "notAfter": one.not_after.seconds() },
     });
-    let shown = both(shown(&one, &asker.region), more);
+    let shown = both(shown(&one, &call.region), more);
     Ok(answer(json!({ "certificateDescription": shown })))
 }
 
-/// `ListCertificates`, in the order of their ids.
-pub(super) async fn list(
-    State(plane): State<Plane>,
-    asker: Asker,
-    parameters: Parameters,
+/// `ListCertificates`.
+pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
+    let scope = call.may(Verb::Read, Area::Certificates)?;
+    listed(&call, &scope, &parameters, Filter::default()).await
+}
+
+/// A page of certificates as lists show them.
+pub(super) async fn listed(
+    call: &Call,
+    scope: &Scope,
+    parameters: &Parameters,
+    filter: Filter,
 ) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Read, Area::Certificates)?;
-    let page = page(
-        &plane,
-        &scope,
-        &parameters,
-        ("pageSize", "marker"),
-        Filter::default(),
-    );
-    let (certificates, next) = page.await?;
-    let shown = certificates.iter().map(|one| shown(one, &asker.region));
+    let (certificates, next) = page(call, scope, Marked::read(parameters)?, filter).await?;
+    let shown = certificates.iter().map(|one| shown(one, &call.region));
     let shown: Vec<_> = shown.collect();
     Ok(answer(json!({ "certificates": shown, "nextMarker": next })))
 }
 
 /// `UpdateCertificate`. When it returns, connections that the certificate opened are over if it lets nobody in any more.
 pub(super) async fn update(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Write, Area::Certificates)?;
+    let scope = call.may(Verb::Write, Area::Certificates)?;
     let status = parameters.get("newStatus");
     let status = settable(status.ok_or_else(|| AwsError::invalid("newStatus is missing"))?)?;
-    let one = known(&plane, &scope, &id).await?;
-    let changed = plane.backend.certificates().set_status(one.id, status);
+    let one = known(&call, &scope, &id).await?;
+    let changed = call.backend.certificates().set_status(one.id, status);
     changed.await.map_err(refused)?;
     let next = Certificate {
         status,
@@ -237,13 +217,12 @@ pub(super) async fn update(
 
 /// `DeleteCertificate`.
 pub(super) async fn delete(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Delete, Area::Certificates)?;
-    let one = known(&plane, &scope, &id).await?;
+    let scope = call.may(Verb::Delete, Area::Certificates)?;
+    let one = known(&call, &scope, &id).await?;
     if one.status == Status::Active {
         let why = "The certificate is active: make it INACTIVE before you delete it";
         return Err(AwsError::new(Exception::CertificateState, why));
@@ -260,7 +239,7 @@ pub(super) async fn delete(
         );
         return Err(AwsError::new(Exception::DeleteConflict, why));
     }
-    let deleted = plane.backend.certificates().delete(one.id);
+    let deleted = call.backend.certificates().delete(one.id);
     deleted.await.map_err(refused)?;
     let change = Change::deleted(&said(&one));
     Ok((Extension(change), answer(json!({}))).into_response())
@@ -272,52 +251,56 @@ pub(super) fn attached(one: &Certificate) -> Option<&str> {
     (device != one.common_name).then_some(device)
 }
 
-/// A page of certificates, and where the next one begins.
+/// A page of certificates, and the `nextMarker`. They come by age only if an order is asked for, because that reads them all.
 pub(super) async fn page(
-    plane: &Plane,
+    call: &Call,
     scope: &Scope,
-    parameters: &Parameters,
-    (size, marker): (&str, &str),
+    marked: Marked<CertificateId>,
     filter: Filter,
 ) -> Result<(Vec<Certificate>, Option<String>), AwsError> {
-    let limit = limit(parameters, size)?;
-    let after = parameters.get(marker).filter(|marker| !marker.is_empty());
-    let after = after.map(str::parse::<CertificateId>).transpose();
-    let after = after.map_err(|_foreign| AwsError::invalid(format!("Invalid {marker}")))?;
-    let certificates = plane.backend.certificates();
-    let page = certificates
-        .list(filter, after, limit)
-        .await
-        .map_err(refused)?;
-    let next = page.next.map(|next| next.to_string());
-    Ok((reached(plane, scope, page.certificates).await, next))
+    let Marked {
+        limit,
+        is_ascending,
+        after,
+    } = marked;
+    let certificates = call.backend.certificates();
+    let (found, next) = if let Some(is_ascending) = is_ascending {
+        let order = ByAge {
+            is_ascending,
+            after,
+            limit: u16::try_from(limit + 1).unwrap_or(u16::MAX),
+        };
+        let found = certificates.by_age(filter, order).await.map_err(refused)?;
+        paging::page(found, limit, |last| marker(last.made_at, &last.id))
+    } else {
+        let page = certificates.list(filter, after.map(|(_, id)| id), limit);
+        let page = page.await.map_err(refused)?;
+        let next = page.next.map(|id| marker(Timestamp::default(), &id));
+        (page.certificates, next)
+    };
+    Ok((reached(call, scope, found).await, next))
 }
 
 /// One that is known, and that the right reaches to.
-pub(super) async fn known(plane: &Plane, scope: &Scope, id: &str) -> Result<Certificate, AwsError> {
+pub(super) async fn known(call: &Call, scope: &Scope, id: &str) -> Result<Certificate, AwsError> {
     let unknown = || AwsError::not_found(format!("The certificate given ID {id} was not found."));
     let id: CertificateId =
         id.parse()
             .map_err(|why: umbel_core::certificate::CertificateIdError| {
                 AwsError::invalid(why.to_string())
             })?;
-    let found = plane
-        .backend
-        .certificates()
-        .get(id)
-        .await
-        .map_err(refused)?;
-    let found = reached(plane, scope, found.into_iter().collect()).await;
+    let found = call.backend.certificates().get(id).await.map_err(refused)?;
+    let found = reached(call, scope, found.into_iter().collect()).await;
     found.into_iter().next().ok_or_else(unknown)
 }
 
-pub(super) async fn is_reached(plane: &Plane, scope: &Scope, one: &Certificate) -> bool {
-    !reached(plane, scope, vec![one.clone()]).await.is_empty()
+pub(super) async fn is_reached(call: &Call, scope: &Scope, one: &Certificate) -> bool {
+    !reached(call, scope, vec![one.clone()]).await.is_empty()
 }
 
 /// Those that a right reaches to; what is nobody's is there for those who reach to all.
-async fn reached(plane: &Plane, scope: &Scope, all: Vec<Certificate>) -> Vec<Certificate> {
-    let backend = plane.backend.as_ref();
+pub(super) async fn reached(call: &Call, scope: &Scope, all: Vec<Certificate>) -> Vec<Certificate> {
+    let backend = call.backend.as_ref();
     let name = |one: &Certificate| one.device.clone().map_or_else(String::new, String::from);
     let named: Vec<_> = all.into_iter().map(|one| (name(&one), one)).collect();
     let reached = scope.only(backend, named, |(device, _)| device).await;
@@ -335,7 +318,7 @@ fn settable(word: &str) -> Result<Status, AwsError> {
         })
 }
 
-pub(super) fn shown(one: &Certificate, region: &str) -> Value {
+fn shown(one: &Certificate, region: &str) -> Value {
     let id = one.id.to_string();
     json!({
         "certificateArn": arn(region, "cert", &id),

@@ -1,6 +1,5 @@
-//! What AWS keeps beside things and we keep in the catalog: groups and types.
-//!
-//! Neither gives anybody rights, so whoever may write them may write them all.
+//! What AWS keeps beside things and we keep in the catalog: how all of it is found, listed and changed, and what AWS calls the
+//! catalog's refusals.
 
 use std::sync::Arc;
 
@@ -8,9 +7,11 @@ use serde_json::Value;
 use umbel_core::{
     access,
     catalog::{
-        Catalog, Change, Conditions, Kind, Name, Rejected, Resource, Tags, Verb, members, merged,
+        Catalog, Change, Conditions, Fault, Kind, Name, Rejected, Resource, Tags, Verb, members,
+        merged,
     },
     json::{Json, Members, write_value},
+    time::Timestamp,
 };
 
 use super::{
@@ -18,11 +19,15 @@ use super::{
         error::{AwsError, Exception},
         input::Parameters,
     },
-    Plane,
-    asker::Asker,
-    names::{arn, id},
+    call::Call,
+    names::id,
+    paging::{after, limit, page},
+    registry_events::change_catalog,
 };
 use crate::{catalog::Refused, cursor};
+
+/// A resource with its name.
+pub(super) type Named = (Name, Arc<Resource>);
 
 /// A kind of resources as AWS knows it.
 #[derive(Clone, Copy, Debug)]
@@ -44,15 +49,35 @@ pub(super) const TYPES: Sort = Sort {
     word: "thingtype",
     title: "Thing type",
 };
+pub(super) const POLICIES: Sort = Sort {
+    kind: Kind::Policy,
+    word: "policy",
+    title: "Policy",
+};
+pub(super) const TEMPLATES: Sort = Sort {
+    kind: Kind::Template,
+    word: "provisioningtemplate",
+    title: "Provisioning template",
+};
+pub(super) const AUTHORITIES: Sort = Sort {
+    kind: Kind::Authority,
+    word: "cacert",
+    title: "CA certificate",
+};
+pub(super) const SETTINGS: Sort = Sort {
+    kind: Kind::Setting,
+    word: "setting",
+    title: "Setting",
+};
 
 impl Sort {
     /// Passes who may do this with all of them.
-    pub(super) fn need(self, asker: &Asker, verb: access::Verb) -> Result<(), AwsError> {
-        asker.may(verb, access::Area::Catalog(self.kind)).map(drop)
+    pub(super) fn need(self, call: &Call, verb: access::Verb) -> Result<(), AwsError> {
+        call.may(verb, access::Area::Catalog(self.kind)).map(drop)
     }
 
-    pub(super) fn arn(self, asker: &Asker, name: &Name) -> String {
-        arn(&asker.region, self.word, name.as_str())
+    pub(super) fn arn(self, call: &Call, name: &Name) -> String {
+        call.arn(self.word, name.as_str())
     }
 
     /// It is the same for the next one of this name.
@@ -61,18 +86,14 @@ impl Sort {
     }
 
     /// The resource of this name, if there is one.
-    pub(super) fn find(self, plane: &Plane, name: &Name) -> Option<Arc<Resource>> {
-        read(plane, |catalog| catalog.get(self.kind, name).cloned())
+    pub(super) fn find(self, call: &Call, name: &Name) -> Option<Arc<Resource>> {
+        read(call, |catalog| catalog.get(self.kind, name).cloned())
     }
 
     /// The resource of this name.
-    pub(super) fn known(
-        self,
-        plane: &Plane,
-        text: &str,
-    ) -> Result<(Name, Arc<Resource>), AwsError> {
+    pub(super) fn known(self, call: &Call, text: &str) -> Result<Named, AwsError> {
         let name = named(text)?;
-        let found = self.find(plane, &name);
+        let found = self.find(call, &name);
         found
             .map(|found| (name, found))
             .ok_or_else(|| self.unknown(text))
@@ -82,34 +103,83 @@ impl Sort {
         AwsError::not_found(format!("{} {name} cannot be found.", self.title))
     }
 
-    /// Makes one that says this. The same again is no error, so that a client may repeat what it has no answer to.
+    /// Makes one that says this. The same again is no error, so that a client may repeat what it has no answer to. Tags and
+    /// policies have calls of their own, and do not make it another one.
     pub(super) async fn make(
         self,
-        plane: &Plane,
-        asker: &Asker,
+        call: &Call,
         name: &Name,
-        said: &Value,
+        wanted: &Value,
     ) -> Result<(), AwsError> {
-        let spec = spec(said);
-        match self.find(plane, name) {
-            Some(there) if there.spec == spec => Ok(()),
-            Some(_) => Err(self.exists(asker, name)),
-            None => {
-                let made = self.change(plane, asker, name, Verb::Create(spec), None);
-                made.await.map(drop)
+        let spec = spec(wanted);
+        let untagged = |spec: &str| {
+            let mut said = members(spec).unwrap_or_default();
+            drop((said.remove("tags"), said.remove("policies")));
+            said
+        };
+        let made = self.try_change(call, name, Verb::Create(spec.clone()), None);
+        let is_same = |there: Arc<Resource>| untagged(&there.spec) == untagged(&spec);
+        match made.await {
+            Err(Refused::Rejected(Rejected::Exists(..)))
+                if self.find(call, name).is_some_and(is_same) =>
+            {
+                Ok(())
             },
+            made => made.map(drop).map_err(|why| self.refused(call, why)),
         }
+    }
+
+    /// A page of those that are wanted, in the order of their names, and the `nextToken`.
+    pub(super) fn list(
+        self,
+        call: &Call,
+        parameters: &Parameters,
+        is_wanted: impl Fn(&Name, &Resource) -> bool,
+    ) -> Result<(Vec<Named>, Option<String>), AwsError> {
+        self.need(call, access::Verb::Read)?;
+        let (limit, after) = (limit(parameters, "maxResults")?, after(parameters)?);
+        let found = read(call, |catalog| {
+            let all = catalog.list(self.kind, after.as_ref());
+            let wanted = all.filter(|(name, one)| is_wanted(name, one));
+            wanted
+                .take(limit + 1)
+                .map(|(name, one)| (name.clone(), Arc::clone(one)))
+                .collect()
+        });
+        Ok(page(found, limit, |(name, _)| {
+            cursor::encode(name.as_str())
+        }))
+    }
+
+    /// All of them.
+    pub(super) fn all(self, call: &Call) -> Vec<Named> {
+        read(call, |catalog| {
+            let all = catalog.list(self.kind, None);
+            all.map(|(name, one)| (name.clone(), Arc::clone(one)))
+                .collect()
+        })
     }
 
     /// Has one changed, and says which revision it has then.
     pub(super) async fn change(
         self,
-        plane: &Plane,
-        asker: &Asker,
+        call: &Call,
         name: &Name,
         verb: Verb,
         expected: Option<u64>,
     ) -> Result<u64, AwsError> {
+        let changed = self.try_change(call, name, verb, expected).await;
+        changed.map_err(|why| self.refused(call, why))
+    }
+
+    /// The same for callers to whom some refusal means something else.
+    pub(super) async fn try_change(
+        self,
+        call: &Call,
+        name: &Name,
+        verb: Verb,
+        expected: Option<u64>,
+    ) -> Result<u64, Refused> {
         let change = Change {
             kind: self.kind,
             name: name.clone(),
@@ -118,52 +188,54 @@ impl Sort {
                 matches: expected.map(|revision| Tags::OneOf(vec![revision])),
                 differs: None,
             },
-            by: asker.principal.name.as_ref().to_owned(),
+            by: call.principal.name.as_ref().to_owned(),
         };
-        let catalog = plane.backend.catalog();
-        let refused = |refused| self.refused(asker, refused);
-        let prepared = catalog.prepare(change).await.map_err(refused)?;
-        let changed = catalog.change(prepared.change).await.map_err(refused)?;
+        let prepared = call.backend.catalog().prepare(change).await?;
+        let changed = change_catalog(call.backend.as_ref(), prepared.change).await?;
         Ok(changed.revision())
     }
 
-    /// When the first revision was made that is still kept, in seconds.
-    pub(super) fn made_at(self, plane: &Plane, name: &Name, now: &Resource) -> Value {
-        let older = plane.backend.catalog().older(self.kind, name);
+    /// When the first revision was made that is still kept.
+    pub(super) fn made_at(self, call: &Call, name: &Name, now: &Resource) -> Timestamp {
+        let older = call.backend.catalog().older(self.kind, name);
         let older = older.ok().flatten().unwrap_or_default();
-        let first = older
-            .last()
-            .map_or(now.changed_at, |first| first.changed_at);
-        first.seconds().into()
+        older.last().unwrap_or(now).changed_at
     }
 
-    fn exists(self, asker: &Asker, name: &Name) -> AwsError {
-        let why = format!(
-            "{} {name} already exists and says something else",
-            self.title
-        );
-        AwsError::exists(&why, self.id(name), self.arn(asker, name))
+    /// What is wrong, at the place where AWS's calls have it.
+    fn invalid(self, Fault { pointer, detail }: &Fault) -> AwsError {
+        if self.kind == Kind::Policy {
+            let place = pointer.replacen("/spec", "policyDocument", 1);
+            return AwsError::new(Exception::MalformedPolicy, format!("{place}: {detail}"));
+        }
+        let place = match pointer.split_once("/document") {
+            Some((_, rest)) if self.kind == Kind::Template => format!("templateBody{rest}"),
+            Some(_) | None => pointer.trim_start_matches("/spec/").to_owned(),
+        };
+        AwsError::invalid(format!("{place}: {detail}"))
     }
 
-    fn refused(self, asker: &Asker, refused: Refused) -> AwsError {
+    fn exists(self, call: &Call, name: &Name) -> AwsError {
+        let why = format!("{} {name} already exists", self.title);
+        AwsError::exists(&why, self.id(name), self.arn(call, name))
+    }
+
+    /// A refusal of the catalog in the words of AWS.
+    pub(super) fn refused(self, call: &Call, refused: Refused) -> AwsError {
         let why = refused.to_string();
         match refused {
             Refused::Rejected(rejected) => match rejected {
                 Rejected::NotFound(_, name) => self.unknown(name.as_str()),
-                Rejected::Exists(_, name) => self.exists(asker, &name),
+                Rejected::Exists(_, name) => self.exists(call, &name),
                 Rejected::Condition { .. } => {
                     let why = "The expected version does not match";
                     AwsError::new(Exception::VersionConflict, why)
                 },
-                Rejected::Invalid(fault) => {
-                    let member = fault.pointer.trim_start_matches("/spec/");
-                    AwsError::invalid(format!("{member}: {}", fault.detail))
-                },
+                Rejected::Invalid(fault) => self.invalid(&fault),
                 Rejected::InUse { .. } => AwsError::new(Exception::DeleteConflict, why),
-                Rejected::TooLarge { .. }
-                | Rejected::Full { .. }
-                | Rejected::State(_)
-                | Rejected::TooOld { .. } => AwsError::invalid(why),
+                Rejected::TooLarge { .. } | Rejected::State(_) => AwsError::invalid(why),
+                Rejected::Full { .. } => AwsError::new(Exception::LimitExceeded, why),
+                Rejected::TooOld { .. } => AwsError::new(Exception::ServiceUnavailable, why),
             },
             Refused::NoQuorum | Refused::StorageFull | Refused::Busy(_) => {
                 AwsError::new(Exception::ServiceUnavailable, why)
@@ -176,9 +248,9 @@ impl Sort {
 }
 
 /// Looks something up in the catalog.
-pub(super) fn read<T: Default>(plane: &Plane, look: impl Fn(&Catalog) -> T) -> T {
+pub(super) fn read<T: Default>(call: &Call, look: impl Fn(&Catalog) -> T) -> T {
     let mut found = T::default();
-    let catalog = plane.backend.catalog();
+    let catalog = call.backend.catalog();
     catalog.read(&mut |catalog| found = look(catalog));
     found
 }
@@ -203,20 +275,4 @@ fn spec(said: &Value) -> String {
     let mut text = String::new();
     write_value(&mut text, &Json::Object(merged(&Members::default(), &said)));
     text
-}
-
-/// A page of names, in their order, and where the next one begins. `found` has one more than is wanted if there is one.
-pub(super) fn page(mut found: Vec<Name>, limit: usize) -> (Vec<Name>, Option<String>) {
-    let is_more = found.len() > limit;
-    found.truncate(limit);
-    let last = found.last().filter(|_| is_more);
-    let next = last.map(|last| cursor::encode(last.as_str()));
-    (found, next)
-}
-
-/// The name after which a page begins.
-pub(super) fn after(parameters: &Parameters) -> Result<Option<Name>, AwsError> {
-    let after = parameters.next_token()?;
-    let after = after.map(|after| Name::parse(&after)).transpose();
-    after.map_err(|_foreign| AwsError::invalid("Invalid nextToken"))
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::{
     super::{error::AwsError, input::Parameters},
     answer::answer,
-    asker::Asker,
+    call::Call,
 };
 
 const KINDS: [&str; 4] = [
@@ -21,7 +21,7 @@ const KINDS: [&str; 4] = [
 
 /// `DescribeEndpoint`: the name by which this client reached us. Callers add a port of their own.
 pub(super) async fn describe(
-    _: Asker,
+    _: Call,
     parameters: Parameters,
     uri: Uri,
     headers: HeaderMap,

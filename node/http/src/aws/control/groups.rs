@@ -1,16 +1,17 @@
 //! Thing groups, which are groups of the catalog. What AWS calls a dynamic one has a query there.
 
 pub(super) mod members;
+pub(super) mod policies;
 
 use std::collections::BTreeMap;
 
-use axum::{extract::State, response::Response};
+use axum::response::Response;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_core::{
     access,
-    catalog::{Group, Kind, Name, Resource, Verb},
+    catalog::{Group, Name, Resource, Verb},
     query::Query,
 };
 
@@ -19,10 +20,9 @@ use super::{
         error::{AwsError, Exception},
         input::{Parameters, Segment},
     },
-    Plane,
-    answer::{answer, both, limit, shape},
-    asker::Asker,
-    defined::{GROUPS, after, member, named, page, read, said},
+    answer::{answer, both, shape},
+    call::Call,
+    defined::{GROUPS, member, named, read, said},
     tags::{Tag, entries},
     things::{AttributePayload, expected_version},
 };
@@ -87,40 +87,37 @@ impl Properties {
 
 /// `CreateThingGroup`.
 pub(super) async fn create(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(name): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
     let wanted: Said = shape(&body)?;
     if let Some(parent) = &wanted.parent_group_name {
-        let (_, parent) = GROUPS.known(&plane, parent)?;
+        let (_, parent) = GROUPS.known(&call, parent)?;
         is_dynamic(&parent, false)?;
     }
-    make(&plane, &asker, &name, &wanted, None).await
+    make(&call, &name, &wanted, None).await
 }
 
 /// `CreateDynamicThingGroup`.
 pub(super) async fn create_dynamic(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(name): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
     let wanted: Said = shape(&body)?;
     let query = wanted.query()?;
     let query = query.ok_or_else(|| AwsError::invalid("queryString is missing"))?;
-    make(&plane, &asker, &name, &wanted, Some(query)).await
+    make(&call, &name, &wanted, Some(query)).await
 }
 
 async fn make(
-    plane: &Plane,
-    asker: &Asker,
+    call: &Call,
     name: &str,
     wanted: &Said,
     query: Option<&str>,
 ) -> Result<Response, AwsError> {
-    GROUPS.need(asker, access::Verb::Write)?;
+    GROUPS.need(call, access::Verb::Write)?;
     let name = named(name)?;
     let tags: BTreeMap<_, _> = entries(&wanted.tags).collect();
     let more = json!({
@@ -132,10 +129,10 @@ async fn make(
         wanted.thing_group_properties.patch(std::iter::empty()),
         more,
     );
-    GROUPS.make(plane, asker, &name, &says).await?;
+    GROUPS.make(call, &name, &says).await?;
     let made = json!({
         "thingGroupName": name.as_str(),
-        "thingGroupArn": GROUPS.arn(asker, &name),
+        "thingGroupArn": GROUPS.arn(call, &name),
         "thingGroupId": GROUPS.id(&name),
     });
     Ok(answer(both(made, asked(query))))
@@ -151,22 +148,18 @@ fn asked(query: Option<&str>) -> Value {
 }
 
 /// `DescribeThingGroup`.
-pub(super) async fn describe(
-    State(plane): State<Plane>,
-    asker: Asker,
-    Segment(name): Segment,
-) -> Result<Response, AwsError> {
-    GROUPS.need(&asker, access::Verb::Read)?;
-    let (name, group) = GROUPS.known(&plane, &name)?;
-    let above = read(&plane, |catalog| catalog.above(&name));
-    let from_root = above.iter().rev().map(|name| shown(&asker, name));
+pub(super) async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
+    GROUPS.need(&call, access::Verb::Read)?;
+    let (name, group) = GROUPS.known(&call, &name)?;
+    let above = read(&call, |catalog| catalog.above(&name));
+    let from_root = above.iter().rev().map(|name| shown(&call, name));
     let from_root: Vec<_> = from_root.collect();
     let query = Group::of(&group).query;
     let says = said(&group);
     let attributes = member(&says, "attributes");
     let described = json!({
         "thingGroupName": name.as_str(),
-        "thingGroupArn": GROUPS.arn(&asker, &name),
+        "thingGroupArn": GROUPS.arn(&call, &name),
         "thingGroupId": GROUPS.id(&name),
         "version": group.revision,
         "thingGroupProperties": {
@@ -176,7 +169,7 @@ pub(super) async fn describe(
         "thingGroupMetadata": {
             "parentGroupName": above.first().map(Name::as_str),
             "rootToParentThingGroups": Some(&from_root).filter(|all| !all.is_empty()),
-            "creationDate": GROUPS.made_at(&plane, &name, &group),
+            "creationDate": GROUPS.made_at(&call, &name, &group).seconds(),
         },
         "status": query.as_ref().map(|_| "ACTIVE"),
     });
@@ -186,33 +179,30 @@ pub(super) async fn describe(
 
 /// `UpdateThingGroup`.
 pub(super) async fn update(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(name): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    change(&plane, &asker, &name, &shape(&body)?, false).await
+    change(&call, &name, &shape(&body)?, false).await
 }
 
 /// `UpdateDynamicThingGroup`.
 pub(super) async fn update_dynamic(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(name): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    change(&plane, &asker, &name, &shape(&body)?, true).await
+    change(&call, &name, &shape(&body)?, true).await
 }
 
 async fn change(
-    plane: &Plane,
-    asker: &Asker,
+    call: &Call,
     name: &str,
     wanted: &Said,
     with_query: bool,
 ) -> Result<Response, AwsError> {
-    GROUPS.need(asker, access::Verb::Write)?;
-    let (name, group) = GROUPS.known(plane, name)?;
+    GROUPS.need(call, access::Verb::Write)?;
+    let (name, group) = GROUPS.known(call, name)?;
     is_dynamic(&group, with_query)?;
     let says = said(&group);
     let now = says.get("attributes").and_then(|now| now.members());
@@ -223,89 +213,74 @@ async fn change(
         patch = both(patch, json!({ "query": query }));
     }
     let verb = Verb::Merge(patch.to_string());
-    let changed = GROUPS.change(plane, asker, &name, verb, wanted.expected_version);
+    let changed = GROUPS.change(call, &name, verb, wanted.expected_version);
     let version = changed.await?;
     Ok(answer(json!({ "version": version })))
 }
 
 /// `DeleteThingGroup`. One that is not there is gone already.
 pub(super) async fn delete(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(name): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    remove(&plane, &asker, &name, &parameters, false).await
+    remove(&call, &name, &parameters, false).await
 }
 
 /// `DeleteDynamicThingGroup`.
 pub(super) async fn delete_dynamic(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(name): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    remove(&plane, &asker, &name, &parameters, true).await
+    remove(&call, &name, &parameters, true).await
 }
 
 async fn remove(
-    plane: &Plane,
-    asker: &Asker,
+    call: &Call,
     name: &str,
     parameters: &Parameters,
     with_query: bool,
 ) -> Result<Response, AwsError> {
-    GROUPS.need(asker, access::Verb::Delete)?;
+    GROUPS.need(call, access::Verb::Delete)?;
     let name = named(name)?;
     let expected = expected_version(parameters)?;
-    if let Some(group) = GROUPS.find(plane, &name) {
+    if let Some(group) = GROUPS.find(call, &name) {
         is_dynamic(&group, with_query)?;
-        let below = read(plane, |catalog| catalog.below(&name, false));
+        let below = read(call, |catalog| catalog.below(&name, false));
         if let Some(child) = below.first() {
             let why = format!("Cannot delete {name}: the group {child} belongs to it");
             return Err(AwsError::invalid(why));
         }
-        let gone = GROUPS.change(plane, asker, &name, Verb::Delete, expected);
+        let gone = GROUPS.change(call, &name, Verb::Delete, expected);
         gone.await?;
     }
     Ok(answer(json!({})))
 }
 
 /// `ListThingGroups`. Without `recursive` all below a parent are shown, or all there are.
-pub(super) async fn list(
-    State(plane): State<Plane>,
-    asker: Asker,
-    parameters: Parameters,
-) -> Result<Response, AwsError> {
-    GROUPS.need(&asker, access::Verb::Read)?;
-    let limit = limit(&parameters, "maxResults")?;
-    let after = after(&parameters)?;
+pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
+    GROUPS.need(&call, access::Verb::Read)?;
     let prefix = parameters.get("namePrefixFilter").unwrap_or_default();
     let is_deep = parameters.get("recursive").is_none() || parameters.flag("recursive")?;
     let parent = parameters.get("parentGroup");
-    let parent = parent.map(|parent| GROUPS.known(&plane, parent));
+    let parent = parent.map(|parent| GROUPS.known(&call, parent));
     let parent = parent.transpose()?.map(|(parent, _)| parent);
-    let found: Vec<Name> = read(&plane, |catalog| {
-        let below = parent.as_ref().map(|parent| catalog.below(parent, is_deep));
-        let all = catalog.list(Kind::Group, after.as_ref());
-        let all = all.filter(|(name, group)| {
-            let is_there = match &below {
-                Some(below) => below.contains(name),
-                None => is_deep || Group::of(group).parent.is_none(),
-            };
-            name.as_str().starts_with(prefix) && is_there
-        });
-        let all = all.map(|(name, _)| name.clone());
-        all.take(limit + 1).collect()
-    });
-    let (groups, next) = page(found, limit);
-    let groups: Vec<_> = groups.iter().map(|name| shown(&asker, name)).collect();
+    let below = parent.map(|parent| read(&call, |catalog| catalog.below(&parent, is_deep)));
+    let (groups, next) = GROUPS.list(&call, &parameters, |name, group| {
+        let is_there = match &below {
+            Some(below) => below.contains(name),
+            None => is_deep || Group::of(group).parent.is_none(),
+        };
+        name.as_str().starts_with(prefix) && is_there
+    })?;
+    let groups: Vec<_> = groups.iter().map(|(name, _)| shown(&call, name)).collect();
     Ok(answer(json!({ "thingGroups": groups, "nextToken": next })))
 }
 
 /// A group as lists have it.
-fn shown(asker: &Asker, name: &Name) -> Value {
-    json!({ "groupName": name.as_str(), "groupArn": GROUPS.arn(asker, name) })
+fn shown(call: &Call, name: &Name) -> Value {
+    json!({ "groupName": name.as_str(), "groupArn": GROUPS.arn(call, name) })
 }
 
 /// Refuses a call that is for the other sort of groups.

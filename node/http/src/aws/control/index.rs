@@ -1,8 +1,9 @@
 //! The fleet index: things by a query.
 
+use std::collections::BTreeMap;
+
 use axum::{
     Extension,
-    extract::State,
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
@@ -11,20 +12,21 @@ use serde_json::{Value, json};
 use umbel_actors::{DeviceView, Filter};
 use umbel_core::{
     access::{Area, Verb},
-    device::Reason,
+    device::{DeviceRecord, Reason},
     ids::DeviceId,
     query::{Query, QueryError},
+    time::Timestamp,
 };
 
 use super::{
     super::{
         error::{AwsError, Exception},
-        input::Segment,
+        input::{self, Segment},
     },
-    Plane,
     answer::{answer, shape},
-    asker::Asker,
+    call::Call,
     names::thing_id,
+    things::found,
 };
 use crate::{audit::Change, catalog::Definitions, cursor};
 
@@ -57,14 +59,10 @@ struct OfThings {
 }
 
 /// `SearchIndex`. A page may hold fewer than it could and still have a next one.
-pub(super) async fn search(
-    State(plane): State<Plane>,
-    asker: Asker,
-    body: Bytes,
-) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Read, Area::Devices)?;
+pub(super) async fn search(call: Call, body: Bytes) -> Result<Response, AwsError> {
+    let scope = call.may(Verb::Read, Area::Devices)?;
     let said: Search = shape(&body)?;
-    let catalog = plane.backend.catalog();
+    let catalog = call.backend.catalog();
     let filter = filter(catalog, said.index_name.as_deref(), &said.query_string)?;
     let filter = scope.narrow(filter);
     let limit = said.max_results.unwrap_or(PAGE_MAX).min(PAGE_MAX);
@@ -76,7 +74,7 @@ pub(super) async fn search(
         let id = cursor::decode(&token).and_then(|id| DeviceId::parse(&id).ok());
         id.ok_or_else(|| AwsError::invalid("Invalid nextToken"))
     });
-    let page = plane.backend.devices(filter, after.transpose()?, limit);
+    let page = call.backend.devices(filter, after.transpose()?, limit);
     let page = page.await?;
     let things = page.devices.iter().filter(|device| scope.has(device));
     let things: Vec<_> = things.map(shown).collect();
@@ -84,15 +82,50 @@ pub(super) async fn search(
     Ok(looked(json!({ "things": things, "nextToken": next })))
 }
 
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Connectivity {
+    include_socket_information: bool,
+}
+
+/// `GetThingConnectivityData`.
+pub(super) async fn connectivity(
+    call: Call,
+    Segment(thing): Segment,
+    body: Bytes,
+) -> Result<Response, AwsError> {
+    let scope = call.may(Verb::Read, Area::Devices)?;
+    let wanted: Connectivity = shape(&body)?;
+    let record = found(&call, &scope, &input::thing(&thing)?).await?.record;
+    let session = record.session.as_ref();
+    let socket = session.filter(|_| wanted.include_socket_information);
+    let otherwise = if record.is_connected() {
+        "NONE"
+    } else {
+        "UNKNOWN"
+    };
+    Ok(looked(json!({
+        "thingName": thing,
+        "connected": record.is_connected(),
+        "timestamp": record.connection_changed().map(Timestamp::seconds),
+        "disconnectReason": disconnect_reason(&record).unwrap_or(otherwise),
+        "clientId": session.map(|_| &thing),
+        "keepAliveDuration": session.map(|session| session.keep_alive),
+        "cleanSession": session.map(|session| session.clean),
+        "sessionExpiry": session.map(|session| session.expiry),
+        "sourceIp": socket.map(|session| &session.ip),
+    })))
+}
+
 /// `ListIndices`.
-pub(super) async fn list(asker: Asker) -> Result<Response, AwsError> {
-    asker.may(Verb::Read, Area::Devices)?;
+pub(super) async fn list(call: Call) -> Result<Response, AwsError> {
+    call.may(Verb::Read, Area::Devices)?;
     Ok(answer(json!({ "indexNames": [NAME] })))
 }
 
 /// `DescribeIndex`. It is made while devices change, so it is always there.
-pub(super) async fn describe(asker: Asker, Segment(name): Segment) -> Result<Response, AwsError> {
-    asker.may(Verb::Read, Area::Devices)?;
+pub(super) async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
+    call.may(Verb::Read, Area::Devices)?;
     is_known(Some(&name))?;
     Ok(answer(json!({
         "indexName": NAME,
@@ -102,8 +135,8 @@ pub(super) async fn describe(asker: Asker, Segment(name): Segment) -> Result<Res
 }
 
 /// `GetIndexingConfiguration`: what things can be asked for.
-pub(super) async fn configuration(asker: Asker) -> Result<Response, AwsError> {
-    asker.may(Verb::Read, Area::Devices)?;
+pub(super) async fn configuration(call: Call) -> Result<Response, AwsError> {
+    call.may(Verb::Read, Area::Devices)?;
     let fields = [
         ("thingName", "String"),
         ("thingTypeName", "String"),
@@ -128,8 +161,8 @@ pub(super) async fn configuration(asker: Asker) -> Result<Response, AwsError> {
 }
 
 /// `UpdateIndexingConfiguration`. Scripts call it before they search; it changes nothing, for what can be kept always is.
-pub(super) async fn configure(asker: Asker, body: Bytes) -> Result<Response, AwsError> {
-    asker.may(Verb::Write, Area::Devices)?;
+pub(super) async fn configure(call: Call, body: Bytes) -> Result<Response, AwsError> {
+    call.may(Verb::Write, Area::Devices)?;
     let said: Configuration = shape(&body)?;
     if let Some(of_things) = said.thing_indexing_configuration
         && !MODES.contains(&of_things.thing_indexing_mode.as_str())
@@ -177,24 +210,20 @@ fn is_known(index: Option<&str>) -> Result<(), AwsError> {
 
 fn shown(device: &DeviceView) -> Value {
     let record = &device.record;
-    let reason = match record.reason {
-        Reason::Disconnected(reason) => Some(reason.as_str()),
-        Reason::NeverConnected
-        | Reason::Connected
-        | Reason::HeardAgain
-        | Reason::GatewayLost
-        | Reason::HeartbeatLate => None,
-    };
     json!({
         "thingName": device.id.as_str(),
         "thingId": thing_id(device),
         "thingTypeName": record.attributes.device_type,
         "thingGroupNames": record.attributes.groups,
-        "attributes": record.attributes.free,
+        "attributes": record.attributes.of_thing().collect::<BTreeMap<_, _>>(),
         "connectivity": {
             "connected": record.is_connected(),
-            "timestamp": record.connection_changed().map(umbel_core::time::Timestamp::millis),
-            "disconnectReason": reason,
+            "timestamp": record.connection_changed().map(Timestamp::millis),
+            "disconnectReason": disconnect_reason(record),
         },
     })
+}
+
+fn disconnect_reason(record: &DeviceRecord) -> Option<&'static str> {
+    matches!(record.reason, Reason::Disconnected(_)).then(|| record.reason.as_str())
 }

@@ -1,6 +1,6 @@
 //! Numbers of the fleet index: how many things a query wants, and what the values of a field come to.
 
-use axum::{extract::State, response::Response};
+use axum::response::Response;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
@@ -11,9 +11,8 @@ use umbel_core::{
 
 use super::{
     super::error::{AwsError, Exception},
-    Plane,
     answer::shape,
-    asker::Asker,
+    call::Call,
     index::{filter, looked},
 };
 
@@ -45,12 +44,8 @@ struct Terms {
 }
 
 /// `GetStatistics`. Of values that are no numbers only the count is known.
-pub(super) async fn statistics(
-    State(plane): State<Plane>,
-    asker: Asker,
-    body: Bytes,
-) -> Result<Response, AwsError> {
-    let tally = tally(&plane, &asker, &shape(&body)?).await?;
+pub(super) async fn statistics(call: Call, body: Bytes) -> Result<Response, AwsError> {
+    let tally = tally(&call, &shape(&body)?).await?;
     whole(&tally)?;
     let count = tally.count - tally.without;
     let Some(values) = numbers(&tally).filter(|values| !values.is_empty()) else {
@@ -78,24 +73,16 @@ pub(super) async fn statistics(
 }
 
 /// `GetCardinality`: how many different values there are.
-pub(super) async fn cardinality(
-    State(plane): State<Plane>,
-    asker: Asker,
-    body: Bytes,
-) -> Result<Response, AwsError> {
-    let tally = tally(&plane, &asker, &shape(&body)?).await?;
+pub(super) async fn cardinality(call: Call, body: Bytes) -> Result<Response, AwsError> {
+    let tally = tally(&call, &shape(&body)?).await?;
     whole(&tally)?;
     Ok(looked(json!({ "cardinality": tally.values.len() })))
 }
 
 /// `GetPercentiles`.
-pub(super) async fn percentiles(
-    State(plane): State<Plane>,
-    asker: Asker,
-    body: Bytes,
-) -> Result<Response, AwsError> {
+pub(super) async fn percentiles(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
-    let tally = tally(&plane, &asker, &said).await?;
+    let tally = tally(&call, &said).await?;
     whole(&tally)?;
     let values = numbers(&tally).ok_or_else(|| {
         let why = "percentiles are of numbers, and not all values of this field are";
@@ -118,11 +105,7 @@ pub(super) async fn percentiles(
 }
 
 /// `GetBucketsAggregation`: how many things have each value, those first that most have.
-pub(super) async fn buckets(
-    State(plane): State<Plane>,
-    asker: Asker,
-    body: Bytes,
-) -> Result<Response, AwsError> {
+pub(super) async fn buckets(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
     let most = said.buckets_aggregation_type.terms_aggregation.max_buckets;
     let most = most.unwrap_or(BUCKETS_DEFAULT);
@@ -133,7 +116,7 @@ pub(super) async fn buckets(
         );
         return Err(AwsError::invalid(why));
     }
-    let tally = tally(&plane, &asker, &said).await?;
+    let tally = tally(&call, &said).await?;
     let ranked = tally.ranked().into_iter().take(most);
     let ranked = ranked.map(|(value, count)| json!({ "keyValue": value, "count": count }));
     let buckets: Vec<_> = ranked.collect();
@@ -142,16 +125,16 @@ pub(super) async fn buckets(
     ))
 }
 
-async fn tally(plane: &Plane, asker: &Asker, said: &Said) -> Result<Tally, AwsError> {
-    let scope = asker.may(Verb::Read, Area::Devices)?;
-    let catalog = plane.backend.catalog();
+async fn tally(call: &Call, said: &Said) -> Result<Tally, AwsError> {
+    let scope = call.may(Verb::Read, Area::Devices)?;
+    let catalog = call.backend.catalog();
     let filter = filter(catalog, said.index_name.as_deref(), &said.query_string)?;
     let filter = scope.narrow(filter);
     let by = said.aggregation_field.as_deref().unwrap_or(FIELD_DEFAULT);
     catalog
         .countable(by)
         .map_err(|why| AwsError::new(Exception::InvalidAggregation, why))?;
-    let counted = plane.backend.tally(filter, Some(by.to_owned())).await?;
+    let counted = call.backend.tally(filter, Some(by.to_owned())).await?;
     if counted.missing.is_empty() {
         return Ok(counted.tally);
     }

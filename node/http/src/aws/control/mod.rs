@@ -1,23 +1,26 @@
 //! The control plane of AWS `IoT`: what `boto3.client("iot")` and `aws iot …` call.
 //!
-//! Whoever asks signs with a token of the catalog and may do what that token may ([`asker`]). Each call is a small handler over
+//! Whoever asks signs with a token of the catalog and may do what that token may ([`call`]). Each call is a small handler over
 //! the registry of devices, their certificates and the catalog; rules that only AWS has stand beside the call that needs them.
 
 mod answer;
-mod asker;
 mod authorities;
 mod authority_registration;
+mod call;
 mod certificates;
 mod defined;
 mod endpoint;
+mod event_configurations;
 mod groups;
 mod index;
 mod index_numbers;
 mod names;
+mod paging;
 mod policies;
 mod policy_targets;
 mod policy_versions;
 mod principals;
+pub(crate) mod registry_events;
 mod tags;
 mod templates;
 mod things;
@@ -32,7 +35,7 @@ use axum::{
 use tokio::sync::watch;
 
 use self::{
-    asker::{Asker, Door},
+    call::{Call, Door},
     groups::members,
 };
 use super::error::AwsError;
@@ -53,6 +56,8 @@ pub(crate) const ACTS: &[(&str, &str, &str)] = &[
     ("POST /keys-and-certificate", "certificate", "create"),
     ("POST /certificate/register", "certificate", "create"),
     ("POST /certificate/register-no-ca", "certificate", "create"),
+    ("POST /things/{id}/connectivity-data", "device", "read"),
+    ("PATCH /event-configurations", "setting", "change"),
     ("POST /indices/search", "index", "read"),
     ("POST /indices/statistics", "index", "read"),
     ("POST /indices/cardinality", "index", "read"),
@@ -137,19 +142,13 @@ pub struct Control {
     pub stop: watch::Receiver<bool>,
 }
 
-/// What handlers need.
-#[derive(Clone)]
-struct Plane {
-    backend: Arc<dyn Backend>,
-}
-
 impl Control {
     pub(super) fn router(self, backend: Arc<dyn Backend>, limits: &Limits) -> Router {
         let audit = Audit::start(Arc::clone(&backend), limits, self.stop);
         let door = Arc::new(Door {
             gatekeeper: self.gatekeeper,
             rates: Rates::new(self.requests_per_minute),
-            backend: Arc::clone(&backend),
+            backend,
         });
         Router::new()
             .route("/endpoint", get(endpoint::describe))
@@ -161,6 +160,10 @@ impl Control {
                     .patch(things::update)
                     .delete(things::delete),
             )
+            .route(
+                "/event-configurations",
+                get(event_configurations::describe).patch(event_configurations::update),
+            )
             .merge(of_certificates())
             .merge(of_the_index())
             .merge(of_groups())
@@ -168,15 +171,15 @@ impl Control {
             .merge(of_policies())
             .merge(templates::routes())
             .merge(of_authorities())
-            .route_layer(middleware::from_fn(asker::only_known))
+            .route_layer(middleware::from_fn(call::only_known))
             .route_layer(middleware::from_fn_with_state(audit, audit::record))
-            .route_layer(middleware::from_fn_with_state(door, asker::recognise))
-            .with_state(Plane { backend })
+            .route_layer(middleware::from_fn_with_state(door, call::recognise))
     }
 }
 
-fn of_the_index() -> Router<Plane> {
+fn of_the_index() -> Router {
     Router::new()
+        .route("/things/{id}/connectivity-data", post(index::connectivity))
         .route("/indices", get(index::list))
         .route("/indices/{name}", get(index::describe))
         .route("/indices/search", post(index::search))
@@ -190,7 +193,7 @@ fn of_the_index() -> Router<Plane> {
         )
 }
 
-fn of_certificates() -> Router<Plane> {
+fn of_certificates() -> Router {
     Router::new()
         .route(
             "/keys-and-certificate",
@@ -215,9 +218,11 @@ fn of_certificates() -> Router<Plane> {
                 .delete(principals::detach),
         )
         .route("/principals/things", get(principals::things_of))
+        .route("/principals/things-v2", get(principals::things_of_v2))
+        .route("/things/{id}/principals-v2", get(principals::of_thing_v2))
 }
 
-fn of_groups() -> Router<Plane> {
+fn of_groups() -> Router {
     Router::new()
         .route("/thing-groups", get(groups::list))
         .route(
@@ -248,7 +253,7 @@ fn of_groups() -> Router<Plane> {
         .route("/billing-groups/{*rest}", any(no_billing))
 }
 
-fn of_types_and_tags() -> Router<Plane> {
+fn of_types_and_tags() -> Router {
     Router::new()
         .route("/thing-types", get(types::list))
         .route(
@@ -264,11 +269,11 @@ fn of_types_and_tags() -> Router<Plane> {
 }
 
 /// Nobody pays for things here.
-async fn no_billing(_: Asker) -> AwsError {
+async fn no_billing(_: Call) -> AwsError {
     AwsError::invalid("there are no billing groups here: use thing groups or tags")
 }
 
-fn of_policies() -> Router<Plane> {
+fn of_policies() -> Router {
     Router::new()
         .route("/policies", get(policies::list))
         .route(
@@ -304,7 +309,7 @@ fn of_policies() -> Router<Plane> {
         .route("/policy-principals", get(policy_targets::principals))
 }
 
-fn of_authorities() -> Router<Plane> {
+fn of_authorities() -> Router {
     Router::new()
         .route(
             "/registrationcode",

@@ -6,7 +6,7 @@ use umbel_actors::DeviceView;
 use super::super::error::AwsError;
 
 /// There are no accounts here, and scripts expect twelve digits.
-const ACCOUNT: &str = "000000000000";
+pub(super) const ACCOUNT: &str = "000000000000";
 
 /// The ARN of something.
 pub(super) fn arn(region: &str, kind: &str, name: &str) -> String {

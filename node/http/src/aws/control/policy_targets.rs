@@ -1,10 +1,7 @@
-//! Which certificates have which policies.
-//!
-//! Policies are attached to certificates only: groups of things have none.
+//! Which certificates and [groups](super::groups::policies) have which policies.
 
 use axum::{
     Extension,
-    extract::State,
     http::{HeaderMap, HeaderValue},
     response::{IntoResponse, Response},
 };
@@ -14,7 +11,8 @@ use serde_json::json;
 use umbel_actors::CertificateError;
 use umbel_core::{
     access::{Area, Verb},
-    certificate::{Certificate, Conflict, Filter},
+    certificate::{Certificate, CertificateId, Conflict, Filter},
+    time::Timestamp,
 };
 
 use super::{
@@ -22,12 +20,12 @@ use super::{
         error::{AwsError, Exception},
         input::{Parameters, Segment},
     },
-    Plane,
     answer::{answer, shape},
-    asker::Asker,
+    call::Call,
     certificates::{self, known},
-    names::arn,
-    policies::{found, name, page, shown},
+    groups::policies as groups,
+    paging::{Marked, marker},
+    policies::{found, listed, name},
 };
 use crate::{
     audit::{About, Change},
@@ -48,164 +46,174 @@ struct Target {
 
 /// `AttachPolicy`. The same again changes nothing.
 pub(super) async fn attach(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(policy): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
     let Target { target } = shape(&body)?;
-    give(&plane, &asker, &policy, &target).await
+    give(&call, &policy, &target).await
 }
 
 /// `AttachPrincipalPolicy`.
 pub(super) async fn attach_to_principal(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(policy): Segment,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    give(&plane, &asker, &policy, header(&headers, PRINCIPAL)?).await
+    give(&call, &policy, header(&headers, PRINCIPAL)?).await
 }
 
 /// `DetachPolicy`. A policy that is not attached, or is not there, is detached already.
 pub(super) async fn detach(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(policy): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
     let Target { target } = shape(&body)?;
-    take(&plane, &asker, &policy, &target).await
+    take(&call, &policy, &target).await
 }
 
 /// `DetachPrincipalPolicy`.
 pub(super) async fn detach_from_principal(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(policy): Segment,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    take(&plane, &asker, &policy, header(&headers, PRINCIPAL)?).await
+    take(&call, &policy, header(&headers, PRINCIPAL)?).await
 }
 
 /// `ListAttachedPolicies`.
 pub(super) async fn of_target(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(target): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    attached(&plane, &asker, &target, &parameters).await
+    attached(&call, &target, &parameters).await
 }
 
 /// `ListPrincipalPolicies`.
 pub(super) async fn of_principal(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    attached(&plane, &asker, header(&headers, PRINCIPAL)?, &parameters).await
+    attached(&call, header(&headers, PRINCIPAL)?, &parameters).await
 }
 
 /// `ListTargetsForPolicy`.
 pub(super) async fn targets(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(policy): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    holders(&plane, &asker, &policy, ("targets", &parameters)).await
+    // Groups come first. A marker names one of them, or a certificate.
+    let marked = Marked::<String>::read(&parameters)?;
+    let is_among_groups = marked
+        .after
+        .as_ref()
+        .is_none_or(|(_, last)| groups::target(last).is_some());
+    let (mut targets, rest) = if is_among_groups {
+        let all = groups::holders(&call, &name(&policy)?);
+        let (some, _) = marked.page(all, String::clone, |_| Timestamp::default());
+        let rest = Marked {
+            limit: marked.limit - some.len(),
+            is_ascending: None,
+            after: None,
+        };
+        (some, rest)
+    } else {
+        (Vec::new(), Marked::read(&parameters)?)
+    };
+    let next = if rest.limit == 0 {
+        targets
+            .last()
+            .map(|last| marker(Timestamp::default(), last))
+    } else {
+        let (certificates, next) = holders(&call, &policy, rest).await?;
+        targets.extend(certificates);
+        next
+    };
+    let page = answer(json!({ "targets": targets, "nextMarker": next }));
+    Ok((Extension(Change::Nothing), page).into_response())
 }
 
 /// `ListPolicyPrincipals`.
 pub(super) async fn principals(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
     let policy = header(&headers, POLICY)?;
-    holders(&plane, &asker, policy, ("principals", &parameters)).await
+    let (arns, next) = holders(&call, policy, Marked::read(&parameters)?).await?;
+    Ok(answer(json!({ "principals": arns, "nextMarker": next })))
 }
 
-async fn give(
-    plane: &Plane,
-    asker: &Asker,
-    policy: &str,
-    target: &str,
-) -> Result<Response, AwsError> {
-    let one = certificate(plane, asker, Verb::Write, target).await?;
+async fn give(call: &Call, policy: &str, target: &str) -> Result<Response, AwsError> {
+    call.may(Verb::Write, Area::Certificates)?;
     let policy = name(policy)?;
-    found(plane, &policy)?;
-    let (backend, by) = (plane.backend.as_ref(), asker.principal.name.as_ref());
+    found(call, &policy)?;
+    if let Some(group) = groups::target(target) {
+        return groups::set(call, group, &policy, true).await;
+    }
+    let one = certificate(call, Verb::Write, target).await?;
+    let (backend, by) = (call.backend.as_ref(), call.principal.name.as_ref());
     let changed = policies::attach(backend, one.id, &policy, by).await;
     changed.map(|changed| done(&changed)).map_err(refused)
 }
 
-async fn take(
-    plane: &Plane,
-    asker: &Asker,
-    policy: &str,
-    target: &str,
-) -> Result<Response, AwsError> {
-    let one = certificate(plane, asker, Verb::Write, target).await?;
-    let changed = policies::detach(plane.backend.as_ref(), one.id, &name(policy)?).await;
+async fn take(call: &Call, policy: &str, target: &str) -> Result<Response, AwsError> {
+    if let Some(group) = groups::target(target) {
+        return groups::set(call, group, &name(policy)?, false).await;
+    }
+    let one = certificate(call, Verb::Write, target).await?;
+    let changed = policies::detach(call.backend.as_ref(), one.id, &name(policy)?).await;
     changed.map(|changed| done(&changed)).map_err(refused)
 }
 
 async fn attached(
-    plane: &Plane,
-    asker: &Asker,
+    call: &Call,
     target: &str,
     parameters: &Parameters,
 ) -> Result<Response, AwsError> {
-    let one = certificate(plane, asker, Verb::Read, target).await?;
-    let (limit, after) = page(parameters)?;
-    let mut names = one.policies;
-    names.sort_unstable();
-    names.retain(|name| after.as_ref().is_none_or(|after| name > after));
+    let names = match groups::target(target) {
+        Some(group) => groups::of_group(call, group, parameters.flag("recursive")?)?,
+        None => certificate(call, Verb::Read, target).await?.policies,
+    };
+    let page = listed(call, parameters, names)?;
     // Some of these calls ask with POST.
-    Ok((Extension(Change::Nothing), shown(names, limit, asker)).into_response())
+    Ok((Extension(Change::Nothing), page).into_response())
 }
 
+/// A page of the ARNs of certificates that have a policy.
 async fn holders(
-    plane: &Plane,
-    asker: &Asker,
+    call: &Call,
     policy: &str,
-    (member, parameters): (&str, &Parameters),
-) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Read, Area::Certificates)?;
+    marked: Marked<CertificateId>,
+) -> Result<(Vec<String>, Option<String>), AwsError> {
+    let scope = call.may(Verb::Read, Area::Certificates)?;
     let policy = name(policy)?;
-    found(plane, &policy)?;
+    found(call, &policy)?;
     let filter = Filter {
         policy: Some(policy),
         ..Filter::default()
     };
-    let page = certificates::page(plane, &scope, parameters, ("pageSize", "marker"), filter);
+    let page = certificates::page(call, &scope, marked, filter);
     let (holders, next) = page.await?;
     let holders = holders.iter();
-    let holders = holders.map(|one| arn(&asker.region, "cert", &one.id.to_string()));
-    let holders: Vec<_> = holders.collect();
-    let answer = answer(json!({ member: holders, "nextMarker": next }));
-    Ok((Extension(Change::Nothing), answer).into_response())
+    let holders = holders.map(|one| call.arn("cert", &one.id.to_string()));
+    Ok((holders.collect(), next))
 }
 
 /// The certificate that an ARN names.
-async fn certificate(
-    plane: &Plane,
-    asker: &Asker,
-    verb: Verb,
-    target: &str,
-) -> Result<Certificate, AwsError> {
-    let scope = asker.may(verb, Area::Certificates)?;
+async fn certificate(call: &Call, verb: Verb, target: &str) -> Result<Certificate, AwsError> {
+    let scope = call.may(verb, Area::Certificates)?;
     let Some((_, id)) = target.split_once(":cert/") else {
         let why = format!(
-            "{target} is not the ARN of a certificate: policies are attached to nothing else here"
+            "{target} is not the ARN of a certificate or thing group: policies are attached to nothing else here"
         );
         return Err(AwsError::invalid(why));
     };
-    known(plane, &scope, id).await
+    known(call, &scope, id).await
 }
 
 fn header<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a str, AwsError> {

@@ -1,7 +1,7 @@
 //! Versions of policies: up to five, of which one holds.
 
 use axum::{
-    extract::{FromRequestParts, Path, State},
+    extract::{FromRequestParts, Path},
     http::request::Parts,
     response::Response,
 };
@@ -17,11 +17,10 @@ use super::{
         error::{AwsError, Exception},
         input::{Parameters, Segment},
     },
-    Plane,
     answer::{answer, shape},
-    asker::Asker,
-    names::arn,
-    policies::{AREA, Wanted, change, document, found, name, told},
+    call::Call,
+    defined::POLICIES,
+    policies::{AREA, Wanted, document, found, name},
 };
 use crate::catalog::Refused;
 
@@ -45,13 +44,12 @@ impl<S: Send + Sync> FromRequestParts<S> for Named {
 
 /// `CreatePolicyVersion`.
 pub(super) async fn create(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(text): Segment,
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    asker.may(Verb::Write, AREA)?;
+    call.may(Verb::Write, AREA)?;
     let wanted: Wanted = shape(&body)?;
     let (name, is_default) = (name(&text)?, parameters.flag("setAsDefault")?);
     let document = wanted.policy_document;
@@ -59,7 +57,7 @@ pub(super) async fn create(
         document: document.clone(),
         is_default,
     });
-    let added = change(&plane, &asker, &name, add).await;
+    let added = POLICIES.try_change(&call, &name, add, None).await;
     added.map_err(|why| {
         if let Refused::Rejected(Rejected::Full { max, .. }) = &why
             && *max == VERSIONS_MAX
@@ -68,15 +66,15 @@ pub(super) async fn create(
                 format!("The policy {name} already has the maximum number of versions ({max})");
             return AwsError::new(Exception::VersionsLimitExceeded, why);
         }
-        told(why)
+        POLICIES.refused(&call, why)
     })?;
-    let (_, versions) = found(&plane, &name)?;
+    let (_, versions) = found(&call, &name)?;
     let said = members(&document).unwrap_or_default();
     // Numbers rise: of several that say the same this is the latest.
     let mut latest = versions.all.iter().rev();
     let made = latest.find(|(_, version)| version.document == said);
     Ok(answer(json!({
-        "policyArn": arn(&asker.region, "policy", &text),
+        "policyArn": call.arn("policy", &text),
         "policyDocument": document,
         "policyVersionId": made.map(|(number, _)| number.to_string()),
         "isDefaultVersion": is_default,
@@ -84,17 +82,13 @@ pub(super) async fn create(
 }
 
 /// `GetPolicyVersion`.
-pub(super) async fn get(
-    State(plane): State<Plane>,
-    asker: Asker,
-    Named(name, number): Named,
-) -> Result<Response, AwsError> {
-    asker.may(Verb::Read, AREA)?;
-    let (revision, versions) = found(&plane, &name)?;
+pub(super) async fn get(call: Call, Named(name, number): Named) -> Result<Response, AwsError> {
+    call.may(Verb::Read, AREA)?;
+    let (revision, versions) = found(&call, &name)?;
     let version = versions.all.get(&number);
     let version = version.ok_or_else(|| unknown(&name, number))?;
     Ok(answer(json!({
-        "policyArn": arn(&asker.region, "policy", name.as_str()),
+        "policyArn": call.arn("policy", name.as_str()),
         "policyName": name.as_str(),
         "policyDocument": document(version),
         "policyVersionId": number.to_string(),
@@ -106,13 +100,9 @@ pub(super) async fn get(
 }
 
 /// `ListPolicyVersions`, the latest first.
-pub(super) async fn list(
-    State(plane): State<Plane>,
-    asker: Asker,
-    Segment(text): Segment,
-) -> Result<Response, AwsError> {
-    asker.may(Verb::Read, AREA)?;
-    let (_, versions) = found(&plane, &name(&text)?)?;
+pub(super) async fn list(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
+    call.may(Verb::Read, AREA)?;
+    let (_, versions) = found(&call, &name(&text)?)?;
     let shown = versions.all.iter().rev().map(|(number, version)| {
         json!({
             "versionId": number.to_string(),
@@ -125,33 +115,24 @@ pub(super) async fn list(
 }
 
 /// `SetDefaultPolicyVersion`. Connections go on under it.
-pub(super) async fn choose(
-    State(plane): State<Plane>,
-    asker: Asker,
-    named: Named,
-) -> Result<Response, AwsError> {
-    asker.may(Verb::Write, AREA)?;
-    revised(&plane, &asker, named, Revise::Choose).await
+pub(super) async fn choose(call: Call, named: Named) -> Result<Response, AwsError> {
+    call.may(Verb::Write, AREA)?;
+    revised(&call, named, Revise::Choose).await
 }
 
 /// `DeletePolicyVersion`. The default one stays.
-pub(super) async fn delete(
-    State(plane): State<Plane>,
-    asker: Asker,
-    named: Named,
-) -> Result<Response, AwsError> {
-    asker.may(Verb::Delete, AREA)?;
-    revised(&plane, &asker, named, Revise::Remove).await
+pub(super) async fn delete(call: Call, named: Named) -> Result<Response, AwsError> {
+    call.may(Verb::Delete, AREA)?;
+    revised(&call, named, Revise::Remove).await
 }
 
 async fn revised(
-    plane: &Plane,
-    asker: &Asker,
+    call: &Call,
     Named(name, number): Named,
     how: fn(u64) -> Revise,
 ) -> Result<Response, AwsError> {
     let verb = catalog::Verb::Revise(how(number));
-    let revised = change(plane, asker, &name, verb).await;
+    let revised = POLICIES.try_change(call, &name, verb, None).await;
     revised.map_err(|why| {
         // Nothing but the number can be wrong.
         if matches!(why, Refused::Rejected(Rejected::Invalid(_))) {
@@ -161,7 +142,7 @@ async fn revised(
             let why = "Cannot delete the default version of a policy";
             return AwsError::new(Exception::DeleteConflict, why);
         }
-        told(why)
+        POLICIES.refused(call, why)
     })?;
     Ok(answer(json!({})))
 }

@@ -4,11 +4,10 @@
 
 use axum::{
     Extension,
-    extract::State,
     http::{HeaderMap, HeaderValue},
     response::{IntoResponse, Response},
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use umbel_core::{
     access::{Area, Verb},
     certificate::{Certificate, Filter},
@@ -20,25 +19,25 @@ use super::{
         error::AwsError,
         input::{self, Parameters, Segment},
     },
-    Plane,
     answer::answer,
-    asker::Asker,
-    certificates::{attached, known, page, refused, said},
-    names::arn,
+    call::Call,
+    certificates::{attached, known, reached, refused, said},
+    paging::{after, limit},
     things,
 };
-use crate::{audit::Change, guard::Scope};
+use crate::{audit::Change, cursor, guard::Scope};
 
 const PRINCIPAL: &str = "x-amzn-principal";
+/// What AWS calls a certificate that belongs to one thing.
+const EXCLUSIVE: &str = "EXCLUSIVE_THING";
 
 /// `AttachThingPrincipal`. The same again changes nothing.
 pub(super) async fn attach(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(thing): Segment,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    let (thing, one) = both(&plane, &asker, &thing, &headers).await?;
+    let (thing, one) = both(&call, &thing, &headers).await?;
     match &one.device {
         Some(device) if *device == thing => return Ok(done(Change::Nothing)),
         Some(device) => {
@@ -49,17 +48,16 @@ pub(super) async fn attach(
         },
         None => {},
     }
-    assign(&plane, one, Some(thing)).await
+    assign(&call, one, Some(thing)).await
 }
 
 /// `DetachThingPrincipal`. One that is not attached is detached already.
 pub(super) async fn detach(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(thing): Segment,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    let (thing, one) = both(&plane, &asker, &thing, &headers).await?;
+    let (thing, one) = both(&call, &thing, &headers).await?;
     if one.device.as_ref() != Some(&thing) {
         return Ok(done(Change::Nothing));
     }
@@ -68,52 +66,95 @@ pub(super) async fn detach(
             "The certificate names this thing, so it cannot be another's: make it INACTIVE instead";
         return Err(AwsError::invalid(why));
     }
-    assign(&plane, one, None).await
+    assign(&call, one, None).await
 }
 
 /// `ListThingPrincipals`.
 pub(super) async fn of_thing(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Read, Area::Certificates)?;
-    let thing = input::thing(&thing)?;
-    things::found(&plane, &asker.may(Verb::Read, Area::Devices)?, &thing).await?;
+    let (arns, next) = arns(&call, &thing, &parameters).await?;
+    Ok(answer(json!({ "principals": arns, "nextToken": next })))
+}
+
+/// `ListThingPrincipalsV2`.
+pub(super) async fn of_thing_v2(
+    call: Call,
+    Segment(thing): Segment,
+    parameters: Parameters,
+) -> Result<Response, AwsError> {
+    let (arns, next) = arns(&call, &thing, &parameters).await?;
+    let all = with_type("principal", arns, &parameters)?;
+    Ok(answer(
+        json!({ "thingPrincipalObjects": all, "nextToken": next }),
+    ))
+}
+
+/// `ListPrincipalThingsV2`.
+pub(super) async fn things_of_v2(
+    call: Call,
+    parameters: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, AwsError> {
+    let scope = call.may(Verb::Read, Area::Certificates)?;
+    let one = principal(&call, &scope, &headers).await?;
+    let all = with_type("thingName", one.device.map(String::from), &parameters)?;
+    Ok(answer(json!({ "principalThingObjects": all })))
+}
+
+/// Attachments with their type, if that is the one asked for.
+fn with_type(
+    member: &str,
+    all: impl IntoIterator<Item = String>,
+    parameters: &Parameters,
+) -> Result<Vec<Value>, AwsError> {
+    let shown = |one| json!({ member: one, "thingPrincipalType": EXCLUSIVE });
+    match parameters.get("thingPrincipalType") {
+        None | Some(EXCLUSIVE) => Ok(all.into_iter().map(shown).collect()),
+        Some("NON_EXCLUSIVE_THING") => Ok(Vec::new()),
+        Some(_) => Err(AwsError::invalid(
+            "thingPrincipalType must be EXCLUSIVE_THING or NON_EXCLUSIVE_THING",
+        )),
+    }
+}
+
+/// A page of the certificates of a thing, and the `nextToken`.
+async fn arns(
+    call: &Call,
+    thing: &str,
+    parameters: &Parameters,
+) -> Result<(Vec<String>, Option<String>), AwsError> {
+    let scope = call.may(Verb::Read, Area::Certificates)?;
+    let thing = input::thing(thing)?;
+    things::found(call, &call.may(Verb::Read, Area::Devices)?, &thing).await?;
     let filter = Filter {
         device: Some(thing),
         ..Filter::default()
     };
-    let page = page(
-        &plane,
-        &scope,
-        &parameters,
-        ("maxResults", "nextToken"),
-        filter,
-    );
-    let (certificates, next) = page.await?;
-    let arns = certificates.iter();
-    let arns = arns.map(|one| arn(&asker.region, "cert", &one.id.to_string()));
-    let arns: Vec<_> = arns.collect();
-    Ok(answer(json!({ "principals": arns, "nextToken": next })))
+    let (after, limit) = (after(parameters)?, limit(parameters, "maxResults")?);
+    let page = call.backend.certificates().list(filter, after, limit);
+    let page = page.await.map_err(refused)?;
+    let found = reached(call, &scope, page.certificates).await;
+    let arns = found
+        .iter()
+        .map(|one| call.arn("cert", &one.id.to_string()));
+    let next = page.next.map(|next| cursor::encode(&next.to_string()));
+    Ok((arns.collect(), next))
 }
 
 /// `ListPrincipalThings`.
-pub(super) async fn things_of(
-    State(plane): State<Plane>,
-    asker: Asker,
-    headers: HeaderMap,
-) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Read, Area::Certificates)?;
-    let one = principal(&plane, &scope, &headers).await?;
+pub(super) async fn things_of(call: Call, headers: HeaderMap) -> Result<Response, AwsError> {
+    let scope = call.may(Verb::Read, Area::Certificates)?;
+    let one = principal(&call, &scope, &headers).await?;
     let thing = one.device.as_ref().map(DeviceId::as_str);
     Ok(answer(json!({ "things": Vec::from_iter(thing) })))
 }
 
 /// Whether somebody attached a certificate to a thing, which is then not deleted.
-pub(super) async fn has_attached(plane: &Plane, thing: &DeviceId) -> Result<bool, AwsError> {
-    let certificates = plane.backend.certificates();
+pub(super) async fn has_attached(call: &Call, thing: &DeviceId) -> Result<bool, AwsError> {
+    let certificates = call.backend.certificates();
     let mut after = None;
     loop {
         let filter = Filter {
@@ -139,20 +180,19 @@ const AT_ONCE: usize = 250;
 
 /// The thing of the path and the certificate of the header, both of which whoever asks may change.
 async fn both(
-    plane: &Plane,
-    asker: &Asker,
+    call: &Call,
     thing: &str,
     headers: &HeaderMap,
 ) -> Result<(DeviceId, Certificate), AwsError> {
-    let scope = asker.may(Verb::Write, Area::Certificates)?;
+    let scope = call.may(Verb::Write, Area::Certificates)?;
     let thing = input::thing(thing)?;
-    things::found(plane, &asker.may(Verb::Read, Area::Devices)?, &thing).await?;
-    let one = principal(plane, &scope, headers).await?;
+    things::found(call, &call.may(Verb::Read, Area::Devices)?, &thing).await?;
+    let one = principal(call, &scope, headers).await?;
     Ok((thing, one))
 }
 
 async fn principal(
-    plane: &Plane,
+    call: &Call,
     scope: &Scope,
     headers: &HeaderMap,
 ) -> Result<Certificate, AwsError> {
@@ -167,16 +207,16 @@ async fn principal(
             format!("{named} is not the ARN of a certificate: there are no other principals here");
         return Err(AwsError::invalid(why));
     };
-    known(plane, scope, id).await
+    known(call, scope, id).await
 }
 
 async fn assign(
-    plane: &Plane,
+    call: &Call,
     one: Certificate,
     device: Option<DeviceId>,
 ) -> Result<Response, AwsError> {
     let before = said(&one);
-    let kept = plane.backend.certificates().assign(one, device).await;
+    let kept = call.backend.certificates().assign(one, device).await;
     let kept = kept.map_err(refused)?;
     Ok(done(Change::replaced(Some(&before), &said(&kept))))
 }

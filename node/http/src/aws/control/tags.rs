@@ -2,7 +2,6 @@
 
 use axum::{
     Extension,
-    extract::State,
     http::header,
     response::{IntoResponse, Response},
 };
@@ -20,9 +19,8 @@ use super::{
         error::AwsError,
         input::{self, Parameters},
     },
-    Plane,
     answer::{answer, shape},
-    asker::Asker,
+    call::Call,
     defined::{GROUPS, Sort, TYPES, member, said},
     things::{edit, found},
 };
@@ -77,46 +75,38 @@ impl Tagged {
 }
 
 /// `TagResource`.
-pub(super) async fn add(
-    State(plane): State<Plane>,
-    asker: Asker,
-    body: Bytes,
-) -> Result<Response, AwsError> {
+pub(super) async fn add(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
     let tags = entries(&said.tags).map(|(name, value)| (name, Value::from(value)));
-    change(&plane, &asker, &said.resource_arn, tags.collect()).await
+    change(&call, &said.resource_arn, tags.collect()).await
 }
 
 /// `UntagResource`. A tag that is not there is gone already.
-pub(super) async fn remove(
-    State(plane): State<Plane>,
-    asker: Asker,
-    body: Bytes,
-) -> Result<Response, AwsError> {
+pub(super) async fn remove(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
     let tags = said.tag_keys.into_iter().map(|name| (name, Value::Null));
-    change(&plane, &asker, &said.resource_arn, tags.collect()).await
+    change(&call, &said.resource_arn, tags.collect()).await
 }
 
-async fn change(
-    plane: &Plane,
-    asker: &Asker,
-    arn: &str,
-    tags: Map<String, Value>,
-) -> Result<Response, AwsError> {
+async fn change(call: &Call, arn: &str, tags: Map<String, Value>) -> Result<Response, AwsError> {
     let patch = json!({ "tags": tags }).to_string();
     match Tagged::of_arn(arn)? {
         Tagged::Thing(thing) => {
-            let scope = asker.may(Verb::Write, Area::Devices)?;
+            let scope = call.may(Verb::Write, Area::Devices)?;
             let patch = Bytes::from(patch);
-            edit(plane, &scope, &thing, |_| Ok(Some(patch.clone()))).await
+            edit(call, &scope, &thing, |device| {
+                let now = &device.record.attributes;
+                let is_so = now.patched(&patch).is_ok_and(|next| next == *now);
+                Ok((!is_so).then(|| patch.clone()))
+            })
+            .await
         },
         Tagged::Defined(sort, name) => {
-            sort.need(asker, Verb::Write)?;
-            let (name, before) = sort.known(plane, &name)?;
+            sort.need(call, Verb::Write)?;
+            let (name, before) = sort.known(call, &name)?;
             let verb = catalog::Verb::Merge(patch);
-            sort.change(plane, asker, &name, verb, None).await?;
-            let after = sort.find(plane, &name);
+            sort.change(call, &name, verb, None).await?;
+            let after = sort.find(call, &name);
             let after = after.map(|after| said(&after)).unwrap_or_default();
             let change = Change::replaced(Some(&said(&before)), &after);
             // The audit log takes the name from there.
@@ -128,22 +118,18 @@ async fn change(
 }
 
 /// `ListTagsForResource`: all of them at once.
-pub(super) async fn list(
-    State(plane): State<Plane>,
-    asker: Asker,
-    parameters: Parameters,
-) -> Result<Response, AwsError> {
+pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     let arn = parameters.get("resourceArn");
     let arn = arn.ok_or_else(|| AwsError::invalid("resourceArn is missing"))?;
     let tags = match Tagged::of_arn(arn)? {
         Tagged::Thing(thing) => {
-            let scope = asker.may(Verb::Read, Area::Devices)?;
-            let device = found(&plane, &scope, &thing).await?;
+            let scope = call.may(Verb::Read, Area::Devices)?;
+            let device = found(&call, &scope, &thing).await?;
             json!(device.record.attributes.tags)
         },
         Tagged::Defined(sort, name) => {
-            sort.need(&asker, Verb::Read)?;
-            let (_, one) = sort.known(&plane, &name)?;
+            sort.need(&call, Verb::Read)?;
+            let (_, one) = sort.known(&call, &name)?;
             member(&said(&one), "tags")
         },
     };

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use axum::{
     Router,
-    extract::State,
     http::header,
     response::{IntoResponse, Response},
     routing::{any, get, post},
@@ -20,10 +19,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_core::{
     access::{Area, Verb},
-    catalog::{
-        self, Change, Conditions, Kind, Name, Rejected, Resource, Tags, Template, TemplateVersions,
-        VersionError,
-    },
+    catalog::{self, Kind, Name, Rejected, Resource, Template, TemplateVersions, VersionError},
     json::{Json, Members, write_value},
 };
 
@@ -32,12 +28,11 @@ use super::{
         error::{AwsError, Exception},
         input::{Parameters, Segment},
     },
-    Plane,
-    answer::{answer, both, limit, shape},
-    asker::Asker,
-    names::arn,
+    answer::{answer, both, shape},
+    call::Call,
+    defined::TEMPLATES,
 };
-use crate::{catalog::Refused, cursor, enrolment::Unsigned};
+use crate::{catalog::Refused, enrolment::Unsigned};
 
 const AREA: Area = Area::Catalog(Kind::Template);
 /// How often a change begins anew after somebody else was faster.
@@ -47,7 +42,7 @@ const PAYLOAD_VERSION: &str = "2020-04-01";
 const FLEET: &str = "FLEET_PROVISIONING";
 const FIRST_CONNECT: &str = "JITP";
 
-pub(super) fn routes() -> Router<Plane> {
+pub(super) fn routes() -> Router {
     Router::new()
         .route("/provisioning-templates", get(list).post(create))
         .route(
@@ -130,12 +125,8 @@ impl Said {
 }
 
 /// `CreateProvisioningTemplate`.
-async fn create(
-    State(plane): State<Plane>,
-    asker: Asker,
-    body: Bytes,
-) -> Result<Response, AwsError> {
-    asker.may(Verb::Write, AREA)?;
+async fn create(call: Call, body: Bytes) -> Result<Response, AwsError> {
+    call.may(Verb::Write, AREA)?;
     let said: Said = shape(&body)?;
     let name = named(&said.template_name)?;
     let mut spec = Members::default();
@@ -148,26 +139,13 @@ async fn create(
             return Err(AwsError::invalid(why));
         },
     }
-    let versions = TemplateVersions::first(&said.template_body, plane.backend.now());
+    let versions = TemplateVersions::first(&said.template_body, call.backend.now());
     versions.write(&mut spec);
-    let arn = template_arn(&asker, &name);
-    let made = change(
-        &plane,
-        &asker,
-        &name,
-        catalog::Verb::Create(text(spec)),
-        None,
-    );
-    made.await.map_err(|refused| {
-        if matches!(refused, Refused::Rejected(Rejected::Exists(..))) {
-            let why = format!("The provisioning template {name} already exists");
-            return AwsError::exists(&why, name.to_string(), arn.clone());
-        }
-        told(&refused)
-    })?;
+    let verb = catalog::Verb::Create(text(spec));
+    TEMPLATES.change(&call, &name, verb, None).await?;
     let location = [(header::LOCATION, format!("/provisioning-templates/{name}"))];
     let made = answer(json!({
-        "templateArn": arn,
+        "templateArn": TEMPLATES.arn(&call, &name),
         "templateName": name.as_str(),
         "defaultVersionId": versions.holding(),
     }));
@@ -175,14 +153,10 @@ async fn create(
 }
 
 /// `DescribeProvisioningTemplate`.
-async fn describe(
-    State(plane): State<Plane>,
-    asker: Asker,
-    Segment(name): Segment,
-) -> Result<Response, AwsError> {
-    asker.may(Verb::Read, AREA)?;
+async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
+    call.may(Verb::Read, AREA)?;
     let name = named(&name)?;
-    let resource = found(&plane, &name)?;
+    let resource = found(&call, &name)?;
     let (spec, versions) = read(&resource)?;
     let said = |member: &str| spec.get(member).and_then(Json::text);
     let hook = said("hook");
@@ -194,48 +168,23 @@ async fn describe(
         "provisioningRoleArn": said("role_arn"),
         "preProvisioningHook": hook,
     });
-    Ok(answer(both(shown(&asker, &name, &resource)?, more)))
+    Ok(answer(both(shown(&call, &name, &resource)?, more)))
 }
 
 /// `ListProvisioningTemplates`, in the order of their names.
-async fn list(
-    State(plane): State<Plane>,
-    asker: Asker,
-    parameters: Parameters,
-) -> Result<Response, AwsError> {
-    asker.may(Verb::Read, AREA)?;
-    let limit = limit(&parameters, "maxResults")?;
-    let after = parameters.next_token()?;
-    let after = after.map(|after| Name::parse(&after)).transpose();
-    let after = after.map_err(|_foreign| AwsError::invalid("Invalid nextToken"))?;
-    let mut all = Vec::new();
-    plane.backend.catalog().read(&mut |catalog| {
-        let those = catalog.list(Kind::Template, after.as_ref());
-        let those = those.take(limit.saturating_add(1));
-        all = those
-            .map(|(name, one)| (name.clone(), Arc::clone(one)))
-            .collect();
-    });
-    let is_more = all.len() > limit;
-    all.truncate(limit);
-    let next = all.last().filter(|_| is_more);
-    let next = next.map(|(name, _)| cursor::encode(name.as_str()));
-    let all = all.iter().map(|(name, one)| shown(&asker, name, one));
+async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
+    let (all, next) = TEMPLATES.list(&call, &parameters, |_, _| true)?;
+    let all = all.iter().map(|(name, one)| shown(&call, name, one));
     let all = all.collect::<Result<Vec<_>, _>>()?;
     Ok(answer(json!({ "templates": all, "nextToken": next })))
 }
 
 /// `UpdateProvisioningTemplate`.
-async fn update(
-    State(plane): State<Plane>,
-    asker: Asker,
-    Segment(name): Segment,
-    body: Bytes,
-) -> Result<Response, AwsError> {
-    asker.may(Verb::Write, AREA)?;
+async fn update(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
+    call.may(Verb::Write, AREA)?;
     let name = named(&name)?;
     let said: Said = shape(&body)?;
-    edit(&plane, &asker, &name, |spec, versions| {
+    edit(&call, &name, |spec, versions| {
         if let Some(number) = said.default_version_id {
             versions.hold(number).map_err(refused)?;
         }
@@ -246,27 +195,22 @@ async fn update(
 }
 
 /// `DeleteProvisioningTemplate`, with all its versions.
-async fn delete(
-    State(plane): State<Plane>,
-    asker: Asker,
-    Segment(name): Segment,
-) -> Result<Response, AwsError> {
-    asker.may(Verb::Delete, AREA)?;
+async fn delete(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
+    call.may(Verb::Delete, AREA)?;
     let name = named(&name)?;
-    let deleted = change(&plane, &asker, &name, catalog::Verb::Delete, None);
-    deleted.await.map_err(|refused| told(&refused))?;
+    let deleted = TEMPLATES.change(&call, &name, catalog::Verb::Delete, None);
+    deleted.await?;
     Ok(answer(json!({})))
 }
 
 /// Changes what a template says, on what it says now.
 async fn edit<T>(
-    plane: &Plane,
-    asker: &Asker,
+    call: &Call,
     name: &Name,
     edit: impl Fn(&mut Members, &mut TemplateVersions) -> Result<T, AwsError>,
 ) -> Result<T, AwsError> {
     for _ in 0..ATTEMPTS {
-        let now = found(plane, name)?;
+        let now = found(call, name)?;
         let (mut spec, before) = read(&now)?;
         let mut versions = before.clone();
         let done = edit(&mut spec, &mut versions)?;
@@ -275,48 +219,21 @@ async fn edit<T>(
             versions.write(&mut spec);
         }
         let verb = catalog::Verb::Replace(text(spec));
-        match change(plane, asker, name, verb, Some(now.revision)).await {
-            Ok(()) => return Ok(done),
+        match TEMPLATES
+            .try_change(call, name, verb, Some(now.revision))
+            .await
+        {
+            Ok(_) => return Ok(done),
             Err(Refused::Rejected(Rejected::Condition { .. })) => {},
-            Err(refused) => return Err(told(&refused)),
+            Err(refused) => return Err(TEMPLATES.refused(call, refused)),
         }
     }
     let why = "others change this template faster than this request";
     Err(AwsError::new(Exception::ConflictingResourceUpdate, why))
 }
 
-async fn change(
-    plane: &Plane,
-    asker: &Asker,
-    name: &Name,
-    verb: catalog::Verb,
-    on: Option<u64>,
-) -> Result<(), Refused> {
-    let catalog = plane.backend.catalog();
-    let change = Change {
-        kind: Kind::Template,
-        name: name.clone(),
-        verb,
-        conditions: Conditions {
-            matches: on.map(|revision| Tags::OneOf(vec![revision])),
-            differs: None,
-        },
-        by: asker.principal.name.as_ref().to_owned(),
-    };
-    let prepared = catalog.prepare(change).await?;
-    catalog.change(prepared.change).await.map(drop)
-}
-
-fn found(plane: &Plane, name: &Name) -> Result<Arc<Resource>, AwsError> {
-    let mut found = None;
-    plane.backend.catalog().read(&mut |catalog| {
-        found = catalog.get(Kind::Template, name).cloned();
-    });
-    found.ok_or_else(|| unknown(name))
-}
-
-fn unknown(name: &Name) -> AwsError {
-    AwsError::not_found(format!("The provisioning template {name} does not exist"))
+fn found(call: &Call, name: &Name) -> Result<Arc<Resource>, AwsError> {
+    TEMPLATES.known(call, name.as_str()).map(|(_, one)| one)
 }
 
 fn read(resource: &Resource) -> Result<(Members, TemplateVersions), AwsError> {
@@ -326,13 +243,13 @@ fn read(resource: &Resource) -> Result<(Members, TemplateVersions), AwsError> {
 }
 
 /// What lists have of a template.
-fn shown(asker: &Asker, name: &Name, resource: &Resource) -> Result<Value, AwsError> {
+fn shown(call: &Call, name: &Name, resource: &Resource) -> Result<Value, AwsError> {
     let (spec, versions) = read(resource)?;
     let template = Template::of(resource);
     let is_for_first_connect = template.is_some_and(|template| template.is_for_first_connect);
     let first = versions.all().iter().filter_map(|one| one.made_at).min();
     Ok(json!({
-        "templateArn": template_arn(asker, name),
+        "templateArn": TEMPLATES.arn(call, name),
         "templateName": name.as_str(),
         "description": spec.get("description").and_then(Json::text),
         "enabled": spec.get("enabled") == Some(&Json::Bool(true)),
@@ -340,10 +257,6 @@ fn shown(asker: &Asker, name: &Name, resource: &Resource) -> Result<Value, AwsEr
         "creationDate": first.unwrap_or(resource.changed_at).seconds(),
         "lastModifiedDate": resource.changed_at.seconds(),
     }))
-}
-
-fn template_arn(asker: &Asker, name: &Name) -> String {
-    arn(&asker.region, "provisioningtemplate", name.as_str())
 }
 
 /// The name of a template. One that cannot be is that of none.
@@ -366,7 +279,7 @@ fn refused(error: VersionError) -> AwsError {
     AwsError::new(exception, error.to_string())
 }
 
-fn unsigned(error: Unsigned) -> AwsError {
+pub(super) fn unsigned(error: Unsigned) -> AwsError {
     match error {
         Unsigned::Unwritten(refused) => refused.into(),
         Unsigned::Failed(why) => {
@@ -375,31 +288,4 @@ fn unsigned(error: Unsigned) -> AwsError {
         },
         Unsigned::Nobody(_) | Unsigned::Unknown(_) => AwsError::invalid(error.to_string()),
     }
-}
-
-/// A refusal of the catalog in the words of AWS.
-fn told(refused: &Refused) -> AwsError {
-    let exception = match refused {
-        Refused::Rejected(rejected) => match rejected {
-            Rejected::NotFound(_, name) => return unknown(name),
-            Rejected::Invalid(fault) => {
-                let place = match fault.pointer.split_once("/document") {
-                    Some((_, rest)) => format!("templateBody{rest}"),
-                    None => fault.pointer.trim_start_matches("/spec/").to_owned(),
-                };
-                return AwsError::invalid(format!("{place}: {}", fault.detail));
-            },
-            Rejected::TooLarge { .. } | Rejected::Full { .. } => Exception::LimitExceeded,
-            Rejected::InUse { .. } => Exception::DeleteConflict,
-            Rejected::Exists(..) | Rejected::State(_) | Rejected::Condition { .. } => {
-                Exception::ConflictingResourceUpdate
-            },
-            Rejected::TooOld { .. } => Exception::ServiceUnavailable,
-        },
-        Refused::NoQuorum | Refused::StorageFull | Refused::Busy(_) => {
-            Exception::ServiceUnavailable
-        },
-        Refused::Unknown | Refused::Internal(_) => Exception::InternalFailure,
-    };
-    AwsError::new(exception, refused.to_string())
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use axum::{
     Extension,
-    extract::State,
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
@@ -13,7 +12,7 @@ use serde_json::{Value, json};
 use umbel_actors::{DeviceView, EditError, Filter};
 use umbel_core::{
     access::{Area, Verb},
-    device::{Attributes, ENROLMENT},
+    device::Attributes,
     ids::DeviceId,
     json::Members,
     query::Query,
@@ -24,10 +23,10 @@ use super::{
         error::{AwsError, Exception},
         input::{self, Parameters, Segment},
     },
-    Plane,
-    answer::{answer, both, limit, shape},
-    asker::Asker,
+    answer::{answer, both, shape},
+    call::Call,
     names::{arn, thing_id},
+    paging::{after, limit},
     principals,
 };
 use crate::{
@@ -86,7 +85,7 @@ impl Said {
             patch.insert("type".to_owned(), json!(kind));
         }
         if let Some(said) = &self.attribute_payload {
-            let attributes = said.patch(of_people(now).map(|(name, _)| name.as_str()));
+            let attributes = said.patch(now.of_thing().map(|(name, _)| name.as_str()));
             patch.insert("attributes".to_owned(), attributes);
         }
         Value::Object(patch).to_string().into()
@@ -106,19 +105,18 @@ impl Said {
 
 /// `CreateThing`. The same again is no error, so that a client may repeat what it has no answer to.
 pub(super) async fn create(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(thing): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Write, Area::Devices)?;
+    let scope = call.may(Verb::Write, Area::Devices)?;
     let thing = input::thing(&thing)?;
     let said: Said = shape(&body)?;
     said.check()?;
     let nothing = Attributes::default();
     let patch = said.patch(&nothing);
     let wanted = patched(&nothing, &patch)?;
-    let known = plane.backend.device(&thing).await?;
+    let known = call.backend.device(&thing).await?;
     if known.as_ref().is_some_and(|device| !scope.has(device)) {
         return Err(unknown(&thing));
     }
@@ -126,16 +124,16 @@ pub(super) async fn create(
     // One that is listed already is not made again.
     let known = known.filter(|known| known.record.listed);
     if known.is_none() {
-        admitted(&plane, &nothing, &wanted)?;
+        admitted(&call, &nothing, &wanted)?;
     }
-    let (device, change) = match plane.backend.create_device(&thing, patch).await {
+    let (device, change) = match call.backend.create_device(&thing, patch).await {
         Ok(device) => (device, Change::created(&described(&wanted))),
         Err(EditError::Exists) => {
-            let device = found(&plane, &scope, &thing).await?;
+            let device = found(&call, &scope, &thing).await?;
             let said = &device.record.attributes;
-            if said.device_type != wanted.device_type || !of_people(said).eq(&wanted.free) {
+            if !said.is_same_thing(&wanted) {
                 let why = format!("Thing {thing} already exists with different attributes or type");
-                let arn = arn(&asker.region, "thing", thing.as_str());
+                let arn = call.arn("thing", thing.as_str());
                 return Err(AwsError::exists(&why, thing_id(&device), arn));
             }
             (device, Change::Nothing)
@@ -144,38 +142,33 @@ pub(super) async fn create(
     };
     let made = answer(json!({
         "thingName": thing.as_str(),
-        "thingArn": arn(&asker.region, "thing", thing.as_str()),
+        "thingArn": call.arn("thing", thing.as_str()),
         "thingId": thing_id(&device),
     }));
     Ok((Extension(change), made).into_response())
 }
 
 /// `DescribeThing`.
-pub(super) async fn describe(
-    State(plane): State<Plane>,
-    asker: Asker,
-    Segment(thing): Segment,
-) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Read, Area::Devices)?;
+pub(super) async fn describe(call: Call, Segment(thing): Segment) -> Result<Response, AwsError> {
+    let scope = call.may(Verb::Read, Area::Devices)?;
     let thing = input::thing(&thing)?;
-    let device = found(&plane, &scope, &thing).await?;
+    let device = found(&call, &scope, &thing).await?;
     let more = json!({ "defaultClientId": thing.as_str(), "thingId": thing_id(&device) });
-    Ok(answer(both(shown(&device, &asker.region), more)))
+    Ok(answer(both(shown(&device, &call.region), more)))
 }
 
 /// `UpdateThing`.
 pub(super) async fn update(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(thing): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Write, Area::Devices)?;
+    let scope = call.may(Verb::Write, Area::Devices)?;
     let thing = input::thing(&thing)?;
     let said: Said = shape(&body)?;
     said.check()?;
-    edit(&plane, &scope, &thing, |device| {
-        is_version(said.expected_version, device.record.revision)?;
+    edit(&call, &scope, &thing, |device| {
+        is_version(said.expected_version, device.record.thing_version())?;
         Ok(Some(said.patch(&device.record.attributes)))
     })
     .await
@@ -183,7 +176,7 @@ pub(super) async fn update(
 
 /// Changes what is said of a thing. `patch` says how, each time that somebody else was faster; without one it is so already.
 pub(super) async fn edit(
-    plane: &Plane,
+    call: &Call,
     scope: &Scope,
     thing: &DeviceId,
     patch: impl Fn(&DeviceView) -> Result<Option<Bytes>, AwsError>,
@@ -193,16 +186,16 @@ pub(super) async fn edit(
         (Extension(change), about, answer(json!({}))).into_response()
     };
     for _ in 0..ATTEMPTS {
-        let device = found(plane, scope, thing).await?;
+        let device = found(call, scope, thing).await?;
         let (now, revision) = (&device.record.attributes, device.record.revision);
         let Some(patch) = patch(&device)? else {
             return Ok(done(Change::Nothing));
         };
         let next = patched(now, &patch)?;
-        admitted(plane, now, &next)?;
+        admitted(call, now, &next)?;
         scope.keeps(thing, Some(&device), &next)?;
         // What was judged is what is changed.
-        let changed = plane.backend.patch_device(thing, patch, Some(revision));
+        let changed = call.backend.patch_device(thing, patch, Some(revision));
         match changed.await {
             Ok(_) => {
                 let change = Change::replaced(Some(&described(now)), &described(&next));
@@ -217,33 +210,33 @@ pub(super) async fn edit(
 }
 
 /// Refuses what the catalog has closed to things.
-fn admitted(plane: &Plane, now: &Attributes, next: &Attributes) -> Result<(), AwsError> {
-    let admitted = plane.backend.catalog().admits(now, next);
+fn admitted(call: &Call, now: &Attributes, next: &Attributes) -> Result<(), AwsError> {
+    let admitted = call.backend.catalog().admits(now, next);
     admitted.map_err(|fault| AwsError::invalid(fault.detail))
 }
 
 /// `DeleteThing`. One that is not there is gone already.
 pub(super) async fn delete(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Delete, Area::Devices)?;
+    let scope = call.may(Verb::Delete, Area::Devices)?;
     let thing = input::thing(&thing)?;
     let expected = expected_version(&parameters)?;
     let gone = |change| Ok((Extension(change), answer(json!({}))).into_response());
-    let device = plane.backend.device(&thing).await?;
+    let device = call.backend.device(&thing).await?;
     let Some(device) = device.filter(|device| scope.has(device)) else {
         return gone(Change::Nothing);
     };
-    is_version(expected, device.record.revision)?;
-    if principals::has_attached(&plane, &thing).await? {
+    is_version(expected, device.record.thing_version())?;
+    let revision = expected.map(|_| device.record.revision);
+    if principals::has_attached(&call, &thing).await? {
         let why =
             format!("Cannot delete {thing}: a certificate is attached to it. Detach it first");
         return Err(AwsError::invalid(why));
     }
-    match plane.backend.delete_device(&thing, expected).await {
+    match call.backend.delete_device(&thing, revision).await {
         Ok(()) => gone(Change::deleted(&described(&device.record.attributes))),
         Err(EditError::NotFound) => gone(Change::Nothing),
         Err(error) => Err(refused(error, &thing)),
@@ -251,27 +244,21 @@ pub(super) async fn delete(
 }
 
 /// `ListThings`. A page may hold fewer than it could and still have a next one.
-pub(super) async fn list(
-    State(plane): State<Plane>,
-    asker: Asker,
-    parameters: Parameters,
-) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Read, Area::Devices)?;
+pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
+    let scope = call.may(Verb::Read, Area::Devices)?;
     let limit = limit(&parameters, "maxResults")?;
     let wanted = Wanted::read(&parameters)?;
-    let after = parameters.next_token()?;
-    let after = after.map(|after| DeviceId::parse(&after)).transpose();
-    let after = after.map_err(|_foreign| AwsError::invalid("Invalid nextToken"))?;
+    let after = after(&parameters)?;
     let filter = scope.narrow(Filter {
         device_type: parameters.get("thingTypeName").map(str::to_owned),
         query: wanted.as_ref().and_then(Wanted::query),
         ..Filter::default()
     });
-    let page = plane.backend.devices(filter, after, limit).await?;
+    let page = call.backend.devices(filter, after, limit).await?;
     let things = page.devices.iter().filter(|device| {
         scope.has(device) && wanted.as_ref().is_none_or(|wanted| wanted.is(device))
     });
-    let things: Vec<_> = things.map(|device| shown(device, &asker.region)).collect();
+    let things: Vec<_> = things.map(|device| shown(device, &call.region)).collect();
     let next = page.next.map(|next| cursor::encode(next.as_str()));
     Ok(answer(json!({ "things": things, "nextToken": next })))
 }
@@ -323,14 +310,9 @@ fn shown(device: &DeviceView, region: &str) -> Value {
         "thingName": name,
         "thingArn": arn(region, "thing", name),
         "thingTypeName": said.device_type,
-        "attributes": of_people(said).collect::<BTreeMap<_, _>>(),
-        "version": device.record.revision,
+        "attributes": said.of_thing().collect::<BTreeMap<_, _>>(),
+        "version": device.record.thing_version(),
     })
-}
-
-/// Attributes without the mark of a device that has enrolled: scripts that replace all would let the next one in by its name.
-fn of_people(said: &Attributes) -> impl Iterator<Item = (&String, &String)> {
-    said.free.iter().filter(|(name, _)| *name != ENROLMENT)
 }
 
 /// What people say of a device, for the audit log.
@@ -345,11 +327,11 @@ fn patched(now: &Attributes, patch: &Bytes) -> Result<Attributes, AwsError> {
 
 /// A thing that whoever asks reaches to; another one is not there.
 pub(super) async fn found(
-    plane: &Plane,
+    call: &Call,
     scope: &Scope,
     thing: &DeviceId,
 ) -> Result<DeviceView, AwsError> {
-    let device = plane.backend.device(thing).await?;
+    let device = call.backend.device(thing).await?;
     let device = device.filter(|device| scope.has(device));
     device.ok_or_else(|| unknown(thing))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use axum::{extract::State, response::Response};
+use axum::response::Response;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -17,10 +17,9 @@ use super::{
         error::AwsError,
         input::{Parameters, Segment},
     },
-    Plane,
-    answer::{answer, both, limit, shape},
-    asker::Asker,
-    defined::{TYPES, after, member, named, page, read, said},
+    answer::{answer, both, shape},
+    call::Call,
+    defined::{TYPES, member, named, said},
     tags::{Tag, entries},
 };
 
@@ -62,103 +61,87 @@ impl Properties {
 
 /// `CreateThingType`.
 pub(super) async fn create(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(name): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    TYPES.need(&asker, access::Verb::Write)?;
+    TYPES.need(&call, access::Verb::Write)?;
     let wanted: Said = shape(&body)?;
     let name = named(&name)?;
     let tags: BTreeMap<_, _> = entries(&wanted.tags).collect();
     let tags = json!({ "tags": Some(tags).filter(|tags| !tags.is_empty()) });
     let says = both(wanted.thing_type_properties.patch()?, tags);
-    TYPES.make(&plane, &asker, &name, &says).await?;
+    TYPES.make(&call, &name, &says).await?;
     Ok(answer(json!({
         "thingTypeName": name.as_str(),
-        "thingTypeArn": TYPES.arn(&asker, &name),
+        "thingTypeArn": TYPES.arn(&call, &name),
         "thingTypeId": TYPES.id(&name),
     })))
 }
 
 /// `DescribeThingType`.
-pub(super) async fn describe(
-    State(plane): State<Plane>,
-    asker: Asker,
-    Segment(name): Segment,
-) -> Result<Response, AwsError> {
-    TYPES.need(&asker, access::Verb::Read)?;
-    let (name, one) = TYPES.known(&plane, &name)?;
+pub(super) async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
+    TYPES.need(&call, access::Verb::Read)?;
+    let (name, one) = TYPES.known(&call, &name)?;
     let id = json!({ "thingTypeId": TYPES.id(&name) });
-    Ok(answer(both(shown(&plane, &asker, &name, &one), id)))
+    Ok(answer(both(shown(&call, &name, &one), id)))
 }
 
 /// `UpdateThingType`.
 pub(super) async fn update(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(name): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
     let wanted: Said = shape(&body)?;
     let patch = wanted.thing_type_properties.patch()?;
-    merge(&plane, &asker, &name, &patch).await
+    merge(&call, &name, &patch).await
 }
 
 /// `DeprecateThingType`, which can be undone.
 pub(super) async fn deprecate(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(name): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
     let wanted: Said = shape(&body)?;
     let flag = Some(true).filter(|_| !wanted.undo_deprecate);
-    merge(&plane, &asker, &name, &json!({ "deprecated": flag })).await
+    merge(&call, &name, &json!({ "deprecated": flag })).await
 }
 
-async fn merge(
-    plane: &Plane,
-    asker: &Asker,
-    name: &str,
-    patch: &Value,
-) -> Result<Response, AwsError> {
-    TYPES.need(asker, access::Verb::Write)?;
-    let (name, _) = TYPES.known(plane, name)?;
+async fn merge(call: &Call, name: &str, patch: &Value) -> Result<Response, AwsError> {
+    TYPES.need(call, access::Verb::Write)?;
+    let (name, _) = TYPES.known(call, name)?;
     let verb = Verb::Merge(patch.to_string());
-    TYPES.change(plane, asker, &name, verb, None).await?;
+    TYPES.change(call, &name, verb, None).await?;
     Ok(answer(json!({})))
 }
 
 /// `DeleteThingType`: of one that is deprecated, and that no thing has.
-pub(super) async fn delete(
-    State(plane): State<Plane>,
-    asker: Asker,
-    Segment(name): Segment,
-) -> Result<Response, AwsError> {
-    TYPES.need(&asker, access::Verb::Delete)?;
-    let (name, one) = TYPES.known(&plane, &name)?;
+pub(super) async fn delete(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
+    TYPES.need(&call, access::Verb::Delete)?;
+    let (name, one) = TYPES.known(&call, &name)?;
     if !DeviceType::of(&one).is_deprecated {
         let why = format!("Cannot delete {name}: deprecate it first");
         return Err(AwsError::invalid(why));
     }
-    if is_used(&plane, &name).await? {
+    if is_used(&call, &name).await? {
         let why = format!("Cannot delete {name}: there are things of this type");
         return Err(AwsError::invalid(why));
     }
-    let gone = TYPES.change(&plane, &asker, &name, Verb::Delete, None);
+    let gone = TYPES.change(&call, &name, Verb::Delete, None);
     gone.await?;
     Ok(answer(json!({})))
 }
 
-async fn is_used(plane: &Plane, name: &Name) -> Result<bool, AwsError> {
+async fn is_used(call: &Call, name: &Name) -> Result<bool, AwsError> {
     let mut after = None;
     loop {
         let filter = Filter {
             device_type: Some(name.to_string()),
             ..Filter::default()
         };
-        let page = plane.backend.devices(filter, after, 1).await?;
+        let page = call.backend.devices(filter, after, 1).await?;
         // A page may be empty and still have a next one.
         match page.next {
             _ if !page.devices.is_empty() => return Ok(true),
@@ -169,36 +152,22 @@ async fn is_used(plane: &Plane, name: &Name) -> Result<bool, AwsError> {
 }
 
 /// `ListThingTypes`.
-pub(super) async fn list(
-    State(plane): State<Plane>,
-    asker: Asker,
-    parameters: Parameters,
-) -> Result<Response, AwsError> {
-    TYPES.need(&asker, access::Verb::Read)?;
-    let limit = limit(&parameters, "maxResults")?;
-    let after = after(&parameters)?;
+pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     let wanted = parameters.get("thingTypeName");
-    let found: Vec<Name> = read(&plane, |catalog| {
-        let all = catalog.list(TYPES.kind, after.as_ref());
-        let names = all.map(|(name, _)| name);
-        let names = names.filter(|name| wanted.is_none_or(|wanted| wanted == name.as_str()));
-        names.take(limit + 1).cloned().collect()
-    });
-    let (names, next) = page(found, limit);
-    let types = names.iter().filter_map(|name| {
-        let one = TYPES.find(&plane, name)?;
-        Some(shown(&plane, &asker, name, &one))
-    });
+    let (types, next) = TYPES.list(&call, &parameters, |name, _| {
+        wanted.is_none_or(|wanted| wanted == name.as_str())
+    })?;
+    let types = types.iter().map(|(name, one)| shown(&call, name, one));
     let types: Vec<_> = types.collect();
     Ok(answer(json!({ "thingTypes": types, "nextToken": next })))
 }
 
-fn shown(plane: &Plane, asker: &Asker, name: &Name, one: &Resource) -> Value {
+fn shown(call: &Call, name: &Name, one: &Resource) -> Value {
     let says = said(one);
     let is_deprecated = DeviceType::of(one).is_deprecated;
     json!({
         "thingTypeName": name.as_str(),
-        "thingTypeArn": TYPES.arn(asker, name),
+        "thingTypeArn": TYPES.arn(call, name),
         "thingTypeProperties": {
             "thingTypeDescription": member(&says, "description"),
             "searchableAttributes": member(&says, "searchable"),
@@ -207,7 +176,7 @@ fn shown(plane: &Plane, asker: &Asker, name: &Name, one: &Resource) -> Value {
             "deprecated": is_deprecated,
             // Since then it says what it says now.
             "deprecationDate": is_deprecated.then(|| one.changed_at.seconds()),
-            "creationDate": TYPES.made_at(plane, name, one),
+            "creationDate": TYPES.made_at(call, name, one).seconds(),
         },
     })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use axum::{extract::State, response::Response};
+use axum::response::Response;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
@@ -10,7 +10,6 @@ use umbel_actors::{DeviceView, Filter};
 use umbel_core::{
     access::{Area, Verb},
     catalog::{Group, Kind, Name},
-    ids::DeviceId,
     query::{Query, QueryError},
 };
 
@@ -20,11 +19,11 @@ use super::{
             error::AwsError,
             input::{self, Parameters, Segment},
         },
-        Plane,
-        answer::{answer, limit, shape},
-        asker::Asker,
-        defined::{GROUPS, after, named, page, read},
+        answer::{answer, shape},
+        call::Call,
+        defined::{GROUPS, named, read},
         names::name_of,
+        paging::{after, limit, page},
         things::{edit, found},
     },
     is_dynamic, shown,
@@ -63,58 +62,45 @@ impl Said {
 }
 
 /// `AddThingToThingGroup`. The same again changes nothing.
-pub(in super::super) async fn add(
-    State(plane): State<Plane>,
-    asker: Asker,
-    body: Bytes,
-) -> Result<Response, AwsError> {
+pub(in super::super) async fn add(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
-    regroup(&plane, &asker, &said, &[said.group()?], &[]).await
+    regroup(&call, &said, &[said.group()?], &[]).await
 }
 
 /// `RemoveThingFromThingGroup`. The same again changes nothing.
-pub(in super::super) async fn remove(
-    State(plane): State<Plane>,
-    asker: Asker,
-    body: Bytes,
-) -> Result<Response, AwsError> {
+pub(in super::super) async fn remove(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
-    regroup(&plane, &asker, &said, &[], &[said.group()?]).await
+    regroup(&call, &said, &[], &[said.group()?]).await
 }
 
 /// `UpdateThingGroupsForThing`.
-pub(in super::super) async fn update(
-    State(plane): State<Plane>,
-    asker: Asker,
-    body: Bytes,
-) -> Result<Response, AwsError> {
+pub(in super::super) async fn update(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
-    regroup(&plane, &asker, &said, &said.new, &said.old).await
+    regroup(&call, &said, &said.new, &said.old).await
 }
 
 async fn regroup(
-    plane: &Plane,
-    asker: &Asker,
+    call: &Call,
     said: &Said,
     new: &[String],
     old: &[String],
 ) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Write, Area::Devices)?;
+    let scope = call.may(Verb::Write, Area::Devices)?;
     let thing = name_of("thing", said.name.as_deref(), said.arn.as_deref())?;
     let thing = input::thing(&thing)?;
     let mut wanted = BTreeSet::new();
     for name in new {
-        let (name, group) = GROUPS.known(plane, name)?;
+        let (name, group) = GROUPS.known(call, name)?;
         is_dynamic(&group, false)?;
         wanted.insert(name);
     }
     let old = old.iter().map(|name| named(name));
     let old: BTreeSet<Name> = old.collect::<Result<_, _>>()?;
-    edit(plane, &scope, &thing, |device| {
+    edit(call, &scope, &thing, |device| {
         let now = &device.record.attributes.groups;
         // A group that is in no catalog any more can still be left.
         let unknown = old.difference(now);
-        let mut unknown = unknown.filter(|name| GROUPS.find(plane, name).is_none());
+        let mut unknown = unknown.filter(|name| GROUPS.find(call, name).is_none());
         if let Some(name) = unknown.next() {
             return Err(GROUPS.unknown(name.as_str()));
         }
@@ -128,50 +114,48 @@ async fn regroup(
 
 /// `ListThingGroupsForThing`: those that somebody put it into, and those whose query it matches.
 pub(in super::super) async fn groups_of(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Read, Area::Devices)?;
+    let scope = call.may(Verb::Read, Area::Devices)?;
     let limit = limit(&parameters, "maxResults")?;
     let after = after(&parameters)?;
     let thing = input::thing(&thing)?;
-    let device = found(&plane, &scope, &thing).await?;
-    let all: BTreeSet<Name> = read(&plane, |catalog| {
+    let device = found(&call, &scope, &thing).await?;
+    let all: BTreeSet<Name> = read(&call, |catalog| {
         let groups = device.record.attributes.groups.iter();
         let known = groups.filter(|name| catalog.get(Kind::Group, name).is_some());
         let matched = catalog.matched_groups(&device);
         known.cloned().chain(matched).collect()
     });
     let rest = all.into_iter().filter(|name| Some(name) > after.as_ref());
-    let (groups, next) = page(rest.take(limit + 1).collect(), limit);
-    let groups: Vec<_> = groups.iter().map(|name| shown(&asker, name)).collect();
+    let (groups, next) = page(rest.take(limit + 1).collect(), limit, |name| {
+        cursor::encode(name.as_str())
+    });
+    let groups: Vec<_> = groups.iter().map(|name| shown(&call, name)).collect();
     Ok(answer(json!({ "thingGroups": groups, "nextToken": next })))
 }
 
 /// `ListThingsInThingGroup`. A page may hold fewer than it could and still have a next one.
 pub(in super::super) async fn things_of(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(name): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Read, Area::Devices)?;
+    let scope = call.may(Verb::Read, Area::Devices)?;
     let limit = limit(&parameters, "maxResults")?;
-    let (name, group) = GROUPS.known(&plane, &name)?;
-    let after = parameters.next_token()?;
-    let after = after.map(|after| DeviceId::parse(&after)).transpose();
-    let after = after.map_err(|_foreign| AwsError::invalid("Invalid nextToken"))?;
+    let (name, group) = GROUPS.known(&call, &name)?;
+    let after = after(&parameters)?;
     let mut groups = vec![name.clone()];
     if parameters.flag("recursive")? {
-        groups.extend(read(&plane, |catalog| catalog.below(&name, true)));
+        groups.extend(read(&call, |catalog| catalog.below(&name, true)));
     }
     let filter = scope.narrow(Filter {
-        query: query(&plane, &groups)?,
+        query: query(&call, &groups)?,
         ..Filter::default()
     });
-    let page = plane.backend.devices(filter, after, limit).await?;
+    let page = call.backend.devices(filter, after, limit).await?;
     // Queries do not tell `A` from `a`.
     let has_query = Group::of(&group).query.is_some();
     let is_in = |device: &DeviceView| {
@@ -186,7 +170,7 @@ pub(in super::super) async fn things_of(
 }
 
 /// What the owners of devices are asked for, who then leave out those that are in none of these groups.
-fn query(plane: &Plane, groups: &[Name]) -> Result<Option<Query>, AwsError> {
+fn query(call: &Call, groups: &[Name]) -> Result<Option<Query>, AwsError> {
     if groups.len() > AT_ONCE_MAX {
         let why =
             format!("there are more than {AT_ONCE_MAX} groups below it: ask for each by itself");
@@ -198,7 +182,7 @@ fn query(plane: &Plane, groups: &[Name]) -> Result<Option<Query>, AwsError> {
         let one = Query::parse(&format!("group:\"{name}\"")).map_err(|error| wrong(&error))?;
         all = Some(all.map_or_else(|| one.clone(), |all| all.or(&one)));
     }
-    let asked = all.map(|all| plane.backend.catalog().asked(&all));
+    let asked = all.map(|all| call.backend.catalog().asked(&all));
     let asked = asked.transpose().map_err(|error| wrong(&error))?;
     if let Some(asked) = &asked {
         asked.answerable().map_err(wrong)?;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use axum::{
     Extension,
-    extract::State,
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
@@ -21,11 +20,10 @@ use umbel_pki::SigningRequest;
 use super::{
     super::{
         super::error::{AwsError, Exception},
-        Plane,
         answer::{answer, shape},
-        asker::Asker,
+        call::Call,
         certificates::{known, refused},
-        names::arn,
+        defined::GROUPS,
     },
     unsigned,
 };
@@ -50,29 +48,29 @@ struct Said {
 }
 
 /// `RegisterThing`. If the thing cannot be made, neither is a certificate.
-pub(super) async fn register(
-    State(plane): State<Plane>,
-    asker: Asker,
-    body: Bytes,
-) -> Result<Response, AwsError> {
-    let scope = asker.may(Verb::Write, Area::Devices)?;
+pub(super) async fn register(call: Call, body: Bytes) -> Result<Response, AwsError> {
+    let scope = call.may(Verb::Write, Area::Devices)?;
     let said: Said = shape(&body)?;
     let template = Template::parse(&said.template_body);
     let template = template.map_err(|why| AwsError::invalid(format!("templateBody: {why}")))?;
     let described = template.describe(&said.parameters);
     let described = described.map_err(|why| AwsError::invalid(why.to_string()))?;
-    let named = policies(&plane, &described).await?;
     let thing = &described.thing;
-    let (certificate, is_new) = certificate(&plane, &asker, &described.source).await?;
+    let mut groups = thing.groups.iter();
+    if let Some(group) = groups.find(|group| GROUPS.known(&call, group).is_err()) {
+        return Err(failed(format!("The thing group {group} does not exist")));
+    }
+    let named = policies(&call, &described).await?;
+    let (certificate, is_new) = certificate(&call, &described.source).await?;
     let is_its_own = certificate.device.as_ref() == Some(&thing.name);
     if let Some(other) = certificate.device.as_ref().filter(|_| !is_its_own) {
         let why = format!("The certificate is that of {other}, and belongs to one thing here");
-        forget(&plane, certificate.id, is_new).await;
+        forget(&call, certificate.id, is_new).await;
         return Err(failed(why));
     }
     let (id, status) = (certificate.id, certificate.status);
     if !status.may_become(described.status) {
-        forget(&plane, id, is_new).await;
+        forget(&call, id, is_new).await;
         let next = described.status;
         return Err(failed(format!(
             "The certificate is {status}, and cannot become {next}"
@@ -89,24 +87,24 @@ pub(super) async fn register(
         is_its_own,
     };
     let wanted = provisioning::Said::from(thing);
-    let made = assign(&plane.backend, scope, thing.name.clone(), wanted, waiting).await;
+    let made = assign(&call.backend, scope, thing.name.clone(), wanted, waiting).await;
     let pem = match made {
         Ok(pem) => pem,
         Err(problem) => {
-            forget(&plane, id, is_new).await;
+            forget(&call, id, is_new).await;
             return Err(told(problem));
         },
     };
     // Last, and not with the rest: every node has to hear of it.
     if status != described.status {
-        let certificates = plane.backend.certificates();
+        let certificates = call.backend.certificates();
         let changed = certificates.set_status(id, described.status);
         changed.await.map_err(refused)?;
     }
     let change = members(&json!({ "type": thing.r#type, "attributes": thing.attributes }));
     let answer = answer(json!({
         "certificatePem": pem,
-        "resourceArns": arns(&asker, &template, &described, &id.to_string()),
+        "resourceArns": arns(&call, &template, &described, &id.to_string()),
     }));
     let about = Extension(About(thing.name.clone()));
     Ok((about, Extension(Change::created(&change)), answer).into_response())
@@ -121,9 +119,9 @@ pub(super) async fn no_tasks() -> AwsError {
 }
 
 /// The policies that a document names. They have to be there.
-async fn policies(plane: &Plane, described: &Described) -> Result<Vec<Name>, AwsError> {
+async fn policies(call: &Call, described: &Described) -> Result<Vec<Name>, AwsError> {
     let rights = described.policies.clone();
-    let named = of_template(plane.backend.as_ref(), rights, "RegisterThing").await;
+    let named = of_template(call.backend.as_ref(), rights, "RegisterThing").await;
     named.map_err(|refused| {
         if let Refused::Rejected(Rejected::NotFound(_, name)) = refused {
             return failed(format!("The policy {name} does not exist"));
@@ -133,20 +131,16 @@ async fn policies(plane: &Plane, described: &Described) -> Result<Vec<Name>, Aws
 }
 
 /// The certificate that a document names, signs or brings; and whether it was made for this.
-async fn certificate(
-    plane: &Plane,
-    asker: &Asker,
-    source: &Source,
-) -> Result<(Certificate, bool), AwsError> {
-    let scope = asker.may(Verb::Write, Area::Certificates)?;
-    let certificates = plane.backend.certificates();
+async fn certificate(call: &Call, source: &Source) -> Result<(Certificate, bool), AwsError> {
+    let scope = call.may(Verb::Write, Area::Certificates)?;
+    let certificates = call.backend.certificates();
     match source {
-        Source::Id(id) => Ok((known(plane, &scope, id).await?, false)),
+        Source::Id(id) => Ok((known(call, &scope, id).await?, false)),
         Source::Request(request) => {
             let request = SigningRequest::read(request.as_bytes());
             let request = request
                 .map_err(|why| AwsError::invalid(format!("CertificateSigningRequest: {why}")))?;
-            let signers = plane.backend.enrolment();
+            let signers = call.backend.enrolment();
             let signers = signers.ok_or_else(|| AwsError::invalid("this node signs nothing"))?;
             let made = signers.make(Some(request), Status::PendingActivation, DOOR);
             Ok((made.await.map_err(unsigned)?.certificate, true))
@@ -174,15 +168,15 @@ async fn certificate(
 }
 
 /// Takes back what was made for a thing that there is not.
-async fn forget(plane: &Plane, id: CertificateId, is_new: bool) {
-    if is_new && let Err(error) = plane.backend.certificates().delete(id).await {
+async fn forget(call: &Call, id: CertificateId, is_new: bool) {
+    if is_new && let Err(error) = call.backend.certificates().delete(id).await {
         tracing::debug!(certificate = %id, %error, "a certificate that is nobody's is left over");
     }
 }
 
 /// What was made, by the names that the document has for it.
-fn arns(asker: &Asker, template: &Template, described: &Described, certificate: &str) -> Value {
-    let arn = |kind: &str, name: &str| Value::from(arn(&asker.region, kind, name));
+fn arns(call: &Call, template: &Template, described: &Described, certificate: &str) -> Value {
+    let arn = |kind: &str, name: &str| Value::from(call.arn(kind, name));
     let labels = template.labels();
     let policies = labels.policies.iter().zip(&described.policies);
     let policies = policies.filter_map(|(label, rights)| match rights {

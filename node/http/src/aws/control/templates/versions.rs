@@ -1,7 +1,7 @@
 //! Versions of a template: one holds, others wait or are over.
 
 use axum::{
-    extract::{FromRequestParts, Path, State},
+    extract::{FromRequestParts, Path},
     http::request::Parts,
     response::Response,
 };
@@ -19,11 +19,11 @@ use super::{
             error::AwsError,
             input::{Parameters, Segment},
         },
-        Plane,
-        answer::{answer, both, limit, shape},
-        asker::Asker,
+        answer::{answer, both, shape},
+        call::Call,
+        paging::limit,
     },
-    AREA, edit, found, named, read, refused, template_arn,
+    AREA, TEMPLATES, edit, found, named, read, refused,
 };
 use crate::cursor;
 
@@ -59,18 +59,17 @@ struct Said {
 
 /// `CreateProvisioningTemplateVersion`.
 pub(super) async fn create(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(name): Segment,
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    asker.may(Verb::Write, AREA)?;
+    call.may(Verb::Write, AREA)?;
     let name = named(&name)?;
     let said: Said = shape(&body)?;
     let is_default = parameters.flag("setAsDefault")?;
-    let now = plane.backend.now();
-    let made = edit(&plane, &asker, &name, |_, versions| {
+    let now = call.backend.now();
+    let made = edit(&call, &name, |_, versions| {
         let number = versions.add(&said.template_body, now).map_err(refused)?;
         if is_default {
             versions.hold(number).map_err(refused)?;
@@ -79,7 +78,7 @@ pub(super) async fn create(
     });
     let number = made.await?;
     Ok(answer(json!({
-        "templateArn": template_arn(&asker, &name),
+        "templateArn": TEMPLATES.arn(&call, &name),
         "templateName": name.as_str(),
         "versionId": number,
         "isDefaultVersion": is_default,
@@ -87,13 +86,9 @@ pub(super) async fn create(
 }
 
 /// `DescribeProvisioningTemplateVersion`.
-pub(super) async fn describe(
-    State(plane): State<Plane>,
-    asker: Asker,
-    version: Place,
-) -> Result<Response, AwsError> {
-    asker.may(Verb::Read, AREA)?;
-    let resource = found(&plane, &version.template)?;
+pub(super) async fn describe(call: Call, version: Place) -> Result<Response, AwsError> {
+    call.may(Verb::Read, AREA)?;
+    let resource = found(&call, &version.template)?;
     let (_, versions) = read(&resource)?;
     let version = versions.get(version.number).map_err(refused)?;
     let more = json!({ "templateBody": version.text() });
@@ -102,17 +97,16 @@ pub(super) async fn describe(
 
 /// `ListProvisioningTemplateVersions`, in the order of their numbers.
 pub(super) async fn list(
-    State(plane): State<Plane>,
-    asker: Asker,
+    call: Call,
     Segment(name): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    asker.may(Verb::Read, AREA)?;
+    call.may(Verb::Read, AREA)?;
     let limit = limit(&parameters, "maxResults")?;
     let after = parameters.next_token()?;
     let after = after.map(|after| after.parse::<u64>()).transpose();
     let after = after.map_err(|_foreign| AwsError::invalid("Invalid nextToken"))?;
-    let resource = found(&plane, &named(&name)?)?;
+    let resource = found(&call, &named(&name)?)?;
     let (_, versions) = read(&resource)?;
     let later = versions.all().iter();
     let later = later.filter(|one| after.is_none_or(|after| one.number > after));
@@ -126,13 +120,9 @@ pub(super) async fn list(
 }
 
 /// `DeleteProvisioningTemplateVersion`.
-pub(super) async fn delete(
-    State(plane): State<Plane>,
-    asker: Asker,
-    version: Place,
-) -> Result<Response, AwsError> {
-    asker.may(Verb::Delete, AREA)?;
-    let deleted = edit(&plane, &asker, &version.template, |_, versions| {
+pub(super) async fn delete(call: Call, version: Place) -> Result<Response, AwsError> {
+    call.may(Verb::Delete, AREA)?;
+    let deleted = edit(&call, &version.template, |_, versions| {
         versions.remove(version.number).map_err(refused)
     });
     deleted.await?;

@@ -1,4 +1,4 @@
-//! Who signed a request, and what they may do.
+//! A call of the control plane: who signed it, and what they may do.
 
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ use super::super::{
     error::{AwsError, Exception},
     signature::{self, Signature},
 };
+use super::names::arn;
 use crate::{
     guard::{Denied, Gatekeeper, Principal, Rates, Scope, of_address},
     port::Backend,
@@ -30,24 +31,31 @@ pub(super) struct Door {
     pub(super) backend: Arc<dyn Backend>,
 }
 
-/// Whoever signed a request.
+/// What every handler needs.
 #[derive(Clone)]
-pub(super) struct Asker {
+pub(super) struct Call {
+    pub(super) backend: Arc<dyn Backend>,
+    /// Who signed.
     pub(super) principal: Principal,
     /// The region that their client was set up for: names in answers have it.
     pub(super) region: Arc<str>,
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for Asker {
+impl<S: Send + Sync> FromRequestParts<S> for Call {
     type Rejection = AwsError;
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, AwsError> {
-        let asker = parts.extensions.get::<Result<Self, AwsError>>().cloned();
-        asker.unwrap_or_else(|| Err(unsigned()))
+        let call = parts.extensions.get::<Result<Self, AwsError>>().cloned();
+        call.unwrap_or_else(|| Err(unsigned()))
     }
 }
 
-impl Asker {
+impl Call {
+    /// The ARN of something, in the caller's region.
+    pub(super) fn arn(&self, kind: &str, name: &str) -> String {
+        arn(&self.region, kind, name)
+    }
+
     /// How far they reach with this; an error if they do not at all.
     pub(super) fn may(&self, verb: Verb, area: Area) -> Result<Scope, AwsError> {
         match self.principal.rights.reach(area, verb) {
@@ -72,12 +80,12 @@ pub(super) async fn recognise(
     let Ok(body) = to_bytes(body, usize::MAX).await else {
         return AwsError::invalid("the body cannot be read").into_response();
     };
-    let asker = door.who(&parts, &body).await;
-    let principal = asker.as_ref().map(|asker| asker.principal.clone());
+    let call = door.who(&parts, &body).await;
+    let principal = call.as_ref().map(|call| call.principal.clone());
     parts
         .extensions
         .insert(principal.unwrap_or_else(|_unknown| Principal::nobody()));
-    parts.extensions.insert(asker);
+    parts.extensions.insert(call);
     let request = Request::from_parts(parts, Body::from(body));
     let mut response = next.run(request).await;
     let problem = response.extensions_mut().remove::<Problem>();
@@ -92,12 +100,12 @@ pub(super) async fn recognise(
 }
 
 /// Lets nobody pass who is not known. The audit log hears of them.
-pub(super) async fn only_known(_known: Asker, request: Request, next: Next) -> Response {
+pub(super) async fn only_known(_known: Call, request: Request, next: Next) -> Response {
     next.run(request).await
 }
 
 impl Door {
-    async fn who(&self, request: &Parts, body: &[u8]) -> Result<Asker, AwsError> {
+    async fn who(&self, request: &Parts, body: &[u8]) -> Result<Call, AwsError> {
         let signature = Signature::read(&request.headers).map_err(wrong)?;
         let signature = signature.ok_or_else(unsigned)?;
         signature
@@ -134,7 +142,8 @@ impl Door {
             },
         };
         self.count(&principal.name)?;
-        Ok(Asker {
+        Ok(Call {
+            backend: Arc::clone(&self.backend),
             principal,
             region: Arc::from(signature.region),
         })

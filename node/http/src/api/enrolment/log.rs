@@ -1,0 +1,60 @@
+//! The provisioning log: the entries of the audit log that the doors for new devices made.
+
+use axum::{extract::State, response::Response};
+use umbel_core::audit::{Filter, Stamp};
+
+use crate::{
+    api::{
+        Context,
+        audit::{self, Which},
+        docs::Always,
+        input::{Paging, Parameters},
+    },
+    enrolment::Door,
+    guard::Scope,
+    model::{ProvisioningEntry, ProvisioningLog},
+    problem::Problem,
+};
+
+/// Who asked for a certificate, at which door, and why they got none; the latest first. Rights for some devices show the entries
+/// of these.
+#[utoipa::path(
+    get,
+    path = "/api/v1/provisioning/log",
+    operation_id = "listProvisioningLog",
+    tag = "certificates",
+    params(Which, Paging),
+    responses(
+        (status = 200, description = "A page of entries", body = ProvisioningLog,
+            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
+        Always
+    )
+)]
+pub(in crate::api) async fn list(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let filter = Filter {
+        verbs: [Door::Claim, Door::Register]
+            .map(|door| door.verb().to_owned())
+            .into(),
+        ..audit::filter(&parameters)?
+    };
+    let (before, limit) = (parameters.after(Stamp::parse)?, parameters.limit()?);
+    let page = audit::page(&context, &filter, before, limit).await?;
+    let entries = scope.only(context.backend.as_ref(), page.entries, |entry| {
+        entry.device.as_deref().unwrap_or_default()
+    });
+    let items = entries
+        .await
+        .into_iter()
+        .map(ProvisioningEntry::from)
+        .collect();
+    let (next, missing_shards) = (page.next.map(Stamp::text), audit::numbers(&page.missing));
+    Ok(parameters.page(next.as_deref(), |next| ProvisioningLog {
+        items,
+        missing_shards,
+        next,
+    }))
+}

@@ -1,0 +1,77 @@
+//! Which optional events are published: the setting `events` of the catalog.
+
+use std::collections::BTreeMap;
+
+use axum::{
+    http::header,
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use umbel_core::{
+    access,
+    catalog::{EVENTS_SETTING, EventType, Rejected, Verb},
+};
+
+use super::{
+    answer::{answer, shape},
+    call::Call,
+    defined::{SETTINGS, named, read},
+};
+use crate::{aws::AwsError, catalog::Refused};
+
+/// Types in AWS's list for which there are no events to switch. Scripts that set all types name them, too.
+const WITHOUT_EVENTS: [&str; 3] = ["POLICY", "CERTIFICATE", "CA_CERTIFICATE"];
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Update {
+    event_configurations: BTreeMap<String, Switch>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Switch {
+    enabled: bool,
+}
+
+/// `DescribeEventConfigurations`.
+pub(super) async fn describe(call: Call) -> Result<Response, AwsError> {
+    SETTINGS.need(&call, access::Verb::Read)?;
+    let is_on = |events| read(&call, |catalog| catalog.publishes(events));
+    let ours = EventType::ALL.map(|events| (events.word().to_uppercase(), is_on(events)));
+    let all = ours
+        .into_iter()
+        .chain(WITHOUT_EVENTS.map(|word| (word.to_owned(), false)));
+    let all: Map<_, _> = all
+        .map(|(word, is_on)| (word, json!({ "Enabled": is_on })))
+        .collect();
+    let setting = SETTINGS.known(&call, EVENTS_SETTING).ok();
+    let made_at = setting
+        .as_ref()
+        .map(|(name, one)| SETTINGS.made_at(&call, name, one).seconds());
+    Ok(answer(json!({
+        "eventConfigurations": all,
+        "creationDate": made_at,
+        "lastModifiedDate": setting.map(|(_, one)| one.changed_at.seconds()),
+    })))
+}
+
+/// `UpdateEventConfigurations`. Types that are not named stay as they are.
+pub(super) async fn update(call: Call, body: Bytes) -> Result<Response, AwsError> {
+    SETTINGS.need(&call, access::Verb::Write)?;
+    let switches = shape::<Update>(&body)?.event_configurations.into_iter();
+    let switches = switches.filter(|(word, _)| !WITHOUT_EVENTS.contains(&word.as_str()));
+    let patch = switches.map(|(word, switch)| (word.to_lowercase(), switch.enabled));
+    let (name, patch) = (named(EVENTS_SETTING)?, patch.collect::<Value>().to_string());
+    let change = |verb| SETTINGS.try_change(&call, &name, verb, None);
+    let mut changed = change(Verb::Create(patch.clone())).await;
+    if matches!(changed, Err(Refused::Rejected(Rejected::Exists(..)))) {
+        changed = change(Verb::Merge(patch)).await;
+    }
+    changed.map_err(|why| SETTINGS.refused(&call, why))?;
+    // The audit log takes the name from there.
+    let location = [(header::LOCATION, format!("/api/v1/settings/{name}"))];
+    Ok((location, answer(json!({}))).into_response())
+}

@@ -1,0 +1,95 @@
+//! Thing groups as targets of policies.
+
+use std::collections::BTreeSet;
+
+use axum::{
+    Extension,
+    response::{IntoResponse, Response},
+};
+use serde_json::json;
+use umbel_core::{
+    access::{Area, Verb},
+    catalog::{self, Group, Name, Rejected},
+};
+
+use super::super::{
+    answer::answer,
+    call::Call,
+    defined::{GROUPS, read},
+};
+use crate::{
+    api::members,
+    audit::Change,
+    aws::error::{AwsError, Exception},
+    catalog::Refused,
+};
+
+/// How often a change begins anew after somebody else was faster.
+const ATTEMPTS: usize = 3;
+
+/// The group that an ARN names, if it names one.
+pub(in super::super) fn target(arn: &str) -> Option<&str> {
+    arn.split_once(":thinggroup/").map(|(_, name)| name)
+}
+
+/// Attaches a policy to a group, or detaches it.
+pub(in super::super) async fn set(
+    call: &Call,
+    group: &str,
+    policy: &Name,
+    is_attached: bool,
+) -> Result<Response, AwsError> {
+    GROUPS.need(call, Verb::Write)?;
+    if !call.may(Verb::Write, Area::Certificates)?.is_whole() {
+        let why = "your rights are for some devices, and any may be in this group";
+        return Err(AwsError::new(Exception::Forbidden, why));
+    }
+    let mut attempts = 0;
+    loop {
+        let (name, now) = GROUPS.known(call, group)?;
+        let before = Group::of(&now).policies;
+        let others = before.iter().filter(|one| *one != policy);
+        let after: BTreeSet<_> = others.chain(is_attached.then_some(policy)).collect();
+        let patch = json!({ "policies": Some(&after).filter(|all| !all.is_empty()) });
+        let verb = catalog::Verb::Merge(patch.to_string());
+        attempts += 1;
+        let change = match GROUPS
+            .try_change(call, &name, verb, Some(now.revision))
+            .await
+        {
+            Err(Refused::Rejected(Rejected::Condition { .. })) if attempts < ATTEMPTS => continue,
+            Err(why) => return Err(GROUPS.refused(call, why)),
+            Ok(revision) if revision == now.revision => Change::Nothing,
+            Ok(_) => Change::replaced(
+                Some(&members(&json!({ "policies": before }))),
+                &members(&json!({ "policies": after, "group": name })),
+            ),
+        };
+        return Ok((Extension(change), answer(json!({}))).into_response());
+    }
+}
+
+/// The policies of a group, with those that it inherits if `is_recursive`.
+pub(in super::super) fn of_group(
+    call: &Call,
+    group: &str,
+    is_recursive: bool,
+) -> Result<Vec<Name>, AwsError> {
+    GROUPS.need(call, Verb::Read)?;
+    let (name, group) = GROUPS.known(call, group)?;
+    if !is_recursive {
+        return Ok(Group::of(&group).policies);
+    }
+    let all = read(call, |catalog| catalog.policies_of_group(&name));
+    Ok(BTreeSet::from_iter(all).into_iter().collect())
+}
+
+/// The ARNs of the groups that have a policy, for whoever may see groups.
+pub(in super::super) fn holders(call: &Call, policy: &Name) -> Vec<String> {
+    if GROUPS.need(call, Verb::Read).is_err() || !read(call, catalog::Catalog::has_group_policies) {
+        return Vec::new();
+    }
+    let all = GROUPS.all(call).into_iter();
+    let holders = all.filter(|(_, group)| Group::of(group).policies.contains(policy));
+    holders.map(|(name, _)| GROUPS.arn(call, &name)).collect()
+}

@@ -1,0 +1,102 @@
+//! Pages of lists. Most calls say `maxResults` and `nextToken`; those of certificates and policies say `pageSize` and `marker`,
+//! and may ask for an order.
+
+use std::{ops::RangeInclusive, str::FromStr};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use umbel_core::time::Timestamp;
+
+use crate::aws::{error::AwsError, input::Parameters};
+
+/// What AWS allows on a page.
+const PAGE: RangeInclusive<u64> = 1..=250;
+/// What is on one if nobody says how much: many scripts look at the first only.
+const PAGE_DEFAULT: u64 = 250;
+
+/// How much is wanted on a page.
+pub(super) fn limit(parameters: &Parameters, name: &str) -> Result<usize, AwsError> {
+    let limit = parameters.number(name, PAGE_DEFAULT, PAGE)?;
+    Ok(usize::try_from(limit).unwrap_or(usize::MAX))
+}
+
+/// The key in `nextToken`, after which a page begins.
+pub(super) fn after<K: FromStr>(parameters: &Parameters) -> Result<Option<K>, AwsError> {
+    let after = parameters.next_token()?.map(|after| after.parse());
+    after
+        .transpose()
+        .map_err(|_foreign| AwsError::invalid("Invalid nextToken"))
+}
+
+/// A page, and the token of the next one if more was found than fits.
+pub(super) fn page<T>(
+    mut found: Vec<T>,
+    limit: usize,
+    token: impl Fn(&T) -> String,
+) -> (Vec<T>, Option<String>) {
+    let is_more = found.len() > limit;
+    found.truncate(limit);
+    let next = found.last().filter(|_| is_more).map(token);
+    (found, next)
+}
+
+/// Which page a call with a `marker` wants.
+pub(super) struct Marked<K> {
+    pub(super) limit: usize,
+    /// The order by creation that is asked for; without one it is that of the keys.
+    pub(super) is_ascending: Option<bool>,
+    /// Creation and key of the last one of the page before.
+    pub(super) after: Option<(Timestamp, K)>,
+}
+
+impl<K: FromStr + ToString + Ord> Marked<K> {
+    pub(super) fn read(parameters: &Parameters) -> Result<Self, AwsError> {
+        const ORDER: &str = "isAscendingOrder";
+        let place = |marker: &str| {
+            let text = String::from_utf8(STANDARD.decode(marker).ok()?).ok()?;
+            let (at, key) = text.split_once(' ')?;
+            Some((Timestamp::from_millis(at.parse().ok()?), key.parse().ok()?))
+        };
+        let marker = parameters.get("marker").filter(|marker| !marker.is_empty());
+        let after =
+            marker.map(|marker| place(marker).ok_or_else(|| AwsError::invalid("Invalid marker")));
+        Ok(Self {
+            limit: limit(parameters, "pageSize")?,
+            is_ascending: parameters
+                .get(ORDER)
+                .map(|_| parameters.flag(ORDER))
+                .transpose()?,
+            after: after.transpose()?,
+        })
+    }
+
+    /// That page of a list which is in memory, and the `nextMarker`.
+    pub(super) fn page<T>(
+        &self,
+        all: Vec<T>,
+        key: impl Fn(&T) -> K,
+        made_at: impl Fn(&T) -> Timestamp,
+    ) -> (Vec<T>, Option<String>) {
+        let place = |one: &T| {
+            (
+                self.is_ascending.map(|_| made_at(one)).unwrap_or_default(),
+                key(one),
+            )
+        };
+        let order = |one: &(Timestamp, K), other: &(Timestamp, K)| match self.is_ascending {
+            Some(false) => other.cmp(one),
+            Some(true) | None => one.cmp(other),
+        };
+        let mut all: Vec<_> = all.into_iter().map(|one| (place(&one), one)).collect();
+        if let Some(after) = &self.after {
+            all.retain(|(place, _)| order(after, place).is_lt());
+        }
+        all.sort_by(|(one, _), (other, _)| order(one, other));
+        let (found, next) = page(all, self.limit, |((at, key), _)| marker(*at, key));
+        (found.into_iter().map(|(_, one)| one).collect(), next)
+    }
+}
+
+/// The marker of the page after this one. AWS's tools take no other alphabet than that of base64.
+pub(super) fn marker(made_at: Timestamp, key: &impl ToString) -> String {
+    STANDARD.encode(format!("{} {}", made_at.millis(), key.to_string()))
+}

@@ -1,0 +1,78 @@
+//! Whether a certificate is good for getting another one, and what to do if it is not.
+
+use rustls::pki_types::CertificateDer;
+use umbel_core::catalog::{Name, Recipe};
+use umbel_http::enrolment::Door;
+use umbel_pki::{certificate_id, template_of_claim, verify_client};
+
+use super::Desk;
+use crate::identity::Invalid;
+
+impl Desk {
+    /// Passes a certificate for bootstrap that is good now for this template, or for doors without one.
+    pub(super) fn check_claim(
+        &self,
+        chain: &[CertificateDer<'_>],
+        template: Option<&Name>,
+    ) -> Result<(), String> {
+        self.check_not_revoked(chain)?;
+        let judged = self
+            .signers
+            .trusted
+            .judge_bootstrap(chain, self.signers.now());
+        let valid = judged.map_err(|(_, why)| match why {
+            Invalid::Untrusted => {
+                "none of the authorities for bootstrap signed the certificate: `umbel ca --dir FOLDER import NAME --bootstrap` adds one"
+                    .to_owned()
+            },
+            Invalid::Nameless | Invalid::Early(_) | Invalid::Late(_) => why.to_string(),
+        })?;
+        match template_of_claim(&valid.bearer.common_name) {
+            Some(only) if Some(only) != template.map(Name::as_str) => {
+                Err(format!("the certificate is for the template `{only}` only"))
+            },
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// By which door a chain would lead to a template. Nobody has verified it yet.
+    pub(super) fn door(
+        &self,
+        chain: &[CertificateDer<'_>],
+        template: &Name,
+    ) -> Result<Door, String> {
+        let door = if let Some(registrar) = self.signers.registrar(chain) {
+            self.check_not_revoked(chain)?;
+            let (name, rules) = (registrar.name, registrar.first_connect);
+            if !rules.registers() {
+                return Err(format!(
+                    "the authority `{name}` takes in nobody new: it has to be active and say `newcomers: register`"
+                ));
+            }
+            if rules.recipe != Some(Recipe::Named(template.clone())) {
+                return Err(format!(
+                    "the authority `{name}` of the certificate does not say `template: {template}`"
+                ));
+            }
+            Door::FirstConnect
+        } else {
+            self.check_claim(chain, Some(template))?;
+            Door::Claim
+        };
+        let all = self.signers.authorities();
+        let roots: Vec<_> = all.iter().map(|one| one.certificate.clone()).collect();
+        verify_client(&roots, chain, self.signers.now()).map_err(|why| {
+            format!("the TLS handshake would fail ({why}): a client needs a valid X.509 v3 certificate that is no authority's and allows clientAuth")
+        })?;
+        Ok(door)
+    }
+
+    fn check_not_revoked(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
+        match chain.first().map(|leaf| certificate_id(leaf).to_string()) {
+            Some(id) if self.access.has_revoked(&id) => Err(format!(
+                "the certificate {id} is revoked or inactive: the device needs another one"
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+}
