@@ -99,7 +99,11 @@ fn encoded(
     match value {
         Value::Null => encoder.null()?,
         Value::Bool(flag) => encoder.bool(*flag)?,
-        Value::Number(number) => encoder.u64(number.as_u64().unwrap_or_default())?,
+        Value::Number(number) => match (number.as_u64(), number.as_i64()) {
+            (Some(whole), _) => encoder.u64(whole)?,
+            (None, Some(negative)) => encoder.i64(negative)?,
+            (None, None) => encoder.f64(number.as_f64().unwrap_or(f64::NAN))?,
+        },
         Value::String(text) => encoder.str(text)?,
         Value::Array(items) => {
             encoder.array(items.len() as u64)?;

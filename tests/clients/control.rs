@@ -4,29 +4,44 @@ use umbel_tests::{Node, eventually, python, umbel};
 
 /// Runs a script that signs with a token.
 fn signed(node: &Node, script: &str) {
+    signed_with(node, script, &[]);
+}
+
+/// The secret of a new token that signs.
+fn token(node: &Node, name: &str, rights: &[&str]) -> String {
     let server = format!("http://{}", node.at.http);
-    let token = umbel(&["token", "--server", &server, "create", "boto", "--aws"]);
-    assert_eq!(token.code, Some(0), "{token:?}");
-    let (certificate, _key) = node.issue("door-9");
-    let output = python(
-        script,
+    let token = umbel(
         &[
-            "--host",
-            "localhost",
-            "--port",
-            &node.at.aws.port().to_string(),
-            "--mqtt",
-            &node.at.mqtt.port().to_string(),
-            "--ca",
-            node.at.ca.to_str().unwrap(),
-            "--cert",
-            certificate.to_str().unwrap(),
-            "--mqtts",
-            &node.at.mqtts.port().to_string(),
-            "--token",
-            token.out.trim(),
-        ],
+            &["token", "--server", &server, "create", name, "--aws"],
+            rights,
+        ]
+        .concat(),
     );
+    assert_eq!(token.code, Some(0), "{token:?}");
+    token.out.trim().to_owned()
+}
+
+fn signed_with(node: &Node, script: &str, more: &[&str]) {
+    let (certificate, key) = node.issue("door-9");
+    let usual = [
+        "--host",
+        "localhost",
+        "--port",
+        &node.at.aws.port().to_string(),
+        "--mqtt",
+        &node.at.mqtt.port().to_string(),
+        "--ca",
+        node.at.ca.to_str().unwrap(),
+        "--cert",
+        certificate.to_str().unwrap(),
+        "--key",
+        key.to_str().unwrap(),
+        "--mqtts",
+        &node.at.mqtts.port().to_string(),
+        "--token",
+        &token(node, "boto", &[]),
+    ];
+    let output = python(script, &[&usual, more].concat());
     assert!(output.ends_with("ok\n"), "{output}");
 }
 
@@ -109,4 +124,47 @@ fn boto3_switches_registry_events_on_with_the_keys_of_a_development_node() {
     let keys = node.folder().join("data/aws-credentials");
     eventually("the keys are written", || keys.exists().then_some(()));
     signed(&node, "boto_events.py");
+}
+
+/// Runs a script that also has tokens with fewer rights, and looks for lines of the audit log with these words.
+fn audited(script: &str, told: &[[&str; 3]]) {
+    let node = Node::start();
+    let viewer = token(&node, "viewer", &["--role", "viewer"]);
+    let doors = token(
+        &node,
+        "doors",
+        &["--role", "operator", "--devices", "type:door"],
+    );
+    signed_with(&node, script, &["--viewer", &viewer, "--doors", &doors]);
+    let server = format!("http://{}", node.at.http);
+    let log = umbel(&["ctl", "--server", &server, "audit", "--all"]);
+    for words in told {
+        let is_told = |line: &str| words.iter().all(|word| line.contains(word));
+        assert!(log.out.lines().any(is_told), "{words:?}: {log:?}");
+    }
+}
+
+#[test]
+fn boto3_manages_jobs_and_works_on_them_as_a_device() {
+    audited(
+        "boto_jobs.py",
+        &[
+            ["create", "rollout", "firmware"],
+            ["abort", "rollout", "patrol"],
+            ["cancel", "execution", "patrol"],
+            ["change", "execution", "firmware"],
+        ],
+    );
+}
+
+#[test]
+fn boto3_manages_commands_and_sends_them() {
+    audited(
+        "boto_commands.py",
+        &[
+            ["create", "command", "dim"],
+            ["delete", "command", "open"],
+            ["create", "execution", "token:doors"],
+        ],
+    );
 }

@@ -11,7 +11,7 @@ PATIENCE = 30
 
 def arguments():
     parser = argparse.ArgumentParser()
-    for name in ("host", "port", "mqtt", "mqtts", "ws", "aws", "ca", "cert", "key", "thing", "version", "token"):
+    for name in ("host", "port", "mqtt", "mqtts", "ws", "aws", "ca", "cert", "key", "thing", "version", "token", "viewer", "doors"):
         parser.add_argument(f"--{name}")
     return parser.parse_args()
 

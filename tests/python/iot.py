@@ -1,12 +1,14 @@
 """boto3's iot client, unmodified: all that it knows of us is in its environment."""
 
 import os
+from typing import Any
 
 from common import arguments
 
 args = arguments()
 os.environ.update(
     AWS_ENDPOINT_URL_IOT=f"https://{args.host}:{args.port}",
+    AWS_ENDPOINT_URL_IOT_JOBS_DATA_PLANE=f"https://{args.host}:{args.port}",
     AWS_CA_BUNDLE=args.ca,
     AWS_REGION="eu-central-1",
     AWS_DEFAULT_REGION="eu-central-1",
@@ -27,9 +29,19 @@ def refused(exception, call, **parameters):
     try:
         call(**parameters)
     except ClientError as error:
-        assert isinstance(error, getattr(client.exceptions, exception)), error
+        assert isinstance(error, getattr(getattr(call, "__self__", client).exceptions, exception)), error
         return error.response
     raise AssertionError(f"{exception} was expected")
+
+
+def signed_by(token: str, service: str = "iot") -> Any:
+    """A client with fewer rights: `viewer` only looks, `doors` is for devices of the type `door`."""
+    return boto3.client(service, aws_access_key_id=token, aws_secret_access_key=getattr(args, token))
+
+
+def forbidden(call: Any, **parameters: Any) -> None:
+    answer = refused("ClientError", call, **parameters)
+    assert answer["Error"]["Code"] in ("UnauthorizedException", "ForbiddenException"), answer
 
 
 def everything(call, member, **parameters):

@@ -23,7 +23,7 @@ pub use schedule::{DAYS, Schedule, Window};
 pub use status::{Cancel, Order, State, Status, Steer, Transition};
 
 use crate::{
-    catalog::{Catalog, Kind, Name},
+    catalog::{Catalog, EventType, Kind, Name},
     query::Query,
     time::Timestamp,
 };
@@ -86,8 +86,8 @@ impl Rollouts {
     pub fn next(&self, catalog: &Catalog, revision: u64) -> Self {
         let mut next = Self {
             revision,
-            publishes_jobs: true,
-            publishes_executions: true,
+            publishes_jobs: catalog.publishes(EventType::Job),
+            publishes_executions: catalog.publishes(EventType::JobExecution),
             ..Self::default()
         };
         for (name, resource) in catalog.list(Kind::Rollout, None) {

@@ -13,6 +13,7 @@ use umbel_actors::ports::BoxFuture;
 use umbel_core::{
     catalog::{Kind, Name, Template},
     certificate::{Certificate, CertificateId, Status},
+    payload,
     provisioning::{PARAMETER_BYTES_MAX, PARAMETERS_MAX},
     topic::aws::{ProvisioningTopic, Step},
 };
@@ -20,7 +21,7 @@ use umbel_http::enrolment::Door;
 use umbel_mqtt::broker::{Asker, Provisioned, Provisioning};
 use umbel_pki::SigningRequest;
 
-use super::{Counter, Office, Renewal, hook::Candidate, refusal::Refusal, token, wire};
+use super::{Counter, Office, Renewal, hook::Candidate, refusal::Refusal, token};
 use crate::identity::Claimant;
 
 impl Office {

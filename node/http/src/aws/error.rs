@@ -7,6 +7,7 @@ use axum::{
 };
 use serde::Serialize;
 use umbel_actors::Refused;
+use umbel_core::execution::{Code, Rejection};
 use umbel_mqtt::broker::{PublishRefused, RetainedUnavailable};
 
 use crate::problem::{Kind, Problem};
@@ -46,6 +47,12 @@ pub(crate) enum Exception {
     InvalidSignature,
     InvalidAggregation,
     UnknownOperation,
+    /// Those of jobs and commands.
+    InvalidStateTransition,
+    TerminalState,
+    Validation,
+    ServiceQuotaExceeded,
+    InternalServer,
 }
 
 impl Exception {
@@ -103,6 +110,16 @@ impl Exception {
             Self::UnrecognizedClient => ("UnrecognizedClientException", StatusCode::FORBIDDEN),
             Self::InvalidSignature => ("InvalidSignatureException", StatusCode::FORBIDDEN),
             Self::UnknownOperation => ("UnknownOperationException", StatusCode::NOT_FOUND),
+            Self::InvalidStateTransition => {
+                ("InvalidStateTransitionException", StatusCode::CONFLICT)
+            },
+            Self::TerminalState => ("TerminalStateException", StatusCode::GONE),
+            Self::Validation => ("ValidationException", StatusCode::BAD_REQUEST),
+            Self::ServiceQuotaExceeded => (
+                "ServiceQuotaExceededException",
+                StatusCode::PAYMENT_REQUIRED,
+            ),
+            Self::InternalServer => ("InternalServerException", StatusCode::INTERNAL_SERVER_ERROR),
             Self::InvalidAggregation => ("InvalidAggregationException", StatusCode::BAD_REQUEST),
         }
     }
@@ -117,6 +134,23 @@ impl Exception {
             Self::Forbidden => Self::Unauthorized,
             Self::Throttling => Self::SlowDown,
             Self::RequestEntityTooLarge | Self::UnsupportedDocumentEncoding => Self::InvalidRequest,
+            _ => self,
+        }
+    }
+
+    /// What the calls of commands say for it, which are younger than the others.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "all others are the same there"
+    )]
+    const fn of_commands(self) -> Self {
+        match self {
+            Self::InvalidRequest => Self::Validation,
+            Self::ResourceAlreadyExists | Self::DeleteConflict | Self::InvalidStateTransition => {
+                Self::Conflict
+            },
+            Self::LimitExceeded => Self::ServiceQuotaExceeded,
+            Self::InternalFailure => Self::InternalServer,
             _ => self,
         }
     }
@@ -193,6 +227,14 @@ impl AwsError {
         }
     }
 
+    /// The same in those of commands.
+    pub(super) fn of_commands(self) -> Self {
+        Self {
+            exception: self.exception.of_commands(),
+            ..self
+        }
+    }
+
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::new(Exception::InvalidRequest, message)
     }
@@ -203,6 +245,10 @@ impl AwsError {
 
     pub(crate) fn of_code(code: u16, message: impl Into<String>) -> Self {
         Self::new(Exception::of_code(code), message)
+    }
+
+    pub(super) fn is(&self, exception: Exception) -> bool {
+        self.exception == exception
     }
 
     pub(crate) const fn status(&self) -> StatusCode {
@@ -244,6 +290,24 @@ impl From<Refused> for AwsError {
             return Self::new(Exception::InternalFailure, "Internal service failure");
         }
         Problem::from(refused).into()
+    }
+}
+
+impl From<Rejection> for AwsError {
+    fn from(rejection: Rejection) -> Self {
+        let exception = match rejection.code {
+            Code::InvalidTopic | Code::InvalidJson | Code::InvalidRequest => {
+                Exception::InvalidRequest
+            },
+            Code::InvalidStateTransition => Exception::InvalidStateTransition,
+            Code::ResourceNotFound => Exception::ResourceNotFound,
+            Code::VersionMismatch => Exception::VersionConflict,
+            Code::TerminalStateReached => Exception::TerminalState,
+            Code::DataConflict => Exception::Conflict,
+            Code::RequestThrottled => Exception::Throttling,
+            Code::InternalError => Exception::InternalFailure,
+        };
+        Self::new(exception, rejection.message)
     }
 }
 

@@ -7,6 +7,7 @@ use axum::{
     http::{HeaderMap, request::Parts},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use umbel_core::{
     ids::{ClientId, DeviceId, ShadowName},
@@ -30,8 +31,20 @@ impl<S: Send + Sync> FromRequestParts<S> for Segment {
     type Rejection = AwsError;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, AwsError> {
-        match Path::<String>::from_request_parts(parts, state).await {
-            Ok(Path(text)) => Ok(Self(text)),
+        let Segments(text) = Segments::from_request_parts(parts, state).await?;
+        Ok(Self(text))
+    }
+}
+
+/// Several of them.
+pub(super) struct Segments<T>(pub(super) T);
+
+impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Segments<T> {
+    type Rejection = AwsError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, AwsError> {
+        match Path::from_request_parts(parts, state).await {
+            Ok(Path(segments)) => Ok(Self(segments)),
             Err(_not_utf8) => Err(AwsError::invalid("the path is not UTF-8")),
         }
     }

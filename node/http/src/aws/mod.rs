@@ -10,7 +10,7 @@ use axum::{
     extract::{Request, State},
     middleware::{self, Next},
     response::{IntoResponse, Response},
-    routing::{get, post},
+    routing::{any, get, post},
 };
 use rustls::pki_types::CertificateDer;
 use umbel_actors::Refused;
@@ -26,6 +26,7 @@ mod connections;
 mod control;
 mod error;
 mod input;
+mod jobs;
 mod publish;
 mod retained;
 mod rights;
@@ -63,7 +64,21 @@ pub fn aws_router(
     control: Option<Control>,
     limits: &Limits,
 ) -> Router {
-    let control = control.map(|control| control.router(Arc::clone(&backend), limits));
+    let plane = Plane {
+        backend: Arc::clone(&backend),
+    };
+    let authenticate = middleware::from_fn_with_state(identify, authenticate);
+    let jobs = any(jobs::by_certificate)
+        .layer(authenticate.clone())
+        .with_state(plane.clone());
+    let jobs_and_control = match control {
+        Some(control) => control
+            .router(backend, limits)
+            .route_layer(middleware::from_fn_with_state(jobs, jobs::divert)),
+        None => Router::new()
+            .route(jobs::ALL, jobs.clone())
+            .route(jobs::ONE, jobs),
+    };
     let router = Router::new()
         .route(
             "/things/{thing}/shadow",
@@ -87,9 +102,9 @@ pub fn aws_router(
             get(connections::subscriptions),
         )
         .route("/connections/{client}/messages", post(connections::send))
-        .route_layer(middleware::from_fn_with_state(identify, authenticate))
-        .with_state(Plane { backend })
-        .merge(control.unwrap_or_default());
+        .route_layer(authenticate)
+        .with_state(plane)
+        .merge(jobs_and_control);
     edge::around(router, Role::Aws, limits)
 }
 

@@ -7,7 +7,10 @@ use axum::{
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use umbel_core::json::{self, JsonLimits};
+use umbel_core::{
+    json::{self, JsonLimits},
+    time::Timestamp,
+};
 
 use super::super::error::AwsError;
 
@@ -19,6 +22,29 @@ pub(super) fn shape<T: DeserializeOwned + Default>(body: &Bytes) -> Result<T, Aw
     let value = json::parse(body, &JsonLimits::default());
     let value = value.map_err(|error| AwsError::invalid(error.to_string()))?;
     serde_json::from_value(value).map_err(|error| AwsError::invalid(error.to_string()))
+}
+
+/// A word that has to be one of these, if it is there.
+pub(super) fn one_of<'a>(
+    member: &str,
+    word: Option<&'a str>,
+    words: &[&str],
+) -> Result<Option<&'a str>, AwsError> {
+    if word.is_some_and(|word| !words.contains(&word)) {
+        return Err(AwsError::invalid(format!(
+            "{member} must be one of {}",
+            words.join(", ")
+        )));
+    }
+    Ok(word)
+}
+
+/// A time as jobs and commands write it: `2027-01-31T12:00` is in UTC.
+pub(super) fn moment(text: &str) -> Result<Timestamp, AwsError> {
+    let read = ["", "Z", ":00Z"]
+        .iter()
+        .find_map(|rest| Timestamp::parse(&format!("{text}{rest}")));
+    read.ok_or_else(|| AwsError::invalid(format!("{text} is no time like 2027-01-31T12:00")))
 }
 
 /// An answer; members without a value are left out.
@@ -35,7 +61,8 @@ pub(super) fn both(mut one: Value, other: Value) -> Value {
     one
 }
 
-fn strip(value: &mut Value) {
+/// Takes members without a value away.
+pub(super) fn strip(value: &mut Value) {
     match value {
         Value::Object(members) => {
             members.retain(|_, value| !value.is_null());

@@ -39,6 +39,8 @@ pub(super) struct Call {
     pub(super) principal: Principal,
     /// The region that their client was set up for: names in answers have it.
     pub(super) region: Arc<str>,
+    /// Their client is one of `iot-jobs-data`, not of `iot`.
+    pub(super) is_for_jobs_data: bool,
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for Call {
@@ -86,14 +88,22 @@ pub(super) async fn recognise(
         .extensions
         .insert(principal.unwrap_or_else(|_unknown| Principal::nobody()));
     parts.extensions.insert(call);
+    let is_for_jobs_data =
+        matches!(Signature::read(&parts.headers), Ok(Some(signed)) if signed.is_for_jobs_data);
+    let is_of_commands = parts.uri.path().starts_with("/command");
     let request = Request::from_parts(parts, Body::from(body));
     let mut response = next.run(request).await;
     let problem = response.extensions_mut().remove::<Problem>();
     let failure = response.extensions_mut().remove::<AwsError>();
-    let Some(failure) = failure.or_else(|| problem.map(AwsError::from)) else {
+    let Some(mut failure) = failure.or_else(|| problem.map(AwsError::from)) else {
         return response;
     };
-    let failure = failure.of_control();
+    if !is_for_jobs_data {
+        failure = failure.of_control();
+    }
+    if is_of_commands {
+        failure = failure.of_commands();
+    }
     *response.status_mut() = failure.status();
     response.extensions_mut().insert(failure);
     response
@@ -146,6 +156,7 @@ impl Door {
             backend: Arc::clone(&self.backend),
             principal,
             region: Arc::from(signature.region),
+            is_for_jobs_data: signature.is_for_jobs_data,
         })
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use umbel_core::{
-    access,
+    access::{self, Rights},
     catalog::{
         Catalog, Change, Conditions, Fault, Kind, Name, Rejected, Resource, Tags, Verb, members,
         merged,
@@ -63,6 +63,16 @@ pub(super) const AUTHORITIES: Sort = Sort {
     kind: Kind::Authority,
     word: "cacert",
     title: "CA certificate",
+};
+pub(super) const JOBS: Sort = Sort {
+    kind: Kind::Rollout,
+    word: "job",
+    title: "Job",
+};
+pub(super) const COMMANDS: Sort = Sort {
+    kind: Kind::Command,
+    word: "command",
+    title: "Command",
 };
 pub(super) const SETTINGS: Sort = Sort {
     kind: Kind::Setting,
@@ -168,7 +178,18 @@ impl Sort {
         verb: Verb,
         expected: Option<u64>,
     ) -> Result<u64, AwsError> {
-        let changed = self.try_change(call, name, verb, expected).await;
+        let wish = self.wish(call, name, verb, expected);
+        let rights = &call.principal.rights;
+        if !read(call, |catalog| {
+            rights.cover(&Rights::granted_by(catalog, &wish))
+        }) {
+            let why = format!(
+                "this would use or give rights that {} does not have",
+                call.principal.name
+            );
+            return Err(AwsError::new(Exception::Forbidden, why));
+        }
+        let changed = carry_out(call, wish).await;
         changed.map_err(|why| self.refused(call, why))
     }
 
@@ -180,7 +201,11 @@ impl Sort {
         verb: Verb,
         expected: Option<u64>,
     ) -> Result<u64, Refused> {
-        let change = Change {
+        carry_out(call, self.wish(call, name, verb, expected)).await
+    }
+
+    fn wish(self, call: &Call, name: &Name, verb: Verb, expected: Option<u64>) -> Change {
+        Change {
             kind: self.kind,
             name: name.clone(),
             verb,
@@ -189,10 +214,7 @@ impl Sort {
                 differs: None,
             },
             by: call.principal.name.as_ref().to_owned(),
-        };
-        let prepared = call.backend.catalog().prepare(change).await?;
-        let changed = change_catalog(call.backend.as_ref(), prepared.change).await?;
-        Ok(changed.revision())
+        }
     }
 
     /// When the first revision was made that is still kept.
@@ -247,6 +269,12 @@ impl Sort {
     }
 }
 
+async fn carry_out(call: &Call, wish: Change) -> Result<u64, Refused> {
+    let prepared = call.backend.catalog().prepare(wish).await?;
+    let changed = change_catalog(call.backend.as_ref(), prepared.change).await?;
+    Ok(changed.revision())
+}
+
 /// Looks something up in the catalog.
 pub(super) fn read<T: Default>(call: &Call, look: impl Fn(&Catalog) -> T) -> T {
     let mut found = T::default();
@@ -264,13 +292,18 @@ pub(super) fn said(resource: &Resource) -> Members {
     members(&resource.spec).unwrap_or_default()
 }
 
+/// The same as JSON.
+pub(super) fn value(resource: &Resource) -> Value {
+    Json::Object(said(resource)).into()
+}
+
 /// One member of it; null if it is not there.
 pub(super) fn member(said: &Members, name: &str) -> Value {
     said.get(name).cloned().map_or(Value::Null, Value::from)
 }
 
 /// What is said, as the catalog writes it: members without a value are left out.
-fn spec(said: &Value) -> String {
+pub(super) fn spec(said: &Value) -> String {
     let said = members(&said.to_string()).unwrap_or_default();
     let mut text = String::new();
     write_value(&mut text, &Json::Object(merged(&Members::default(), &said)));

@@ -8,12 +8,15 @@ mod authorities;
 mod authority_registration;
 mod call;
 mod certificates;
+mod commands;
 mod defined;
 mod endpoint;
 mod event_configurations;
+mod executions;
 mod groups;
 mod index;
 mod index_numbers;
+mod jobs;
 mod names;
 mod paging;
 mod policies;
@@ -127,6 +130,22 @@ pub(crate) const ACTS: &[(&str, &str, &str)] = &[
         "claim",
         "create",
     ),
+    ("PUT /jobs/{name}", "rollout", "create"),
+    ("PATCH /jobs/{name}", "rollout", "change"),
+    ("POST /jobs/{name}/targets", "rollout", "change"),
+    ("PUT /jobs/{name}/cancel", "rollout", "abort"),
+    ("DELETE /jobs/{name}", "rollout", "delete"),
+    ("PUT /things/{id}/jobs/{name}", "execution", "start"),
+    ("POST /things/{id}/jobs/{name}", "execution", "change"),
+    ("PUT /things/{id}/jobs/{name}/cancel", "execution", "cancel"),
+    (
+        "DELETE /things/{id}/jobs/{name}/executionNumber/{number}",
+        "execution",
+        "delete",
+    ),
+    ("PUT /commands/{name}", "command", "create"),
+    ("POST /command-executions", "execution", "create"),
+    ("DELETE /command-executions/{name}", "execution", "delete"),
     ("POST /cacertificate", "authority", "create"),
     ("PUT /cacertificate/{authority}", "authority", "change"),
     ("DELETE /cacertificate/{authority}", "authority", "delete"),
@@ -171,6 +190,8 @@ impl Control {
             .merge(of_policies())
             .merge(templates::routes())
             .merge(of_authorities())
+            .merge(jobs::routes())
+            .merge(commands::routes())
             .route_layer(middleware::from_fn(call::only_known))
             .route_layer(middleware::from_fn_with_state(audit, audit::record))
             .route_layer(middleware::from_fn_with_state(door, call::recognise))

@@ -6,6 +6,7 @@ use std::{ops::RangeInclusive, str::FromStr};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use umbel_core::time::Timestamp;
 
+use super::answer::one_of;
 use crate::aws::{error::AwsError, input::Parameters};
 
 /// What AWS allows on a page.
@@ -51,20 +52,44 @@ pub(super) struct Marked<K> {
 impl<K: FromStr + ToString + Ord> Marked<K> {
     pub(super) fn read(parameters: &Parameters) -> Result<Self, AwsError> {
         const ORDER: &str = "isAscendingOrder";
+        let is_ascending = parameters.get(ORDER).map(|_| parameters.flag(ORDER));
+        Self::named(
+            parameters,
+            ["marker", "pageSize"],
+            is_ascending.transpose()?,
+        )
+    }
+
+    /// For the lists of jobs and commands, which have a `nextToken` and are always by creation.
+    pub(super) fn by_age(
+        parameters: &Parameters,
+        sort_order: Option<&str>,
+    ) -> Result<Self, AwsError> {
+        let order = one_of("sortOrder", sort_order, &["ASCENDING", "DESCENDING"])?;
+        Self::named(
+            parameters,
+            ["nextToken", "maxResults"],
+            Some(order == Some("ASCENDING")),
+        )
+    }
+
+    fn named(
+        parameters: &Parameters,
+        [token, size]: [&str; 2],
+        is_ascending: Option<bool>,
+    ) -> Result<Self, AwsError> {
         let place = |marker: &str| {
             let text = String::from_utf8(STANDARD.decode(marker).ok()?).ok()?;
             let (at, key) = text.split_once(' ')?;
             Some((Timestamp::from_millis(at.parse().ok()?), key.parse().ok()?))
         };
-        let marker = parameters.get("marker").filter(|marker| !marker.is_empty());
-        let after =
-            marker.map(|marker| place(marker).ok_or_else(|| AwsError::invalid("Invalid marker")));
+        let marker = parameters.get(token).filter(|marker| !marker.is_empty());
+        let after = marker.map(|marker| {
+            place(marker).ok_or_else(|| AwsError::invalid(format!("Invalid {token}")))
+        });
         Ok(Self {
-            limit: limit(parameters, "pageSize")?,
-            is_ascending: parameters
-                .get(ORDER)
-                .map(|_| parameters.flag(ORDER))
-                .transpose()?,
+            limit: limit(parameters, size)?,
+            is_ascending,
             after: after.transpose()?,
         })
     }

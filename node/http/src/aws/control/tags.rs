@@ -1,4 +1,4 @@
-//! Tags of things, groups and types. Those of things are the tags by which devices are chosen.
+//! Tags of things, groups, types, jobs and commands. Those of things are the tags by which devices are chosen.
 
 use axum::{
     Extension,
@@ -21,7 +21,7 @@ use super::{
     },
     answer::{answer, shape},
     call::Call,
-    defined::{GROUPS, Sort, TYPES, member, said},
+    defined::{COMMANDS, GROUPS, JOBS, Sort, TYPES, said, value},
     things::{edit, found},
 };
 use crate::audit::Change;
@@ -64,14 +64,21 @@ impl Tagged {
         if word == "thing" {
             return input::thing(name).map(Self::Thing);
         }
-        let sort = [GROUPS, TYPES].into_iter().find(|sort| sort.word == word);
+        let sort = [GROUPS, TYPES, JOBS, COMMANDS]
+            .into_iter()
+            .find(|sort| sort.word == word);
         let sort = sort.ok_or_else(|| {
             AwsError::invalid(format!(
-                "{arn}: things, thing groups and thing types have tags here, and nothing else"
+                "{arn}: things, thing groups, thing types, jobs and commands have tags here, and nothing else"
             ))
         })?;
         Ok(Self::Defined(sort, name.to_owned()))
     }
+}
+
+/// Whether its tags lie with all else that only AWS has, in `annotations`.
+fn is_annotated(sort: Sort) -> bool {
+    [JOBS.kind, COMMANDS.kind].contains(&sort.kind)
 }
 
 /// `TagResource`.
@@ -89,11 +96,11 @@ pub(super) async fn remove(call: Call, body: Bytes) -> Result<Response, AwsError
 }
 
 async fn change(call: &Call, arn: &str, tags: Map<String, Value>) -> Result<Response, AwsError> {
-    let patch = json!({ "tags": tags }).to_string();
+    let patch = json!({ "tags": tags });
     match Tagged::of_arn(arn)? {
         Tagged::Thing(thing) => {
             let scope = call.may(Verb::Write, Area::Devices)?;
-            let patch = Bytes::from(patch);
+            let patch = Bytes::from(patch.to_string());
             edit(call, &scope, &thing, |device| {
                 let now = &device.record.attributes;
                 let is_so = now.patched(&patch).is_ok_and(|next| next == *now);
@@ -104,7 +111,12 @@ async fn change(call: &Call, arn: &str, tags: Map<String, Value>) -> Result<Resp
         Tagged::Defined(sort, name) => {
             sort.need(call, Verb::Write)?;
             let (name, before) = sort.known(call, &name)?;
-            let verb = catalog::Verb::Merge(patch);
+            let patch = if is_annotated(sort) {
+                json!({ "annotations": patch })
+            } else {
+                patch
+            };
+            let verb = catalog::Verb::Merge(patch.to_string());
             sort.change(call, &name, verb, None).await?;
             let after = sort.find(call, &name);
             let after = after.map(|after| said(&after)).unwrap_or_default();
@@ -130,7 +142,12 @@ pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response,
         Tagged::Defined(sort, name) => {
             sort.need(&call, Verb::Read)?;
             let (_, one) = sort.known(&call, &name)?;
-            member(&said(&one), "tags")
+            let place = if is_annotated(sort) {
+                "/annotations/tags"
+            } else {
+                "/tags"
+            };
+            json!(value(&one).pointer(place))
         },
     };
     let tags = tags.as_object().into_iter().flatten();

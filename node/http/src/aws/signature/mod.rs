@@ -34,6 +34,8 @@ pub(super) struct Signature<'a> {
     pub(super) access_key: &'a str,
     /// The region that the client was set up for; ours has none.
     pub(super) region: &'a str,
+    /// It is for the service `iot-jobs-data`, which shares paths with `iot`.
+    pub(super) is_for_jobs_data: bool,
     /// `20261224/eu-central-1/iot/aws4_request`.
     scope: &'a str,
     /// `20261224T170000Z`.
@@ -69,7 +71,7 @@ impl<'a> Signature<'a> {
             return fault("`Credential` has no scope");
         };
         let parts: Vec<_> = scope.split('/').collect();
-        let [day, region, _service, "aws4_request"] = *parts.as_slice() else {
+        let [day, region, service, "aws4_request"] = *parts.as_slice() else {
             return fault("`Credential` must be KEY/DATE/REGION/SERVICE/aws4_request");
         };
         let date = headers.get(DATE).map(HeaderValue::to_str);
@@ -86,6 +88,7 @@ impl<'a> Signature<'a> {
         Ok(Some(Self {
             access_key,
             region,
+            is_for_jobs_data: service == "iot-jobs-data",
             scope,
             date,
             headers: names,

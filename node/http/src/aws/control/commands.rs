@@ -1,0 +1,191 @@
+//! Commands of the catalog. What only AWS has of them lies in their `annotations`, under AWS's names.
+
+mod executions;
+mod parameters;
+mod template;
+
+use std::collections::BTreeMap;
+
+use axum::{
+    Router,
+    response::Response,
+    routing::{get, post},
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use umbel_core::{
+    access::Verb::{Read, Write},
+    catalog::{Name, Resource, Verb},
+    execution::Command,
+};
+
+use self::template::Template;
+use super::{
+    answer::{answer, both, one_of, shape, strip},
+    call::Call,
+    defined::{COMMANDS, named, read, spec, value},
+    paging::Marked,
+    tags::{Tag, entries},
+};
+use crate::aws::{
+    error::{AwsError, Exception},
+    input::{Parameters, Segment},
+};
+
+/// The other one is for vehicles.
+const NAMESPACE: &str = "AWS-IoT";
+
+pub(super) fn routes() -> Router {
+    Router::new()
+        .route("/commands", get(list))
+        .route(
+            "/commands/{name}",
+            get(describe).put(create).patch(update).delete(delete),
+        )
+        .route("/command-executions", post(executions::start_or_list))
+        .route(
+            "/command-executions/{name}",
+            get(executions::get).delete(executions::delete),
+        )
+}
+
+/// What `CreateCommand` and `UpdateCommand` say, beside a [`Template`].
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Said {
+    namespace: Option<String>,
+    display_name: Option<String>,
+    description: Option<String>,
+    payload: Payload,
+    deprecated: Option<bool>,
+    tags: Vec<Tag>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Payload {
+    content: Option<String>,
+    content_type: Option<String>,
+}
+
+/// `CreateCommand`.
+async fn create(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
+    COMMANDS.need(&call, Write)?;
+    let (name, said, template): (_, Said, Template) = (named(&id)?, shape(&body)?, shape(&body)?);
+    one_of("namespace", said.namespace.as_deref(), &[NAMESPACE])?;
+    if said.payload.content.is_some() == template.is_there() {
+        return Err(AwsError::invalid(
+            "a command has either payload or payloadTemplate",
+        ));
+    }
+    template.check()?;
+    let tags: BTreeMap<_, _> = entries(&said.tags).collect();
+    let mut wanted = json!({
+        "description": said.description,
+        "payload_base64": said.payload.content,
+        "content_type": said.payload.content_type,
+        "annotations": both(json!(template), json!({ "displayName": said.display_name, "tags": tags })),
+    });
+    strip(&mut wanted);
+    COMMANDS
+        .change(&call, &name, Verb::Create(wanted.to_string()), None)
+        .await?;
+    Ok(answer(
+        json!({ "commandId": name, "commandArn": COMMANDS.arn(&call, &name) }),
+    ))
+}
+
+/// `GetCommand`.
+async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
+    COMMANDS.need(&call, Read)?;
+    let (name, resource) = COMMANDS.known(&call, &id)?;
+    let template = Template::of(&resource)?;
+    let payload = if template.is_there() {
+        json!(template)
+    } else {
+        let Command {
+            payload,
+            content_type,
+            ..
+        } = stored(&call, &name)?;
+        json!({ "payload": { "content": STANDARD.encode(payload), "contentType": content_type } })
+    };
+    Ok(answer(both(summary(&call, &name, &resource), payload)))
+}
+
+/// `UpdateCommand`.
+async fn update(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
+    COMMANDS.need(&call, Write)?;
+    let (name, _) = COMMANDS.known(&call, &id)?;
+    let said: Said = shape(&body)?;
+    let patch = spec(&json!({
+        "description": said.description,
+        "deprecated": said.deprecated,
+        "annotations": said.display_name.map(|name| json!({ "displayName": name })),
+    }));
+    COMMANDS
+        .change(&call, &name, Verb::Merge(patch), None)
+        .await?;
+    let (_, now) = COMMANDS.known(&call, &id)?;
+    Ok(answer(summary(&call, &name, &now)))
+}
+
+/// `DeleteCommand`: at once, as executions have their own copy. One that is not there is gone already.
+async fn delete(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
+    COMMANDS.need(&call, Write)?;
+    match COMMANDS
+        .change(&call, &named(&id)?, Verb::Delete, None)
+        .await
+    {
+        Err(error) if !error.is(Exception::ResourceNotFound) => Err(error),
+        Ok(_) | Err(_) => Ok(answer(json!({}))),
+    }
+}
+
+/// `ListCommands`.
+async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
+    COMMANDS.need(&call, Read)?;
+    one_of("namespace", parameters.get("namespace"), &[NAMESPACE])?;
+    let mut all = COMMANDS.all(&call);
+    if let Some(wanted) = parameters.get("commandParameterName") {
+        all.retain(|(_, one)| Template::of(one).is_ok_and(|template| template.has(wanted)));
+    }
+    let wanted = Marked::by_age(&parameters, parameters.get("sortOrder"))?;
+    let (found, next) = wanted.page(
+        all,
+        |(name, _)| name.clone(),
+        |(name, one)| COMMANDS.made_at(&call, name, one),
+    );
+    let shown: Value = found
+        .iter()
+        .map(|(name, one)| summary(&call, name, one))
+        .collect();
+    Ok(answer(json!({ "commands": shown, "nextToken": next })))
+}
+
+/// What is sent for a command without a template.
+fn stored(call: &Call, name: &Name) -> Result<Command, AwsError> {
+    let command = read(call, |catalog| {
+        catalog
+            .get(COMMANDS.kind, name)
+            .map(|_| catalog.command(name, None))
+    });
+    command.ok_or_else(|| COMMANDS.unknown(name.as_str()))
+}
+
+fn summary(call: &Call, name: &Name, resource: &Resource) -> Value {
+    let said = value(resource);
+    json!({
+        "commandId": name,
+        "commandArn": COMMANDS.arn(call, name),
+        "namespace": NAMESPACE,
+        "displayName": said.pointer("/annotations/displayName"),
+        "description": said.get("description"),
+        "deprecated": said.get("deprecated") == Some(&Value::Bool(true)),
+        "pendingDeletion": false,
+        "createdAt": COMMANDS.made_at(call, name, resource).seconds(),
+        "lastUpdatedAt": resource.changed_at.seconds(),
+    })
+}

@@ -1,0 +1,205 @@
+//! Parameters of a command: their types, and the conditions that values have to meet.
+
+use std::cmp::Ordering;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Number, Value};
+
+/// A value with its type.
+#[derive(Deserialize, Serialize)]
+pub(super) enum Typed {
+    #[serde(rename = "S")]
+    Text(String),
+    #[serde(rename = "B")]
+    Flag(bool),
+    #[serde(rename = "I")]
+    Integer(i32),
+    #[serde(rename = "L")]
+    Long(i64),
+    #[serde(rename = "D")]
+    Double(f64),
+    #[serde(rename = "UL")]
+    Unsigned(String),
+    #[serde(rename = "BIN")]
+    Base64(String),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "UPPERCASE")]
+enum Type {
+    String,
+    Boolean,
+    Integer,
+    Long,
+    Double,
+    UnsignedLong,
+    Binary,
+}
+
+/// One of `mandatoryParameters`.
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Parameter {
+    pub(super) name: String,
+    r#type: Option<Type>,
+    description: Option<String>,
+    value: Option<Typed>,
+    default_value: Option<Typed>,
+    value_conditions: Option<Vec<Condition>>,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Condition {
+    comparison_operator: Operator,
+    operand: Operand,
+}
+
+#[derive(Clone, Copy, Deserialize, Serialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+enum Operator {
+    Equals,
+    NotEquals,
+    LessThan,
+    LessThanEquals,
+    GreaterThan,
+    GreaterThanEquals,
+    InSet,
+    NotInSet,
+    InRange,
+    NotInRange,
+}
+
+/// Numbers come as texts.
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+enum Operand {
+    Number(String),
+    Numbers(Vec<String>),
+    String(String),
+    Strings(Vec<String>),
+    NumberRange { min: String, max: String },
+}
+
+impl Typed {
+    fn plain(&self) -> Option<(Type, Value)> {
+        Some(match self {
+            Self::Text(text) => (Type::String, text.as_str().into()),
+            Self::Flag(flag) => (Type::Boolean, (*flag).into()),
+            Self::Integer(number) => (Type::Integer, (*number).into()),
+            Self::Long(number) => (Type::Long, (*number).into()),
+            Self::Double(number) => (Type::Double, (*number).into()),
+            Self::Unsigned(digits) => (Type::UnsignedLong, digits.parse::<u64>().ok()?.into()),
+            Self::Base64(text) => (Type::Binary, text.as_str().into()),
+        })
+    }
+}
+
+impl Parameter {
+    /// What it is if an execution does not say.
+    pub(super) fn usual(&self) -> Option<&Typed> {
+        self.value.as_ref().or(self.default_value.as_ref())
+    }
+
+    /// What goes into the payload, or what is wrong.
+    pub(super) fn resolve(&self, given: Option<&Typed>) -> Result<Value, String> {
+        let wrong = |why: &str| format!("the parameter {} {why}", self.name);
+        let typed = given
+            .or_else(|| self.usual())
+            .ok_or_else(|| wrong("is missing"))?;
+        let fitting = typed
+            .plain()
+            .filter(|(is, _)| self.r#type.is_none_or(|must| must == *is));
+        let (_, value) = fitting.ok_or_else(|| wrong("has another type"))?;
+        let mut conditions = self.value_conditions.iter().flatten();
+        match conditions.find(|condition| condition.holds(&value) != Some(true)) {
+            Some(broken) => Err(wrong(&format!(
+                "does not meet {}",
+                serde_json::json!(broken)
+            ))),
+            None => Ok(value),
+        }
+    }
+}
+
+impl Condition {
+    /// `None` if operator, operand and value do not go together.
+    fn holds(&self, value: &Value) -> Option<bool> {
+        let order = || {
+            let Operand::Number(other) = &self.operand else {
+                return None;
+            };
+            compare(value, other)
+        };
+        match self.comparison_operator {
+            Operator::Equals | Operator::InSet | Operator::InRange => self.operand.has(value),
+            Operator::NotEquals | Operator::NotInSet | Operator::NotInRange => {
+                self.operand.has(value).map(|has| !has)
+            },
+            Operator::LessThan => order().map(Ordering::is_lt),
+            Operator::LessThanEquals => order().map(Ordering::is_le),
+            Operator::GreaterThan => order().map(Ordering::is_gt),
+            Operator::GreaterThanEquals => order().map(Ordering::is_ge),
+        }
+    }
+}
+
+impl Operand {
+    fn has(&self, value: &Value) -> Option<bool> {
+        Some(match self {
+            Self::String(text) => value.as_str()? == text,
+            Self::Strings(texts) => texts.contains(&value.as_str()?.to_owned()),
+            Self::Number(number) => compare(value, number)?.is_eq(),
+            Self::Numbers(numbers) => numbers
+                .iter()
+                .try_fold(false, |has, one| Some(has || compare(value, one)?.is_eq()))?,
+            Self::NumberRange { min, max } => {
+                compare(value, min)?.is_ge() && compare(value, max)?.is_le()
+            },
+        })
+    }
+}
+
+/// Whole numbers are compared with all their digits.
+fn compare(value: &Value, other: &str) -> Option<Ordering> {
+    match (
+        value.as_number().and_then(Number::as_i128),
+        other.parse::<i128>(),
+    ) {
+        (Some(value), Ok(other)) => Some(value.cmp(&other)),
+        _ => value.as_f64()?.partial_cmp(&other.parse().ok()?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_operator_takes_one_value_and_refuses_another() {
+        let (five, range) = (
+            json!({ "number": "5" }),
+            json!({ "numberRange": { "min": "-1", "max": "1.5" } }),
+        );
+        let largest = json!({ "number": u64::MAX.to_string() });
+        for (operator, operand, values) in [
+            ("EQUALS", &largest, json!([u64::MAX, u64::MAX - 1])),
+            ("NOT_EQUALS", &json!({ "string": "a" }), json!(["b", "a"])),
+            ("LESS_THAN", &five, json!([4.9, 5])),
+            ("LESS_THAN_EQUALS", &five, json!([5, 6])),
+            ("GREATER_THAN", &five, json!([6, 5])),
+            ("GREATER_THAN_EQUALS", &five, json!([5, "5"])),
+            ("IN_SET", &json!({ "strings": ["a"] }), json!(["a", "b"])),
+            ("NOT_IN_SET", &json!({ "numbers": ["1"] }), json!([2, 1])),
+            ("IN_RANGE", &range, json!([1.5, 2])),
+            ("NOT_IN_RANGE", &range, json!([-2, -1])),
+        ] {
+            let said = json!({ "comparisonOperator": operator, "operand": operand });
+            let condition = Condition::deserialize(said).unwrap();
+            assert_eq!(condition.holds(&values[0]), Some(true), "{operator}");
+            assert_ne!(condition.holds(&values[1]), Some(true), "{operator}");
+        }
+    }
+}

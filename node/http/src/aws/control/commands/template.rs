@@ -1,0 +1,167 @@
+//! `payloadTemplate`: JSON whose texts have placeholders. A text that is one placeholder becomes the value, with its type.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use umbel_core::{
+    catalog::{Name, Resource},
+    execution::Command,
+    json::{self, JsonLimits},
+    payload,
+    topic::aws::Format,
+};
+
+use super::parameters::{Parameter, Typed};
+use crate::aws::{control::defined::value, error::AwsError};
+
+const OPENING: &str = "${aws:iot:commandexecution::";
+
+/// The members of a command that make its payload at each execution.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct Template {
+    #[serde(rename = "payloadTemplate")]
+    text: Option<String>,
+    preprocessor: Option<Preprocessor>,
+    #[serde(rename = "mandatoryParameters", skip_serializing_if = "Vec::is_empty")]
+    parameters: Vec<Parameter>,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+enum Preprocessor {
+    AwsJsonSubstitution { output_format: Output },
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "UPPERCASE")]
+enum Output {
+    Json,
+    Cbor,
+}
+
+impl Template {
+    pub(super) fn of(command: &Resource) -> Result<Self, AwsError> {
+        let read = value(command)
+            .get("annotations")
+            .map(Self::deserialize)
+            .transpose();
+        read.map(Option::unwrap_or_default)
+            .map_err(|error| AwsError::invalid(format!("annotations of the command: {error}")))
+    }
+
+    pub(super) const fn is_there(&self) -> bool {
+        self.text.is_some()
+    }
+
+    pub(super) fn has(&self, parameter: &str) -> bool {
+        self.parameters.iter().any(|one| one.name == parameter)
+    }
+
+    /// Finds what would fail each execution.
+    pub(super) fn check(&self) -> Result<(), AwsError> {
+        if !self.is_there() && !self.parameters.is_empty() {
+            return Err(AwsError::invalid(
+                "mandatoryParameters need a payloadTemplate",
+            ));
+        }
+        let tried = self.filled(0, |one| {
+            one.usual().map_or(Ok(Value::Null), |_| one.resolve(None))
+        });
+        tried.map(drop).map_err(AwsError::invalid)
+    }
+
+    /// What is sent for these parameters and this time limit; `None` for a command with a fixed payload.
+    pub(super) fn command(
+        &self,
+        name: &Name,
+        given: &BTreeMap<String, Typed>,
+        seconds: u64,
+    ) -> Result<Option<Command>, AwsError> {
+        if let Some(odd) = given.keys().find(|name| !self.has(name)) {
+            return Err(AwsError::invalid(format!(
+                "the command has no parameter {odd}"
+            )));
+        }
+        let (format, content_type) = match self.preprocessor {
+            Some(Preprocessor::AwsJsonSubstitution {
+                output_format: Output::Cbor,
+            }) => (Format::Cbor, "application/cbor"),
+            Some(_) | None => (Format::Json, "application/json"),
+        };
+        let filled = self.filled(seconds, |one| one.resolve(given.get(&one.name)));
+        Ok(filled.map_err(AwsError::invalid)?.map(|filled| Command {
+            name: name.clone(),
+            payload: payload::write(format, &filled),
+            content_type: content_type.into(),
+            is_serial: false,
+        }))
+    }
+
+    fn filled(
+        &self,
+        seconds: u64,
+        resolve: impl Fn(&Parameter) -> Result<Value, String>,
+    ) -> Result<Option<Value>, String> {
+        let Some(text) = &self.text else {
+            return Ok(None);
+        };
+        let limits = JsonLimits {
+            bytes: Command::BYTES_MAX,
+            ..JsonLimits::default()
+        };
+        let mut document = json::parse(text.as_bytes(), &limits)
+            .map_err(|error| format!("payloadTemplate: {error}"))?;
+        let mut values = BTreeMap::from([("executionTimeoutSec".to_owned(), seconds.into())]);
+        for one in &self.parameters {
+            values.insert(format!("parameter:{}", one.name), resolve(one)?);
+        }
+        Filler {
+            values,
+            room: Command::BYTES_MAX,
+        }
+        .fill(&mut document)?;
+        Ok(Some(document))
+    }
+}
+
+struct Filler {
+    values: BTreeMap<String, Value>,
+    /// Bytes that may still be put in: a long value may be named many times.
+    room: usize,
+}
+
+impl Filler {
+    fn fill(&mut self, place: &mut Value) -> Result<(), String> {
+        match place {
+            Value::String(text) => *place = self.text(text)?,
+            Value::Array(items) => items.iter_mut().try_for_each(|item| self.fill(item))?,
+            Value::Object(members) => members.values_mut().try_for_each(|one| self.fill(one))?,
+            Value::Null | Value::Bool(_) | Value::Number(_) => {},
+        }
+        Ok(())
+    }
+
+    fn text(&mut self, text: &str) -> Result<Value, String> {
+        let mut pieces = text.split(OPENING);
+        let mut filled = pieces.next().unwrap_or_default().to_owned();
+        for piece in pieces {
+            let (name, rest) = piece.split_once('}').ok_or("a placeholder has no end")?;
+            let value = self.values.get(name);
+            let value = value.ok_or_else(|| format!("{name} is not among mandatoryParameters"))?;
+            let written = value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned);
+            self.room = self
+                .room
+                .checked_sub(written.len())
+                .ok_or("the payload would be too long")?;
+            if text.len() == OPENING.len() + name.len() + 1 {
+                return Ok(value.clone());
+            }
+            filled.extend([&written, rest]);
+        }
+        Ok(filled.into())
+    }
+}

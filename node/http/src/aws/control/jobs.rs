@@ -1,0 +1,423 @@
+//! Jobs: the rollouts whose action is a document for devices.
+
+mod executions;
+mod pace;
+mod schedule;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::{
+    Router,
+    response::Response,
+    routing::{self, get, post, put},
+};
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use umbel_core::{
+    access::Verb::{Read, Write},
+    catalog::{Name, Resource, Verb},
+    rollout::{Cancel, Order, Rollout, State, Steer},
+    time::Timestamp,
+};
+
+use self::{pace::Pace, schedule::Scheduling};
+use super::{
+    answer::{answer, both, one_of, shape},
+    call::Call,
+    defined::{GROUPS, JOBS, named, read, spec, value},
+    executions::reached,
+    names::name_of,
+    paging::Marked,
+    tags::{Tag, entries},
+};
+use crate::aws::{
+    error::{AwsError, Exception},
+    input::{self, Parameters, Segment},
+    jobs::{ALL, ONE},
+};
+
+const SELECTIONS: [&str; 2] = ["CONTINUOUS", "SNAPSHOT"];
+const STATUSES: [&str; 5] = [
+    "SCHEDULED",
+    "IN_PROGRESS",
+    "COMPLETED",
+    "CANCELED",
+    "DELETION_IN_PROGRESS",
+];
+/// Most targets in one call (AWS: the same).
+const TARGETS_MAX: usize = 100;
+
+pub(super) fn routes() -> Router {
+    let shared = executions::of_either_plane;
+    Router::new()
+        .route("/jobs", get(list))
+        .route(
+            "/jobs/{name}",
+            get(describe).put(create).patch(update).delete(delete),
+        )
+        .route("/jobs/{name}/job-document", get(document))
+        .route("/jobs/{name}/cancel", put(cancel))
+        .route("/jobs/{name}/targets", post(associate))
+        .route("/jobs/{name}/things", get(executions::of_job))
+        .route(ALL, get(shared))
+        .route(ONE, get(shared).put(shared).post(shared))
+        .route("/things/{id}/jobs/{name}/cancel", put(executions::cancel))
+        .route(
+            "/things/{id}/jobs/{name}/executionNumber/{number}",
+            routing::delete(executions::delete),
+        )
+}
+
+/// What the calls say that make or change a job, beside its [`Pace`].
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Said {
+    targets: Vec<String>,
+    target_selection: Option<String>,
+    document: Option<String>,
+    description: Option<String>,
+    namespace_id: Option<String>,
+    scheduling_config: Option<Scheduling>,
+    tags: Vec<Tag>,
+    reason_code: Option<String>,
+    comment: Option<String>,
+    document_source: Option<String>,
+    job_template_arn: Option<String>,
+    destination_package_versions: Vec<String>,
+}
+
+impl Said {
+    /// The document, unless the job counts on another service of AWS.
+    fn document(&self) -> Result<&str, AwsError> {
+        let why = match &self.document {
+            _ if self.document_source.is_some() => {
+                "there is no S3 here: pass `document` instead of documentSource"
+            },
+            _ if self.job_template_arn.is_some() => {
+                "there are no job templates here: pass `document`"
+            },
+            _ if !self.destination_package_versions.is_empty() => {
+                "there are no software packages here"
+            },
+            Some(text) if text.contains("${aws:iot:") => {
+                "placeholders ${aws:iot:…} are not filled in here: write a URL that devices can fetch"
+            },
+            Some(text) => return Ok(text),
+            None => "document is missing",
+        };
+        Err(AwsError::invalid(why))
+    }
+}
+
+/// Things and groups, as they were named.
+#[derive(Default)]
+struct Targets {
+    things: BTreeSet<String>,
+    groups: BTreeSet<Name>,
+}
+
+impl Targets {
+    async fn and(mut self, call: &Call, arns: &[String]) -> Result<Self, AwsError> {
+        if !(1..=TARGETS_MAX).contains(&arns.len()) {
+            return Err(AwsError::invalid(format!(
+                "targets must be 1 to {TARGETS_MAX} ARNs"
+            )));
+        }
+        for arn in arns {
+            if let Ok(group) = name_of(GROUPS.word, None, Some(arn)) {
+                self.groups.insert(GROUPS.known(call, &group)?.0);
+            } else if let Ok(thing) = name_of("thing", None, Some(arn)) {
+                reached(call, Write, &input::thing(&thing)?).await?;
+                self.things.insert(thing);
+            } else {
+                return Err(AwsError::invalid(format!(
+                    "{arn} is not the ARN of a thing or of a thing group"
+                )));
+            }
+        }
+        Ok(self)
+    }
+
+    /// As a rollout has them. A job is for the groups below those that are named, too.
+    fn spec(&self, call: &Call, is_continuous: bool) -> Value {
+        let mut groups = self.groups.clone();
+        for group in &self.groups {
+            groups.extend(read(call, |catalog| catalog.below(group, true)));
+        }
+        json!({ "devices": self.things, "groups": groups, "continuous": is_continuous })
+    }
+
+    fn arns(&self, call: &Call) -> Vec<String> {
+        let things = self.things.iter().map(|thing| call.arn("thing", thing));
+        things
+            .chain(self.groups.iter().map(|group| GROUPS.arn(call, group)))
+            .collect()
+    }
+}
+
+struct Job {
+    rollout: Rollout,
+    said: Value,
+    changed_at: Timestamp,
+}
+
+impl Job {
+    fn of(call: &Call, name: &Name, resource: &Resource) -> Option<Self> {
+        let rollout = read(call, |catalog| catalog.rollout_of(name, resource))?;
+        rollout.definition.action.document()?;
+        Some(Self {
+            rollout,
+            said: value(resource),
+            changed_at: resource.changed_at,
+        })
+    }
+
+    fn known(call: &Call, id: &str) -> Result<Self, AwsError> {
+        let (name, resource) = JOBS.known(call, id)?;
+        Self::of(call, &name, &resource).ok_or_else(|| JOBS.unknown(id))
+    }
+
+    fn text(&self, pointer: &str) -> Option<&str> {
+        self.said.pointer(pointer)?.as_str()
+    }
+
+    const fn status(&self) -> &'static str {
+        match self.rollout.status.state {
+            State::Draft | State::Scheduled => "SCHEDULED",
+            State::Running | State::Paused => "IN_PROGRESS",
+            State::Aborting | State::Aborted | State::RollingBack | State::RolledBack => "CANCELED",
+            State::Done => "COMPLETED",
+        }
+    }
+
+    const fn selection(&self) -> &'static str {
+        if self.rollout.definition.targets.is_continuous {
+            "CONTINUOUS"
+        } else {
+            "SNAPSHOT"
+        }
+    }
+
+    fn targets(&self) -> Targets {
+        let names = |pointer| BTreeSet::deserialize(self.said.pointer(pointer)?).ok();
+        let things = self.rollout.definition.targets.devices.iter();
+        Targets {
+            things: things.map(ToString::to_string).collect(),
+            groups: names("/annotations/groups")
+                .or_else(|| names("/targets/groups"))
+                .unwrap_or_default(),
+        }
+    }
+
+    fn summary(&self, call: &Call) -> Value {
+        let Rollout { name, status, .. } = &self.rollout;
+        let more = json!({
+            "targetSelection": self.selection(),
+            "status": self.status(),
+            "createdAt": status.created_at.seconds(),
+            "lastUpdatedAt": self.changed_at.seconds(),
+            "completedAt": status.ended_at.map(Timestamp::seconds),
+        });
+        both(heading(call, name, self.text("/description")), more)
+    }
+
+    fn check_open(&self) -> Result<(), AwsError> {
+        match self.status() {
+            "SCHEDULED" | "IN_PROGRESS" => Ok(()),
+            status => Err(AwsError::invalid(format!("The job is {status}."))),
+        }
+    }
+
+    async fn change(
+        &self,
+        call: &Call,
+        verb: Verb,
+        expected: Option<u64>,
+    ) -> Result<Response, AwsError> {
+        let name = &self.rollout.name;
+        JOBS.change(call, name, verb, expected).await?;
+        Ok(answer(heading(call, name, self.text("/description"))))
+    }
+}
+
+fn heading(call: &Call, name: &Name, description: Option<&str>) -> Value {
+    json!({ "jobArn": JOBS.arn(call, name), "jobId": name, "description": description })
+}
+
+/// `CreateJob`.
+async fn create(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
+    JOBS.need(&call, Write)?;
+    let (name, said, pace): (_, Said, Pace) = (named(&id)?, shape(&body)?, shape(&body)?);
+    let selection = one_of(
+        "targetSelection",
+        said.target_selection.as_deref(),
+        &SELECTIONS,
+    )?;
+    let targets = Targets::default().and(&call, &said.targets).await?;
+    let tags: BTreeMap<_, _> = entries(&said.tags).collect();
+    let wanted = json!({
+        "description": said.description,
+        "targets": targets.spec(&call, selection == Some("CONTINUOUS")),
+        "action": { "job": { "document": said.document()?, "namespace": said.namespace_id } },
+        "rate": { "per_minute": pace::PER_MINUTE },
+        "schedule": said.scheduling_config.as_ref().map(Scheduling::spec).transpose()?,
+        "annotations": { "groups": targets.groups, "tags": tags },
+    });
+    let wanted = spec(&both(wanted, pace.patch()?.into()));
+    JOBS.change(&call, &name, Verb::Create(wanted), None)
+        .await?;
+    Ok(answer(heading(&call, &name, said.description.as_deref())))
+}
+
+/// `DescribeJob`.
+async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
+    JOBS.need(&call, Read)?;
+    let job = Job::known(&call, &id)?;
+    let Rollout {
+        definition, status, ..
+    } = &job.rollout;
+    let progress = call.backend.executions()?.progress(&[&job.rollout]).await?;
+    let cause = status.cancel.and_then(|_| status.cause());
+    let more = json!({
+        "targets": job.targets().arns(&call),
+        "namespaceId": job.text("/action/job/namespace"),
+        "forceCanceled": status.cancel.map(|cancel| cancel == Cancel::All),
+        "reasonCode": cause.map(|cause| &cause.code),
+        "comment": cause.map(|cause| &cause.reason),
+        "jobProcessDetails": progress.first().map(|all| all.observed.counts.job_process_details()),
+        "schedulingConfig": job.said.get("schedule").map(|_| Scheduling::of(&definition.schedule)),
+    });
+    let shown = both(both(job.summary(&call), more), json!(Pace::of(definition)));
+    Ok(answer(json!({ "job": shown })))
+}
+
+/// `GetJobDocument`: as it was written.
+async fn document(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
+    JOBS.need(&call, Read)?;
+    let job = Job::known(&call, &id)?;
+    let sent = job.rollout.definition.action.document();
+    Ok(answer(
+        json!({ "document": job.text("/action/job/document").or(sent) }),
+    ))
+}
+
+/// `UpdateJob`.
+async fn update(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
+    JOBS.need(&call, Write)?;
+    let job = Job::known(&call, &id)?;
+    job.check_open()?;
+    let mut patch = shape::<Pace>(&body)?.patch()?;
+    if let Some(description) = shape::<Said>(&body)?.description {
+        patch.insert("description".into(), description.into());
+    }
+    job.change(&call, Verb::Merge(Value::from(patch).to_string()), None)
+        .await
+}
+
+/// `AssociateTargetsWithJob`.
+async fn associate(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
+    /// The driver changes a rollout, too, and so may other callers.
+    const ATTEMPTS: usize = 8;
+    JOBS.need(&call, Write)?;
+    let said: Said = shape(&body)?;
+    for _ in 0..ATTEMPTS {
+        let job = Job::known(&call, &id)?;
+        job.check_open()?;
+        if !job.rollout.definition.targets.is_continuous {
+            return Err(AwsError::invalid(
+                "Only a CONTINUOUS job gets more targets.",
+            ));
+        }
+        let targets = job.targets().and(&call, &said.targets).await?;
+        let patch = json!({ "targets": targets.spec(&call, true), "annotations": { "groups": targets.groups } });
+        match job
+            .change(
+                &call,
+                Verb::Merge(patch.to_string()),
+                Some(job.rollout.revision),
+            )
+            .await
+        {
+            Err(error) if error.is(Exception::VersionConflict) => {},
+            done => return done,
+        }
+    }
+    Err(AwsError::new(
+        Exception::Throttling,
+        "others change this job faster than this request",
+    ))
+}
+
+/// `CancelJob`.
+async fn cancel(
+    call: Call,
+    Segment(id): Segment,
+    parameters: Parameters,
+    body: Bytes,
+) -> Result<Response, AwsError> {
+    JOBS.need(&call, Write)?;
+    let said: Said = shape(&body)?;
+    let which = if parameters.flag("force")? {
+        Cancel::All
+    } else {
+        Cancel::Queued
+    };
+    let steer = Steer {
+        order: Order::Abort(which),
+        reason: said.comment,
+        code: said.reason_code,
+    };
+    Job::known(&call, &id)?
+        .change(&call, Verb::Steer(steer), None)
+        .await
+}
+
+/// `DeleteJob`.
+async fn delete(
+    call: Call,
+    Segment(id): Segment,
+    parameters: Parameters,
+) -> Result<Response, AwsError> {
+    JOBS.need(&call, Write)?;
+    let job = Job::known(&call, &id)?;
+    if !parameters.flag("force")? && job.rollout.status.state.is_live() {
+        let why = "The job is IN_PROGRESS: cancel it first, or use force.";
+        return Err(AwsError::new(Exception::InvalidStateTransition, why));
+    }
+    job.change(&call, Verb::Delete, None).await
+}
+
+/// `ListJobs`: the newest first.
+async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
+    JOBS.need(&call, Read)?;
+    let wanted = Marked::by_age(&parameters, None)?;
+    let status = one_of("status", parameters.get("status"), &STATUSES)?;
+    let selection = one_of(
+        "targetSelection",
+        parameters.get("targetSelection"),
+        &SELECTIONS,
+    )?;
+    let group = match parameters.get("thingGroupName") {
+        Some(name) => Some(GROUPS.id(&GROUPS.known(&call, name)?.0)),
+        None => parameters.get("thingGroupId").map(str::to_owned),
+    };
+    let is_for = |job: &Job, id: &str| job.targets().groups.iter().any(|one| GROUPS.id(one) == id);
+    let all = JOBS.all(&call).into_iter().filter_map(|(name, resource)| {
+        let job = Job::of(&call, &name, &resource)?;
+        let is_wanted = status.is_none_or(|status| status == job.status())
+            && selection.is_none_or(|selection| selection == job.selection())
+            && parameters.get("namespaceId") == job.text("/action/job/namespace")
+            && group.as_ref().is_none_or(|id| is_for(&job, id));
+        is_wanted.then(|| {
+            (
+                job.rollout.id(),
+                job.rollout.status.created_at,
+                job.summary(&call),
+            )
+        })
+    });
+    let (jobs, next) = wanted.page(all.collect(), |(id, ..)| *id, |(_, at, _)| *at);
+    let jobs: Vec<_> = jobs.into_iter().map(|(.., summary)| summary).collect();
+    Ok(answer(json!({ "jobs": jobs, "nextToken": next })))
+}

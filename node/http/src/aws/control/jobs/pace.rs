@@ -1,0 +1,216 @@
+//! Rate, abort rules, time limit and retries: in the words of a job, and in those of a rollout.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use umbel_core::rollout::{self, Definition, Failure};
+
+use crate::aws::{control::answer::one_of, error::AwsError};
+
+/// The rate of a job that names none (AWS: the same).
+pub(super) const PER_MINUTE: u32 = 1_000;
+const MINUTES_MAX: u64 = 10_080;
+
+/// What may change while a job runs.
+#[derive(Default, Deserialize, Serialize)]
+pub(super) struct Pace {
+    #[serde(rename = "jobExecutionsRolloutConfig")]
+    rate: Option<Rate>,
+    #[serde(rename = "abortConfig")]
+    abort: Option<Criteria<Abort>>,
+    #[serde(rename = "timeoutConfig")]
+    timeout: Option<Timeout>,
+    #[serde(rename = "jobExecutionsRetryConfig")]
+    retries: Option<Criteria<Retry>>,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Rate {
+    maximum_per_minute: Option<u32>,
+    exponential_rate: Option<Growth>,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Growth {
+    base_rate_per_minute: u32,
+    increment_factor: f64,
+    rate_increase_criteria: Every,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+enum Every {
+    NumberOfNotifiedThings(u64),
+    NumberOfSucceededThings(u64),
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Criteria<T> {
+    criteria_list: Vec<T>,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Abort {
+    failure_type: String,
+    action: String,
+    threshold_percentage: f64,
+    min_number_of_executed_things: u64,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Timeout {
+    in_progress_timeout_in_minutes: Option<u64>,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Retry {
+    failure_type: String,
+    number_of_retries: u8,
+}
+
+impl Pace {
+    pub(super) fn of(definition: &Definition) -> Self {
+        let minutes = definition.timeout.map(|limit| limit.as_secs().div_ceil(60));
+        Self {
+            rate: definition.rate.as_ref().map(Rate::of),
+            abort: Criteria::of(definition.abort.iter().map(Abort::of).collect()),
+            timeout: Some(Timeout {
+                in_progress_timeout_in_minutes: minutes,
+            }),
+            retries: Criteria::of(Retry::of(definition.retries)),
+        }
+    }
+
+    /// Makes a rollout say what is said here, and leaves the rest.
+    pub(super) fn patch(&self) -> Result<Map<String, Value>, AwsError> {
+        let mut patch = Map::new();
+        if let Some(rate) = &self.rate {
+            patch.insert("rate".into(), rate.spec());
+        }
+        if let Some(abort) = &self.abort {
+            let rules = abort.criteria_list.iter().map(Abort::spec);
+            patch.insert("abort".into(), rules.collect::<Result<_, _>>()?);
+        }
+        if let Some(timeout) = &self.timeout {
+            let minutes = timeout.in_progress_timeout_in_minutes;
+            if minutes.is_some_and(|minutes| !(1..=MINUTES_MAX).contains(&minutes)) {
+                return Err(AwsError::invalid(format!(
+                    "inProgressTimeoutInMinutes must be from 1 to {MINUTES_MAX}"
+                )));
+            }
+            patch.insert(
+                "timeout".into(),
+                minutes.map(|minutes| format!("{minutes}m")).into(),
+            );
+        }
+        if let Some(retries) = &self.retries {
+            patch.insert("retries".into(), Retry::spec(&retries.criteria_list)?);
+        }
+        Ok(patch)
+    }
+}
+
+impl<T> Criteria<T> {
+    fn of(criteria_list: Vec<T>) -> Option<Self> {
+        (!criteria_list.is_empty()).then_some(Self { criteria_list })
+    }
+}
+
+impl Rate {
+    fn of(rate: &rollout::Rate) -> Self {
+        Self {
+            maximum_per_minute: Some(rate.per_minute),
+            exponential_rate: rate.growth.as_ref().map(|growth| Growth {
+                base_rate_per_minute: growth.start,
+                increment_factor: growth.factor,
+                rate_increase_criteria: if growth.by_success {
+                    Every::NumberOfSucceededThings(growth.every)
+                } else {
+                    Every::NumberOfNotifiedThings(growth.every)
+                },
+            }),
+        }
+    }
+
+    fn spec(&self) -> Value {
+        let growth = self.exponential_rate.as_ref().map(|growth| {
+            let (every, of) = match growth.rate_increase_criteria {
+                Every::NumberOfNotifiedThings(every) => (every, "released"),
+                Every::NumberOfSucceededThings(every) => (every, "succeeded"),
+            };
+            let (start, factor) = (growth.base_rate_per_minute, growth.increment_factor);
+            json!({ "start": start, "factor": factor, "every": every, "of": of })
+        });
+        json!({ "per_minute": self.maximum_per_minute.unwrap_or(PER_MINUTE), "exponential": growth })
+    }
+}
+
+impl Abort {
+    fn of(rule: &rollout::AbortRule) -> Self {
+        Self {
+            failure_type: match rule.failure {
+                Failure::Any => "ALL".into(),
+                Failure::Only(status) => status.of_job().into(),
+            },
+            action: "CANCEL".into(),
+            threshold_percentage: rule.threshold,
+            min_number_of_executed_things: rule.min_finished,
+        }
+    }
+
+    fn spec(&self) -> Result<Value, AwsError> {
+        let failure = self.failure_type.as_str();
+        one_of("action", Some(&self.action), &["CANCEL"])?;
+        one_of(
+            "failureType",
+            Some(failure),
+            &["FAILED", "REJECTED", "TIMED_OUT", "ALL"],
+        )?;
+        Ok(json!({
+            "failure": if failure == "ALL" { "any".into() } else { failure.to_lowercase() },
+            "threshold": format!("{}%", self.threshold_percentage),
+            "min_finished": self.min_number_of_executed_things,
+        }))
+    }
+}
+
+impl Retry {
+    fn of(retries: rollout::Retries) -> Vec<Self> {
+        let each = if retries.total < retries.failed + retries.timed_out {
+            vec![("ALL", retries.total)]
+        } else {
+            vec![("FAILED", retries.failed), ("TIMED_OUT", retries.timed_out)]
+        };
+        let each = each.into_iter().filter(|(_, times)| *times > 0);
+        each.map(|(word, number_of_retries)| Self {
+            failure_type: word.into(),
+            number_of_retries,
+        })
+        .collect()
+    }
+
+    fn spec(all: &[Self]) -> Result<Value, AwsError> {
+        let mut said: Vec<_> = all
+            .iter()
+            .map(|one| (one.failure_type.as_str(), one.number_of_retries))
+            .collect();
+        said.sort_unstable();
+        let (failed, timed_out) = match *said.as_slice() {
+            [("ALL", times)] => return Ok(times.into()),
+            [("FAILED", failed)] => (failed, 0),
+            [("TIMED_OUT", timed_out)] => (0, timed_out),
+            [("FAILED", failed), ("TIMED_OUT", timed_out)] => (failed, timed_out),
+            _ => {
+                return Err(AwsError::invalid(
+                    "retries are for ALL, or once each for FAILED and TIMED_OUT",
+                ));
+            },
+        };
+        Ok(json!({ "failed": failed, "timed_out": timed_out }))
+    }
+}
