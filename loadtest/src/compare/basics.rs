@@ -70,8 +70,7 @@ impl Wave {
     }
 
     /// Where the n-th client of the wave comes from: 127.run.wave.n.
-    fn source(self, n: usize) -> SocketAddr {
-        let [run, ..] = std::process::id().to_le_bytes();
+    fn source(self, run: u8, n: usize) -> SocketAddr {
         let nth = u8::try_from(n / CONNECTIONS_PER_ADDRESS).unwrap_or(u8::MAX - 1) + 1;
         SocketAddr::from((Ipv4Addr::new(127, run, self as u8, nth), 0))
     }
@@ -179,6 +178,8 @@ fn spent(before: Usage, after: Usage) -> Duration {
 }
 
 async fn connect_all(target: &Target, wave: Wave, count: usize) -> Result<Vec<Client>> {
+    // Not those of the broker before: the kernel would search its resting ports for each connection.
+    let run = rand::random();
     let permits = Arc::new(Semaphore::new(CONNECTING_MAX));
     let mut tasks = JoinSet::new();
     for n in 0..count {
@@ -189,7 +190,7 @@ async fn connect_all(target: &Target, wave: Wave, count: usize) -> Result<Vec<Cl
         );
         tasks.spawn(async move {
             let _permit = permits.acquire().await?;
-            Client::connect(&target, wave.source(n), &id, KEEP_ALIVE).await
+            Client::connect(&target, wave.source(run, n), &id, KEEP_ALIVE).await
         });
     }
     let mut clients = Vec::with_capacity(count);
