@@ -121,20 +121,36 @@ impl CertificateDesk {
         Ok(kept)
     }
 
+    /// The certificates of a device that are not revoked yet. If all are, those: who asks again gets the same answer.
+    async fn revocable(&self, device: &DeviceId) -> Result<Vec<Certificate>, Refused> {
+        let mut known = self.router.certificates_of(device).await?;
+        if let Some(id) = self.shown(device).await?
+            && !known.iter().any(|one| one.id == id)
+        {
+            let mut found = self.router.certificate(&id).await?;
+            if found.is_none() {
+                // Only its session knows of it, and ends: a try that fails half-way would leave nothing for the next to find.
+                let seen = unseen(id, &BTreeSet::from([device.clone().into()]));
+                let kept = self
+                    .router
+                    .put_certificate(seen.clone(), Expect::Nothing)
+                    .await;
+                found = Some(kept.unwrap_or(seen));
+            }
+            known.extend(found);
+        }
+        if known.iter().any(|one| one.status != Status::Revoked) {
+            known.retain(|one| one.status != Status::Revoked);
+        }
+        Ok(known)
+    }
+
     async fn revoke_all(
         &self,
         device: DeviceId,
         until: Option<Timestamp>,
     ) -> Result<Changed, Refused> {
-        let mut known = self.router.certificates_of(&device).await?;
-        known.retain(|one| one.status != Status::Revoked);
-        if let Some(id) = self.shown(&device).await?
-            && !known.iter().any(|one| one.id == id)
-        {
-            let bearer = BTreeSet::from([ClientId::from(device.clone())]);
-            let found = self.router.certificate(&id).await?;
-            known.push(found.unwrap_or_else(|| unseen(id, &bearer)));
-        }
+        let known = self.revocable(&device).await?;
         if known.is_empty() && until.is_none() {
             let why = format!(
                 "no certificate of {device} is known that could be revoked; with `until`, all that were made before now are refused"

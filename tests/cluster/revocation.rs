@@ -62,6 +62,12 @@ fn a_revoked_device_is_out_of_every_node_and_a_node_that_was_away_lets_it_in_no_
     });
     assert!(done.error.contains("thrown out: cam-1"), "{done:?}");
     assert!(epoch(&cluster, "cam-1").is_none());
+    let again = revoke(&cluster, 0, &["--device", "cam-1"]);
+    assert_eq!(
+        again.code,
+        Some(0),
+        "whose answer was lost asks again: {again:?}"
+    );
     let stays = |place: usize| epoch(&cluster, devices[place]) == Some(before[place]);
     assert!(stays(0) && stays(3), "the others are none the worse");
     for node in [0, 1] {
