@@ -89,7 +89,8 @@ fn built_in_roles_rise_from_looking_to_everything() {
             "tokens",
             "sessions",
             "authorities",
-            "templates"
+            "templates",
+            "settings"
         ]
     );
 }
