@@ -116,9 +116,11 @@ fn declared(kind: Kind) -> (String, RefOr<utoipa::openapi::Response>) {
     let content = ContentBuilder::new()
         .schema(Some(Ref::from_schema_name("Problem")))
         .build();
-    let mut response = ResponseBuilder::new()
-        .description(kind.title())
-        .content("application/problem+json", content);
+    let mut response = ResponseBuilder::new().description(kind.title());
+    // Over HTTP/1.1 the server refuses a head that is too large before there is a request, and without a body.
+    if !matches!(kind, Kind::HeadersTooLarge) {
+        response = response.content("application/problem+json", content);
+    }
     if matches!(status.as_u16(), 429 | 503) {
         let seconds = ObjectBuilder::new()
             .schema_type(Type::Integer)
