@@ -38,4 +38,3 @@ pub mod telemetry;
 mod terminal;
 mod text_file;
 pub mod threads;
-mod web;

@@ -59,6 +59,10 @@ fn every_arrow_is_drawn_in_the_floor_plan() {
         ("umbel-cluster", &["umbel-core", "umbel-storage"]),
         ("umbel-actors", &["umbel-core", "umbel-storage"]),
         ("umbel-pki", &["umbel-core"]),
+        ("umbel-history", &["umbel-core"]),
+        ("umbel-web", &["umbel-pki"]),
+        ("umbel-sinks", &["umbel-core", "umbel-web"]),
+        ("umbel-notify", &["umbel-core", "umbel-web"]),
         (
             "umbel-mqtt",
             &["umbel-core", "umbel-storage", "umbel-actors", "umbel-pki"],
@@ -77,6 +81,10 @@ fn every_arrow_is_drawn_in_the_floor_plan() {
                 "umbel-mqtt",
                 "umbel-http",
                 "umbel-pki",
+                "umbel-history",
+                "umbel-sinks",
+                "umbel-notify",
+                "umbel-web",
             ],
         ),
         ("umbel-testbed", &[]),
@@ -105,7 +113,14 @@ fn each_library_stays_in_its_room() {
         ("ractor", &["umbel-actors"]),
         ("rmqtt-codec", &["umbel-mqtt"]),
         ("axum", &["umbel-http"]),
-        ("rumqttc", &["umbel-node", "umbel-loadtest", "umbel-chaos"]),
+        ("rusqlite", &["umbel-history"]),
+        ("rdkafka", &["umbel-sinks"]),
+        ("tokio-postgres", &["umbel-sinks"]),
+        ("lettre", &["umbel-notify"]),
+        (
+            "rumqttc",
+            &["umbel-node", "umbel-sinks", "umbel-loadtest", "umbel-chaos"],
+        ),
     ];
     let arrows = arrows();
     for (library, allowed) in rooms {

@@ -28,7 +28,6 @@ pub use certificates::{Pair, Tls};
 pub use cluster::{Cluster, Link};
 pub use load::{Loaded, Origin, load};
 pub use mqtt::Mqtt;
-pub(crate) use oidc::is_private;
 pub use raw::{Admission, Identity, ListenerKind, LogFormat, NodeRole};
 pub use reference::reference;
 pub use resolved::{

@@ -6,6 +6,7 @@ use hyper::Uri;
 use rustls::RootCertStore;
 use umbel_core::{catalog::Name, text};
 use umbel_http::guard::Secret;
+use umbel_web::is_private;
 
 use super::{
     ConfigError,
@@ -68,18 +69,6 @@ fn origin_or_path(key: &str, url: &str) -> Result<String, ConfigError> {
         Ok(url.trim_end_matches('/').to_owned())
     } else {
         Err(wrong(key, detail))
-    }
-}
-
-/// Whether what is sent there stays between the two.
-pub(crate) fn is_private(uri: &Uri) -> bool {
-    let host = uri.host().unwrap_or_default();
-    let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
-    let is_here = host == "localhost" || address.is_ok_and(|ip| ip.is_loopback());
-    match uri.scheme_str() {
-        Some("https") => !host.is_empty(),
-        Some("http") => is_here,
-        Some(_) | None => false,
     }
 }
 

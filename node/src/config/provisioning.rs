@@ -4,14 +4,9 @@ use std::collections::BTreeMap;
 
 use hyper::Uri;
 use umbel_core::catalog::Name;
+use umbel_web::is_private;
 
-use super::{
-    ConfigError,
-    oidc::{is_private, roots},
-    raw,
-    resolve::wrong,
-    resolved::Provisioning,
-};
+use super::{ConfigError, oidc::roots, raw, resolve::wrong, resolved::Provisioning};
 
 pub(super) fn resolve(raw: &raw::Provisioning) -> Result<Provisioning, ConfigError> {
     let key = "provisioning.hooks";

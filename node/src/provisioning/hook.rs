@@ -16,13 +16,10 @@ use umbel_core::{
     provisioning::{HOOK_ANSWER_BYTES_MAX, NotAllowed, allowed, hook_name},
 };
 use umbel_mqtt::broker::Asker;
+use umbel_web::{Bounds, Web};
 
 use super::refusal::Refusal;
-use crate::{
-    config,
-    identity::Claimant,
-    web::{Bounds, Web},
-};
+use crate::{config, identity::Claimant};
 
 /// How often hooks were asked, by `outcome`: allowed, denied, invalid or failed.
 const CALLS: &str = "umbel_provisioning_hook_calls_total";

@@ -14,8 +14,7 @@ use umbel_core::{
     query::Query,
     rollout::{Rollout, Steer},
 };
-
-use crate::web::{Bounds, Web};
+use umbel_web::{Bounds, Web};
 
 const BOUNDS: Bounds = Bounds {
     bytes: 64 << 10,

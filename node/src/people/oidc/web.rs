@@ -7,11 +7,9 @@ use http_body_util::Full;
 use hyper::{Request, header};
 use rustls::RootCertStore;
 use serde::{Deserialize, de::DeserializeOwned};
+use umbel_web::Bounds;
 
-use crate::{
-    terminal::plain,
-    web::{self, Bounds},
-};
+use crate::terminal::plain;
 
 /// Keys with their certificates are long, and so are the groups of somebody who is in hundreds.
 const BOUNDS: Bounds = Bounds {
@@ -31,7 +29,7 @@ pub(super) enum Failure {
 }
 
 /// A client for one provider.
-pub(super) struct Web(web::Web);
+pub(super) struct Web(umbel_web::Web);
 
 /// How a provider refuses (RFC 6749, 5.2).
 #[derive(Default, Deserialize)]
@@ -44,7 +42,7 @@ struct Refusal {
 impl Web {
     /// Trusts the system's authorities, unless there are others.
     pub(super) fn new(roots: Option<RootCertStore>) -> Self {
-        Self(web::Web::new(roots))
+        Self(umbel_web::Web::new(roots))
     }
 
     pub(super) async fn get<T: DeserializeOwned>(

@@ -1,10 +1,10 @@
 //! Questions to servers that the configuration names: bounded in time and in bytes, to the address that is named, and with no
-//! redirects.
+//! redirects. Internal to Umbel.
 
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::{Request, StatusCode, body::Bytes};
+use hyper::{Request, StatusCode, Uri, body::Bytes};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
@@ -13,25 +13,23 @@ use hyper_util::{
 use rustls::{ClientConfig, RootCertStore};
 use tokio::time::timeout;
 
-use crate::config::is_private;
-
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 
 /// A client for one purpose.
-pub(crate) struct Web(Client<HttpsConnector<HttpConnector>, Full<Bytes>>);
+pub struct Web(Client<HttpsConnector<HttpConnector>, Full<Bytes>>);
 
 /// What an answer may cost.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Bounds {
+pub struct Bounds {
     /// Longest answer.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
     /// How long everything may take.
-    pub(crate) time: Duration,
+    pub time: Duration,
 }
 
 impl Web {
     /// Trusts the system's authorities, unless there are others.
-    pub(crate) fn new(roots: Option<RootCertStore>) -> Self {
+    pub fn new(roots: Option<RootCertStore>) -> Self {
         let roots = roots.unwrap_or_else(|| {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -54,7 +52,7 @@ impl Web {
     }
 
     /// Status and body of an answer, or why there is none.
-    pub(crate) async fn ask(
+    pub async fn ask(
         &self,
         request: Request<Full<Bytes>>,
         bounds: Bounds,
@@ -72,6 +70,18 @@ impl Web {
         };
         let answer = timeout(bounds.time, answer).await;
         answer.unwrap_or_else(|_elapsed| Err("no answer in time".to_owned()))
+    }
+}
+
+/// Whether what is sent there stays between the two.
+pub fn is_private(uri: &Uri) -> bool {
+    let host = uri.host().unwrap_or_default();
+    let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+    let is_here = host == "localhost" || address.is_ok_and(|ip| ip.is_loopback());
+    match uri.scheme_str() {
+        Some("https") => !host.is_empty(),
+        Some("http") => is_here,
+        Some(_) | None => false,
     }
 }
 
