@@ -28,6 +28,7 @@ pub mod rollout;
 pub mod shadow;
 pub mod share;
 pub mod spelling;
+pub mod stream;
 pub mod text;
 pub mod time;
 pub mod topic;
