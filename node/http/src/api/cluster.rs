@@ -236,7 +236,7 @@ pub(super) async fn transfer(
 #[utoipa::path(
     post,
     path = "/api/v1/cluster/tokens",
-    operation_id = "createToken",
+    operation_id = "createJoinToken",
     tag = "cluster",
     request_body = TokenWanted,
     responses((status = 201, description = "The token", body = Token), OnChange)

@@ -1,0 +1,65 @@
+/** The console's only way to the node: its public API, with types from its OpenAPI document. */
+import createClient from 'openapi-fetch';
+import { ApiError } from './error';
+import type { components, paths } from './schema';
+
+export { ApiError, asError, optional } from './error';
+export type Schemas = components['schemas'];
+
+/** Set by the session, which this module must not import. */
+export const credentials = { csrf: undefined as string | undefined, onRefused: (): void => undefined };
+
+async function send(request: Request): Promise<Response> {
+  if (credentials.csrf && request.method !== 'GET') request.headers.set('X-CSRF-Token', credentials.csrf);
+  // OpenAPI's client knows one type of JSON.
+  if (request.method === 'PATCH') request.headers.set('Content-Type', 'application/merge-patch+json');
+  let response: Response;
+  try {
+    response = await fetch(request);
+  } catch (error) {
+    throw request.signal.aborted ? error : new ApiError(0);
+  }
+  if (response.status === 401) credentials.onRefused();
+  return response;
+}
+
+export const api = createClient<paths>({ fetch: send });
+
+/** The body of an answer; a refusal is thrown as `ApiError`. */
+export async function ok<T>(answer: Promise<{ data?: T; error?: unknown; response: Response }>): Promise<T> {
+  const { data, error, response } = await answer;
+  if (!response.ok) throw new ApiError(response.status, error);
+  return data as T;
+}
+
+export interface RequestOptions {
+  query?: Record<string, string | number | boolean | null | undefined>;
+  body?: unknown;
+  headers?: Record<string, string>;
+  signal?: AbortSignal;
+}
+
+/** The answer itself, for what is not JSON. */
+export async function raw(method: string, path: string, options: RequestOptions = {}): Promise<Response> {
+  const url = new URL(path, location.origin);
+  for (const [name, value] of Object.entries(options.query ?? {})) {
+    if (value != null && value !== '') url.searchParams.set(name, String(value));
+  }
+  const hasBody = options.body !== undefined;
+  const response = await send(
+    new Request(url, {
+      method,
+      body: hasBody ? JSON.stringify(options.body) : undefined,
+      headers: { ...(hasBody && { 'Content-Type': 'application/json' }), ...options.headers },
+      signal: options.signal,
+    }),
+  );
+  if (!response.ok) throw new ApiError(response.status, await response.json().catch(() => undefined));
+  return response;
+}
+
+/** For paths that are put together at run time, such as those of any kind of the catalog. */
+export async function request<T>(method: string, path: string, options: RequestOptions = {}): Promise<T> {
+  const response = await raw(method, path, options);
+  return (response.status === 204 ? undefined : await response.json()) as T;
+}

@@ -1,0 +1,23 @@
+export interface Difference {
+  /** The names that lead to the member, with dots. */
+  path: string;
+  before: unknown;
+  after: unknown;
+}
+
+export function isObject(value: unknown): value is Record<string, unknown> {
+  return typeof value === 'object' && value !== null && !Array.isArray(value);
+}
+
+/** Where two JSON values differ, member by member. Lists are compared whole, as a merge patch replaces them whole. */
+export function differences(before: unknown, after: unknown, path = ''): Difference[] {
+  const members = (value: unknown) => (isObject(value) ? value : value === undefined ? {} : undefined);
+  const [old, next] = [members(before), members(after)];
+  const names = old && next ? [...new Set([...Object.keys(old), ...Object.keys(next)])].sort() : [];
+  if (!old || !next || names.length === 0) {
+    return JSON.stringify(before) === JSON.stringify(after) ? [] : [{ path, before, after }];
+  }
+  const own = (object: Record<string, unknown>, name: string) =>
+    Object.hasOwn(object, name) ? object[name] : undefined;
+  return names.flatMap((name) => differences(own(old, name), own(next, name), path ? `${path}.${name}` : name));
+}

@@ -1,0 +1,96 @@
+import { untrack } from 'svelte';
+import { ApiError, asError } from './api';
+import { live, type Topic } from './live.svelte';
+
+export interface Load<T> {
+  /** The last answer. It stays while a refresh fails, and goes when something else is asked for. */
+  readonly value: T | undefined;
+  readonly error: Error | undefined;
+  readonly loading: boolean;
+  reload: () => void;
+}
+
+export interface Refresh {
+  /** Read again when the live stream says that one of these changed. */
+  on?: Topic[];
+  /** And after so many seconds, for what no event tells of. */
+  every?: number;
+}
+
+/** However much happens, nothing is read more often. */
+const PACE_MS = 2000;
+const RETRY_MS = 5000;
+
+/**
+ * Keeps something of the API at hand for as long as the calling component lives. `read` runs again when state changes that
+ * it looked at before its first `await`.
+ */
+export function load<T>(read: (signal: AbortSignal) => Promise<T>, { on = [], every }: Refresh = {}): Load<T> {
+  let value = $state.raw<T>();
+  let error = $state.raw<Error>();
+  let loading = $state(true);
+  let reload = (): void => undefined;
+
+  $effect(() => {
+    let running = new AbortController();
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    let [startedAt, dueAt, isRunning] = [0, Infinity, false];
+
+    const schedule = (at: number) => {
+      dueAt = Math.min(dueAt, at);
+      clearTimeout(timer);
+      if (isRunning || dueAt === Infinity) return;
+      timer = setTimeout(() => {
+        dueAt = Infinity;
+        if (document.hidden) schedule(performance.now() + PACE_MS);
+        else void run();
+      }, dueAt - performance.now());
+    };
+    const run = async () => {
+      running.abort();
+      clearTimeout(timer);
+      const { signal } = (running = new AbortController());
+      [startedAt, dueAt, isRunning] = [performance.now(), Infinity, true];
+      let pause = every === undefined ? Infinity : every * 1000;
+      try {
+        const answer = await read(signal);
+        if (signal.aborted) return;
+        [value, error] = [answer, undefined];
+      } catch (thrown) {
+        if (signal.aborted) return;
+        error = asError(thrown);
+        const status = thrown instanceof ApiError ? thrown.status : undefined;
+        if (status === 403 || status === 404) value = undefined;
+        if (status === 0 || status === 429 || (status ?? 0) >= 500) pause = Math.min(pause, RETRY_MS);
+      }
+      [loading, isRunning] = [false, false];
+      schedule(performance.now() + pause);
+    };
+
+    [value, error, loading] = [undefined, undefined, true];
+    reload = () => void untrack(run);
+    void run();
+    const unlisten = live.listen((changed) => {
+      if (!changed || changed.some((topic) => on.includes(topic))) schedule(startedAt + PACE_MS);
+    });
+    return () => {
+      unlisten();
+      running.abort();
+      clearTimeout(timer);
+      reload = () => undefined;
+    };
+  });
+
+  return {
+    get value() {
+      return value;
+    },
+    get error() {
+      return error;
+    },
+    get loading() {
+      return loading;
+    },
+    reload: () => reload(),
+  };
+}

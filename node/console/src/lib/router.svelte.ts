@@ -1,0 +1,71 @@
+/** The address holds every state that somebody may want to send to a colleague. */
+/* eslint-disable svelte/prefer-svelte-reactivity -- addresses are only taken apart here, never kept */
+import { untrack } from 'svelte';
+
+const url = $state({ pathname: '', search: '' });
+/** One by one, so that what depends on one parameter does not load again for another. */
+const params = $state<Record<string, string>>({});
+
+function follow(): void {
+  untrack(() => {
+    const found = new URLSearchParams(location.search);
+    for (const name of Object.keys(params)) if (!found.has(name)) params[name] = '';
+    for (const [name, value] of found) params[name] = value;
+    url.pathname = location.pathname;
+    url.search = location.search;
+  });
+}
+
+follow();
+
+export const router = {
+  get path(): string {
+    return url.pathname;
+  },
+  /** Path and query. */
+  get here(): string {
+    return url.pathname + url.search;
+  },
+  /** A parameter of the query; empty if it is absent. */
+  param(name: string): string {
+    return params[name] ?? '';
+  },
+  go(to: string, { replace = false } = {}): void {
+    if (replace || to === location.pathname + location.search) history.replaceState(null, '', to);
+    else history.pushState(null, '', to);
+    follow();
+  },
+  /** Changes parameters of the query; `null` or nothing takes one away. With `push`, Back undoes it. */
+  set(changes: Record<string, string | null | undefined>, { push = false } = {}): void {
+    const next = new URL(location.href);
+    for (const [name, value] of Object.entries(changes)) {
+      if (value) next.searchParams.set(name, value);
+      else next.searchParams.delete(name);
+    }
+    router.go(next.pathname + next.search, { replace: !push });
+  },
+};
+
+addEventListener('popstate', follow);
+
+addEventListener('click', (event) => {
+  const anchor = event.target instanceof Element ? event.target.closest('a[href]') : null;
+  const isPlain = event.button === 0 && !(event.metaKey || event.ctrlKey || event.shiftKey || event.altKey);
+  if (!(anchor instanceof HTMLAnchorElement) || !isPlain || event.defaultPrevented) return;
+  const isPage = anchor.origin === location.origin && !anchor.pathname.startsWith('/api/');
+  if (!isPage || anchor.target || anchor.hasAttribute('download') || anchor.hash) return;
+  event.preventDefault();
+  router.go(anchor.pathname + anchor.search);
+});
+
+const part = encodeURIComponent;
+
+export const link = {
+  device: (id: string) => `/devices/${part(id)}`,
+  devices: (query = '') => (query ? `/devices?q=${part(query)}` : '/devices'),
+  site: (name: string) => `/sites/${part(name)}`,
+  alert: (id: string) => `/alerts/${part(id)}`,
+  rollout: (name: string) => `/rollouts/${part(name)}`,
+  configuration: (name: string) => `/configurations/${part(name)}`,
+  resource: (kinds: string, name?: string) => `/catalog/${kinds}${name === undefined ? '' : `/${part(name)}`}`,
+};

@@ -1,0 +1,29 @@
+<!-- @component Why something failed, in the node's own words. -->
+<script lang="ts">
+  import { ApiError } from '../api';
+  import { capital } from '../format';
+  import Button from './Button.svelte';
+
+  let { error, retry }: { error: Error | undefined; retry?: () => void } = $props();
+
+  const problem = $derived(error instanceof ApiError ? error : undefined);
+  const fields = $derived(problem?.errors ?? []);
+  const place = (pointer: string) => pointer.replace(/^#\/?/, '').replaceAll('/', '.');
+</script>
+
+{#if error}
+  <div class="notice bad row" role="alert">
+    <div class="grow">
+      {#each fields as field, index (index)}
+        <p>
+          {#if place(field.pointer)}<code>{place(field.pointer)}</code>:{/if}
+          {field.detail}
+        </p>
+      {:else}
+        <p>{capital(error.message)}</p>
+      {/each}
+      {#if problem?.instance && problem.status === 500}<p class="muted">Request {problem.instance}</p>{/if}
+    </div>
+    {#if retry}<Button small onclick={retry}>Try again</Button>{/if}
+  </div>
+{/if}

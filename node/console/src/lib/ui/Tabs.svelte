@@ -1,0 +1,39 @@
+<!-- @component Parts of a page, each with an address of its own. -->
+<script lang="ts">
+  let { tabs, label = 'Sections' }: { tabs: { label: string; href: string; current: boolean }[]; label?: string } =
+    $props();
+</script>
+
+<nav aria-label={label}>
+  {#each tabs as tab (tab.href)}
+    <a href={tab.href} aria-current={tab.current ? 'page' : undefined}>{tab.label}</a>
+  {/each}
+</nav>
+
+<style>
+  nav {
+    display: flex;
+    flex-wrap: wrap;
+    gap: 0 18px;
+    border-bottom: 1px solid var(--border);
+  }
+
+  a {
+    margin-bottom: -1px;
+    padding: 6px 0;
+    border-bottom: 2px solid transparent;
+    color: var(--muted);
+    font-weight: 500;
+    text-decoration: none;
+    white-space: nowrap;
+  }
+
+  a:hover,
+  a[aria-current] {
+    color: var(--text);
+  }
+
+  a[aria-current] {
+    border-color: var(--accent);
+  }
+</style>

@@ -1,0 +1,24 @@
+<!-- @component A moment: "3 min ago" with the exact time on hover, or the other way round. -->
+<script lang="ts">
+  import { clock } from '../clock.svelte';
+  import { relative } from '../format';
+
+  let { at, absolute = false }: { at: string | number | null | undefined; absolute?: boolean } = $props();
+
+  const ms = $derived(new Date(at ?? NaN).getTime());
+  const ago = $derived(relative(ms, clock.now));
+  const exact = $derived(clock.format(ms));
+</script>
+
+{#if Number.isNaN(ms)}
+  <span class="muted">–</span>
+{:else}
+  <time datetime={new Date(ms).toISOString()} title={absolute ? ago : exact}>{absolute ? exact : ago}</time>
+{/if}
+
+<style>
+  time {
+    font-variant-numeric: tabular-nums;
+    white-space: nowrap;
+  }
+</style>

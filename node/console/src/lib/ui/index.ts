@@ -1,0 +1,18 @@
+export { default as Bar } from './Bar.svelte';
+export { default as Button } from './Button.svelte';
+export { default as Card } from './Card.svelte';
+export { default as Command } from './Command.svelte';
+export { default as Dialog } from './Dialog.svelte';
+export { default as Diff } from './Diff.svelte';
+export { default as Empty } from './Empty.svelte';
+export { default as Field } from './Field.svelte';
+export { default as Icon } from './Icon.svelte';
+export { default as Loaded } from './Loaded.svelte';
+export { default as Page } from './Page.svelte';
+export { default as Presence } from './Presence.svelte';
+export { default as Problem } from './Problem.svelte';
+export { default as QueryBar } from './QueryBar.svelte';
+export { default as Status } from './Status.svelte';
+export { default as Tabs } from './Tabs.svelte';
+export { default as Time } from './Time.svelte';
+export type { Tone } from './tone';

@@ -1,0 +1,67 @@
+<script lang="ts">
+  import { router } from '$lib/router.svelte';
+  import { Icon } from '$lib/ui';
+  import { SECTIONS, type Place } from './routes';
+
+  let { places }: { places: Place[] } = $props();
+  const first = $derived(`/${router.path.split('/')[1] ?? ''}`);
+</script>
+
+<nav aria-label="Main">
+  {#each SECTIONS as section (section.label)}
+    {const shown = $derived(section.places.filter((place) => places.includes(place)))}
+    {#if shown.length > 0}
+      <ul aria-label={section.label}>
+        {#each shown as place (place.href)}
+          <li>
+            <a href={place.href} aria-current={place.href === first ? 'page' : undefined}>
+              <Icon name={place.icon} />{place.label}
+            </a>
+          </li>
+        {/each}
+      </ul>
+    {/if}
+  {/each}
+</nav>
+
+<style>
+  ul {
+    padding: 8px 0;
+    list-style: none;
+  }
+
+  ul + ul {
+    border-top: 1px solid var(--border);
+  }
+
+  a {
+    display: flex;
+    align-items: center;
+    gap: 10px;
+    min-height: 31px;
+    padding: 0 10px;
+    border-radius: var(--radius);
+    color: var(--muted);
+    font-weight: 500;
+    text-decoration: none;
+  }
+
+  a:hover {
+    color: var(--text);
+  }
+
+  a[aria-current] {
+    background: var(--raised);
+    color: var(--text);
+  }
+
+  a[aria-current] :global(svg) {
+    color: var(--accent);
+  }
+
+  @media (max-width: 760px) {
+    a {
+      min-height: 40px;
+    }
+  }
+</style>

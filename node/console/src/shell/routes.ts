@@ -1,0 +1,108 @@
+/** Which page a path shows. `node/http/src/console/mod.rs` has the first part of each path, too: only these get the page. */
+import type { Component } from 'svelte';
+import type { IconName } from '$lib/ui/icons';
+
+type Props = Record<string, string>;
+type Module = { default: Component<Props> };
+
+const PAGES = import.meta.glob<Module>('../pages/*/Page.svelte');
+
+/** A path, and the folder of its page. `:name` becomes a property of the page. */
+const ROUTES: [pattern: string, page: string][] = [
+  ['/', 'overview'],
+  ['/alerts', 'alerts'],
+  ['/alerts/:id', 'alerts'],
+  ['/map', 'map'],
+  ['/devices', 'devices'],
+  ['/devices/:id', 'device'],
+  ['/sites', 'sites'],
+  ['/sites/:name', 'site'],
+  ['/telemetry', 'telemetry'],
+  ['/configurations', 'configurations'],
+  ['/configurations/:name', 'configuration'],
+  ['/rollouts', 'rollouts'],
+  ['/rollouts/:name', 'rollout'],
+  ['/provisioning', 'provisioning'],
+  ['/provisioning/:tab', 'provisioning'],
+  ['/cluster', 'cluster'],
+  ['/tools', 'tools'],
+  ['/catalog', 'catalog'],
+  ['/catalog/:kinds', 'catalog'],
+  ['/catalog/:kinds/:name', 'resource'],
+  ['/admin', 'admin'],
+  ['/admin/:tab', 'admin'],
+  ['/account', 'account'],
+];
+
+export interface Match {
+  page: () => Promise<Module>;
+  props: Props;
+}
+
+export function match(path: string): Match | undefined {
+  const given = path.split('/').filter(Boolean);
+  for (const [pattern, name] of ROUTES) {
+    const wanted = pattern.split('/').filter(Boolean);
+    const fits =
+      wanted.length === given.length && wanted.every((part, at) => part.startsWith(':') || part === given[at]);
+    const page = PAGES[`../pages/${name}/Page.svelte`];
+    if (!fits || !page) continue;
+    try {
+      const named = wanted.flatMap((part, at) =>
+        part.startsWith(':') ? [[part.slice(1), decodeURIComponent(given[at] ?? '')] as const] : [],
+      );
+      return { page, props: Object.fromEntries(named) };
+    } catch {
+      // A stray percent sign.
+      return undefined;
+    }
+  }
+  return undefined;
+}
+
+export interface Place {
+  label: string;
+  href: string;
+  icon: IconName;
+  /** After `g`. */
+  key: string;
+  /** Shown to whoever may read one of these. */
+  areas: string[];
+}
+
+export const SECTIONS: { label: string; places: Place[] }[] = [
+  {
+    label: 'Watch',
+    places: [
+      { label: 'Overview', href: '/', icon: 'overview', key: 'o', areas: ['devices', 'cluster'] },
+      { label: 'Alerts', href: '/alerts', icon: 'alert', key: 'a', areas: ['alerts', 'alert-rules'] },
+      { label: 'Map', href: '/map', icon: 'map', key: 'm', areas: ['devices'] },
+      { label: 'Devices', href: '/devices', icon: 'device', key: 'd', areas: ['devices'] },
+      { label: 'Sites', href: '/sites', icon: 'site', key: 's', areas: ['devices'] },
+      { label: 'Telemetry', href: '/telemetry', icon: 'chart', key: 't', areas: ['devices'] },
+    ],
+  },
+  {
+    label: 'Change',
+    places: [
+      { label: 'Configurations', href: '/configurations', icon: 'configuration', key: 'c', areas: ['configurations'] },
+      { label: 'Rollouts', href: '/rollouts', icon: 'rollout', key: 'r', areas: ['rollouts'] },
+      { label: 'Provisioning', href: '/provisioning', icon: 'key', key: 'p', areas: ['certificates', 'templates'] },
+    ],
+  },
+  {
+    label: 'Operate',
+    places: [
+      { label: 'Cluster', href: '/cluster', icon: 'cluster', key: 'n', areas: ['cluster'] },
+      { label: 'Live tools', href: '/tools', icon: 'terminal', key: 'l', areas: ['clients'] },
+      {
+        label: 'Catalog',
+        href: '/catalog',
+        icon: 'catalog',
+        key: 'k',
+        areas: ['streams', 'groups', 'sites', 'policies'],
+      },
+      { label: 'Admin', href: '/admin', icon: 'shield', key: 'u', areas: ['users', 'roles', 'tokens', 'audit'] },
+    ],
+  },
+];
