@@ -27,6 +27,7 @@ pub mod query;
 pub mod rollout;
 pub mod shadow;
 pub mod share;
+pub mod sink;
 pub mod spelling;
 pub mod stream;
 pub mod text;

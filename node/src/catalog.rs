@@ -18,7 +18,7 @@ use crate::{
     authorities::Signers,
     configurations,
     people::{PasswordChecks, Records, prepared, with_signing_key},
-    rollouts,
+    rollouts, secrets,
 };
 
 /// What people define.
@@ -60,6 +60,7 @@ impl Definitions for Defined {
     fn prepare(&self, change: Change) -> BoxFuture<'_, Result<Prepared, Refused>> {
         let now = self.clock.wall();
         Box::pin(async move {
+            let change = secrets::seal(self.store.as_ref(), change).await?;
             let prepared = prepared(&self.checks, self.store.as_ref(), now, change).await?;
             match prepared.change.kind {
                 Kind::Authority => {
@@ -78,6 +79,7 @@ impl Definitions for Defined {
                 },
                 Kind::Token => with_signing_key(self.store.as_ref(), prepared).await,
                 Kind::Site
+                | Kind::Sink
                 | Kind::Group
                 | Kind::Policy
                 | Kind::Role

@@ -33,6 +33,7 @@ mod recover;
 mod renewal;
 mod rollouts;
 pub mod run;
+mod secrets;
 mod systemd;
 pub mod telemetry;
 mod terminal;

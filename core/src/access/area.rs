@@ -76,6 +76,7 @@ impl Area {
             | Self::Cluster
             | Self::Catalog(
                 Kind::Site
+                | Kind::Sink
                 | Kind::Group
                 | Kind::Policy
                 | Kind::Type

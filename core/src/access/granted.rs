@@ -48,6 +48,7 @@ fn given(catalog: &Catalog, kind: Kind, spec: &Members) -> Rights {
                 Some(Err(_)) | None => rights,
             }
         },
+        Kind::Sink => used_by_sink(spec),
         Kind::Rollout => used_by_rollout(spec),
         // Giving policies to its devices is the same as giving them to their certificates.
         Kind::Group if spec.get("policies").is_some() => {
@@ -78,6 +79,15 @@ fn used_by_rollout(spec: &Members) -> Rights {
     };
     Rights::that(|area, verb| {
         verb == super::Verb::Write && (Some(area) == changed || calls && area == Area::Cluster)
+    })
+}
+
+/// A sink shows whatever is published to whoever has its server, and a bridge lets them publish.
+fn used_by_sink(spec: &Members) -> Rights {
+    let publishes = spec.get("in").is_some();
+    Rights::that(|area, verb| {
+        [Area::Devices, Area::Shadows, Area::Clients].contains(&area)
+            && (verb == super::Verb::Read || publishes && verb == super::Verb::Write)
     })
 }
 

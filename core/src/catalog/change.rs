@@ -464,6 +464,9 @@ fn check_room(
     if before.is_none() && kind == Kind::Authority && authorities() >= authority::ALL_MAX {
         return Err(full("authorities", authority::ALL_MAX));
     }
+    if before.is_none() && kind == Kind::Sink && catalog.is_full_of_sinks() {
+        return Err(full("sinks", crate::sink::SINKS_MAX));
+    }
     let has_query = |group: &Resource| kind == Kind::Group && Group::of(group).query.is_some();
     if has_query(resource)
         && !before.is_some_and(|before| has_query(before))

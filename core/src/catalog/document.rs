@@ -21,11 +21,12 @@ use crate::{
 };
 
 /// What the API adds to a resource.
-const ADDED: [&str; 6] = [
+const ADDED: [&str; 7] = [
     "revision",
     "changed_at",
     "changed_by",
     "device_count",
+    "status",
     "hidden_by",
     "last_used_at",
 ];

@@ -7,7 +7,7 @@ use thiserror::Error;
 
 use super::{
     authority, command, configuration, device_type, group, policy, role, rollout, session, setting,
-    site,
+    sink, site,
     spec::{Fault, Spec, Use},
     template, token, user,
 };
@@ -44,11 +44,13 @@ pub enum Kind {
     Rollout,
     /// Switches that hold for the whole cluster.
     Setting,
+    /// Where reports and messages go outside the cluster.
+    Sink,
 }
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Site,
         Self::Group,
         Self::Policy,
@@ -63,6 +65,7 @@ impl Kind {
         Self::Command,
         Self::Rollout,
         Self::Setting,
+        Self::Sink,
     ];
 
     /// Whether people write it down. The others are made by nodes; people look at them and take them away.
@@ -87,6 +90,7 @@ impl Kind {
             Self::Command => "command",
             Self::Rollout => "rollout",
             Self::Setting => "setting",
+            Self::Sink => "sink",
         }
     }
 
@@ -107,6 +111,7 @@ impl Kind {
             Self::Command => "commands",
             Self::Rollout => "rollouts",
             Self::Setting => "settings",
+            Self::Sink => "sinks",
         }
     }
 
@@ -132,6 +137,7 @@ impl Kind {
             Self::Configuration => 11,
             Self::Command => 12,
             Self::Rollout => 13,
+            Self::Sink => 15,
             Self::Setting => 20,
         }
     }
@@ -145,6 +151,7 @@ impl Kind {
     pub const fn needs(self) -> &'static [Self] {
         match self {
             Self::Site
+            | Self::Sink
             | Self::Policy
             | Self::Type
             | Self::Configuration
@@ -169,6 +176,7 @@ impl Kind {
         let spec = Spec::new(spec);
         match self {
             Self::Site => site::check(&spec).map(|()| Vec::new()),
+            Self::Sink => sink::read(&spec).map(|_| Vec::new()),
             Self::Group => group::check(&spec),
             Self::Policy => policy::check(name, spec.members()).map(|()| Vec::new()),
             Self::Role => role::check(name, &spec),

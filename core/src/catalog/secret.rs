@@ -24,6 +24,7 @@ impl Kind {
             Self::Token => &["secret", "signing_key"],
             Self::Session => &["csrf", "previous", "secret"],
             Self::Authority => &["key"],
+            Self::Sink => &["password", "key", "secret", "authorization"],
             Self::Site
             | Self::Group
             | Self::Policy

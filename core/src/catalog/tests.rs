@@ -6,6 +6,7 @@ use crate::time::Timestamp;
 
 mod groups;
 mod people;
+mod sinks;
 mod versions;
 
 const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);

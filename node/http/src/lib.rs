@@ -24,6 +24,7 @@ pub mod policies;
 pub mod port;
 mod problem;
 pub mod serve;
+pub mod sinks;
 pub mod time;
 
 pub use axum::Router;

@@ -56,6 +56,10 @@ pub trait Operator: Send + Sync + 'static {
     fn set_replace_after(&self, after: Option<Duration>) -> BoxFuture<'_, Result<(), Denied>>;
     /// Everything the cluster holds, with a consistent cut for each shard; what opens its secrets only under a passphrase.
     fn backup(&self, passphrase: Option<Secret>) -> BoxFuture<'_, Result<BackupStream, Denied>>;
+    /// The sinks of all nodes, where there are any.
+    fn sinks(&self) -> Option<&dyn crate::sinks::Sinks> {
+        None
+    }
 }
 
 /// Whether a node can be counted on.

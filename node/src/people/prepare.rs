@@ -49,6 +49,7 @@ pub(crate) fn check(
                 })
         },
         Kind::Site
+        | Kind::Sink
         | Kind::Group
         | Kind::Policy
         | Kind::Role
@@ -97,6 +98,7 @@ pub(crate) async fn prepared(
             Kind::User => hash_password(checks, records, &name, &mut said).await?,
             Kind::Token => secret = give_secret(records, &name, &mut said),
             Kind::Site
+            | Kind::Sink
             | Kind::Group
             | Kind::Policy
             | Kind::Role

@@ -101,6 +101,7 @@ async fn list(
         .map(|(name, resource)| AnyResource::new(kind, name, resource));
     let mut items: Vec<_> = items.collect();
     counts::add(&context, kind, &mut items).await;
+    super::sinks::add_status(&context, kind, &mut items).await;
     configured::mark(&context, kind, &mut items);
     let configured = match &after {
         None => configured::list(&context, kind),
@@ -184,6 +185,7 @@ async fn get(
     let mut resource = AnyResource::new(kind, &name, &found);
     let one = std::slice::from_mut(&mut resource);
     counts::add(&context, kind, one).await;
+    super::sinks::add_status(&context, kind, one).await;
     configured::mark(&context, kind, one);
     let tag = (header::ETAG, etag::of(found.revision));
     Ok(([tag], Json(resource)).into_response())

@@ -53,6 +53,7 @@ mod rollouts;
 mod security;
 mod sessions;
 mod shadows;
+mod sinks;
 mod waiting;
 mod zones;
 
@@ -239,6 +240,7 @@ fn described() -> OpenApiRouter<Context> {
         .merge(of_new_and_broken_devices())
         .routes(routes!(events::stream))
         .merge(catalog::routes())
+        .merge(sinks::routes())
         .merge(rollouts::routes())
         .merge(executions::routes())
         .merge(of_certificates())

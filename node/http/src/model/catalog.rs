@@ -39,6 +39,9 @@ pub(crate) struct AnyResource {
     /// Of a token: when it was used last, to the hour. Absent if it never was.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_used_at: Option<Moment>,
+    /// Of a sink that is read: how it is doing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) status: Option<super::SinkStatus>,
 }
 
 /// Where a node's configuration defines something.
@@ -75,6 +78,7 @@ impl AnyResource {
             device_count: None,
             hidden_by: None,
             last_used_at: None,
+            status: None,
         }
     }
 }

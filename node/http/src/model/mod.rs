@@ -14,6 +14,7 @@ mod provisioning;
 mod rollout;
 mod setting;
 mod shadow;
+mod sink;
 
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -46,6 +47,7 @@ pub(crate) use rollout::{
 pub(crate) use setting::SettingSpec;
 pub(crate) use shadow::CLASSIC;
 pub use shadow::{Shadow, ShadowSections, ShadowWritten, Shadows};
+pub(crate) use sink::{DeadLetterCount, DeadLetters, SinkSpec, SinkStatus};
 
 /// Whether this node can serve.
 #[derive(Debug, Serialize, ToSchema)]

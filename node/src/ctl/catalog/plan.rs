@@ -85,13 +85,20 @@ fn step(catalog: &mut Catalog, Found { document, file }: Found) -> Step {
     let (kind, name) = (document.kind, document.name.clone());
     let current = catalog.get(kind, &name);
     let revision = current.map_or(0, |current| current.revision);
-    let before = current.map(|before| before.spec.clone());
+    let before = current.map(|before| kind.shown(&before.spec).into_owned());
     let shown = kind.shown(&document.spec).into_owned();
     let has_secret = shown != document.spec;
+    // Secrets that are sealed later are checked with the rest.
+    let is_sealed = !kind.destination().is_empty();
+    let spec = if is_sealed {
+        document.spec.clone()
+    } else {
+        shown
+    };
     let change = Change {
         kind,
         name: name.clone(),
-        verb: Verb::Replace(shown),
+        verb: Verb::Replace(spec),
         conditions: Conditions::default(),
         by: String::new(),
     };

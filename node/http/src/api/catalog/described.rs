@@ -16,7 +16,7 @@ use utoipa_axum::{
 use super::super::Context;
 use crate::model::{
     AuthoritySpec, CommandSpec, ConfigurationSpec, GroupSpec, PolicySpec, RoleSpec, RolloutSpec,
-    SessionSpec, SettingSpec, SiteSpec, TemplateSpec, TokenSpec, TypeSpec, UserSpec,
+    SessionSpec, SettingSpec, SinkSpec, SiteSpec, TemplateSpec, TokenSpec, TypeSpec, UserSpec,
 };
 
 type Schemas = Vec<(String, RefOr<Schema>)>;
@@ -71,6 +71,7 @@ fn spec(kind: Kind) -> Schemas {
     }
     match kind {
         Kind::Site => with_parts::<SiteSpec>(),
+        Kind::Sink => with_parts::<SinkSpec>(),
         Kind::Group => with_parts::<GroupSpec>(),
         Kind::Policy => with_parts::<PolicySpec>(),
         Kind::Role => with_parts::<RoleSpec>(),

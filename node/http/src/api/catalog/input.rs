@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// What a resource may have, and what the API adds to it, which says nothing when it comes back.
-const MEMBERS: [&str; 9] = [
+const MEMBERS: [&str; 10] = [
     "kind",
     "name",
     "spec",
@@ -22,6 +22,7 @@ const MEMBERS: [&str; 9] = [
     "changed_at",
     "changed_by",
     "device_count",
+    "status",
     "hidden_by",
     "last_used_at",
 ];

@@ -1,0 +1,137 @@
+//! How sinks are doing, and their dead letters. Sinks are made, changed and deleted as every resource of the catalog is.
+
+use axum::{Extension, Json, extract::State};
+use umbel_core::{
+    access::{Area, Reach, Verb},
+    catalog::{Kind, Name},
+    sink::{self, Status},
+};
+use utoipa_axum::{router::OpenApiRouter, routes};
+
+use super::{
+    Context,
+    catalog::{ResourcePath, read},
+    docs::OnOne,
+    input::{Parameters, Segments},
+};
+use crate::{
+    guard::Principal,
+    model::{AnyResource, DeadLetterCount, DeadLetters, SinkStatus},
+    problem::{Kind as Trouble, Problem},
+    sinks::{Gathered, Sinks},
+};
+
+pub(super) fn routes() -> OpenApiRouter<Context> {
+    OpenApiRouter::new()
+        .routes(routes!(list, delete))
+        .routes(routes!(retry))
+}
+
+/// Says of sinks how they are doing.
+pub(super) async fn add_status(context: &Context, kind: Kind, resources: &mut [AnyResource]) {
+    let is_asked = kind == Kind::Sink && !resources.is_empty();
+    let Some(sinks) = context.backend.operator().sinks().filter(|_| is_asked) else {
+        return;
+    };
+    let Gathered { mut found, missing } = sinks.statuses().await;
+    for resource in resources {
+        let status = Name::parse(&resource.name).ok();
+        let status = status.and_then(|name| found.remove(&name));
+        let status = status.unwrap_or_else(|| Status {
+            state: sink::State::Starting,
+            ..Status::default()
+        });
+        resource.status = Some(SinkStatus::new(status, &missing));
+    }
+}
+
+/// How many to show.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `Parameters` reads")]
+struct Limit {
+    /// Most dead letters.
+    #[param(required = false, minimum = 1, maximum = 1000)]
+    limit: usize,
+}
+
+/// The oldest records that the server of a sink did not take.
+#[utoipa::path(
+    get,
+    path = "/api/v1/sinks/{name}/dead-letters",
+    operation_id = "listDeadLetters",
+    tag = "catalog",
+    params(ResourcePath, Limit),
+    responses((status = 200, description = "The dead letters", body = DeadLetters), OnOne)
+)]
+async fn list(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+    parameters: Parameters,
+) -> Result<Json<DeadLetters>, Problem> {
+    let sees = |area| principal.rights.reach(area, Verb::Read) == Reach::Everything;
+    if ![Area::Devices, Area::Shadows, Area::Clients]
+        .into_iter()
+        .all(sees)
+    {
+        let detail = "dead letters may be about anybody: they are for those who see all devices, shadows and clients";
+        return Err(Problem::new(Trouble::Forbidden).with_detail(detail));
+    }
+    let limit = parameters.limit()?;
+    let all = sinks(&context, &name)?.dead_letters(name, limit).await;
+    Ok(Json(DeadLetters {
+        items: all.found.into_iter().map(Into::into).collect(),
+        missing_nodes: all.missing.iter().map(|node| node.0).collect(),
+    }))
+}
+
+/// Sends all dead letters of a sink again, behind what waits.
+#[utoipa::path(
+    post,
+    path = "/api/v1/sinks/{name}/dead-letters/retry",
+    operation_id = "retryDeadLetters",
+    tag = "catalog",
+    params(ResourcePath),
+    responses((status = 200, description = "How many wait again", body = DeadLetterCount), OnOne)
+)]
+async fn retry(
+    State(context): State<Context>,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+) -> Result<Json<DeadLetterCount>, Problem> {
+    Ok(counted(
+        &sinks(&context, &name)?.retry_dead_letters(name).await,
+    ))
+}
+
+/// Deletes all dead letters of a sink.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/sinks/{name}/dead-letters",
+    operation_id = "deleteDeadLetters",
+    tag = "catalog",
+    params(ResourcePath),
+    responses((status = 200, description = "How many are gone", body = DeadLetterCount), OnOne)
+)]
+async fn delete(
+    State(context): State<Context>,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+) -> Result<Json<DeadLetterCount>, Problem> {
+    Ok(counted(
+        &sinks(&context, &name)?.delete_dead_letters(name).await,
+    ))
+}
+
+/// Who to ask about a sink, if there is one of this name.
+fn sinks<'a>(context: &'a Context, name: &Name) -> Result<&'a dyn Sinks, Problem> {
+    let is_there = read(context, |catalog| catalog.get(Kind::Sink, name).is_some());
+    let sinks = context.backend.operator().sinks().filter(|_| is_there);
+    sinks.ok_or_else(|| Problem::not_found("sink", name.as_str()))
+}
+
+fn counted(all: &Gathered<u64>) -> Json<DeadLetterCount> {
+    Json(DeadLetterCount {
+        count: all.found,
+        missing_nodes: all.missing.iter().map(|node| node.0).collect(),
+    })
+}

@@ -1,0 +1,66 @@
+//! Signatures of requests as Standard Webhooks 1.0 has them, so that receivers can use one of its libraries.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use ring::hmac;
+
+/// Begins a secret that is written in Base64.
+const PREFIX: &str = "whsec_";
+
+/// What requests are signed with.
+pub struct SigningKey(hmac::Key);
+
+/// A text begins like a secret in Base64, and is none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyError;
+
+impl std::fmt::Display for KeyError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "must go on in Base64 after `{PREFIX}`")
+    }
+}
+
+impl std::error::Error for KeyError {}
+
+impl SigningKey {
+    /// Reads `whsec_` and the key in Base64. Of any other text the bytes are the key.
+    pub fn parse(secret: &str) -> Result<Self, KeyError> {
+        let bytes = match secret.strip_prefix(PREFIX) {
+            Some(digits) => BASE64.decode(digits.trim()).ok(),
+            None => Some(secret.as_bytes().to_vec()),
+        };
+        let bytes = bytes.filter(|bytes| !bytes.is_empty()).ok_or(KeyError)?;
+        Ok(Self(hmac::Key::new(hmac::HMAC_SHA256, &bytes)))
+    }
+
+    /// The three headers of a request. The id stays when it is sent again; the time is that of this try.
+    pub fn headers(&self, id: &str, unix_seconds: u64, body: &[u8]) -> [(&'static str, String); 3] {
+        let mut signed = hmac::Context::with_key(&self.0);
+        signed.update(format!("{id}.{unix_seconds}.").as_bytes());
+        signed.update(body);
+        let signature = format!("v1,{}", BASE64.encode(signed.sign()));
+        [
+            ("webhook-id", id.to_owned()),
+            ("webhook-timestamp", unix_seconds.to_string()),
+            ("webhook-signature", signature),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The signature is what Python's `hmac` makes of `id.time.body`.
+    #[test]
+    fn a_request_is_signed_over_its_id_its_time_and_its_body() {
+        for secret in ["whsec_YSBrZXkgZm9yIHRlc3Rz", "a key for tests"] {
+            let key = SigningKey::parse(secret).unwrap();
+            let [_, _, (name, signature)] = key.headers("msg_1", 1_800_000_000, b"{}");
+            assert_eq!(name, "webhook-signature");
+            assert_eq!(signature, "v1,xFf6iRDCQ86HYHYsjTkmVsW3HtxNaxXYmQeqMLY1USc=");
+        }
+        for secret in ["", "whsec_", "whsec_?"] {
+            assert!(SigningKey::parse(secret).is_err(), "{secret}");
+        }
+    }
+}
