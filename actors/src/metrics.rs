@@ -80,9 +80,35 @@ pub const EXECUTIONS: &str = "umbel_executions_total";
 pub const ROLLOUTS: &str = "umbel_rollouts";
 /// Shards whose devices live on this node.
 pub const SHARDS_SERVED: &str = "umbel_fleet_shards_served";
+/// Messages that a stream took, by stream.
+pub const STREAM_MESSAGES: &str = "umbel_stream_messages_total";
+/// Reports that came of them.
+pub const STREAM_REPORTS: &str = "umbel_stream_reports_total";
+/// Messages that did not decode, or not wholly.
+pub const STREAM_FAILURES: &str = "umbel_stream_failures_total";
+/// Reports that reached neither latest values nor history, by reason.
+pub const STREAM_DROPPED: &str = "umbel_stream_reports_dropped_total";
+/// Messages to `$aws/rules/…` that no stream took.
+pub const STREAM_UNKNOWN_RULE: &str = "umbel_stream_unknown_rule_total";
+/// Reports that wait for the owners of their devices.
+pub const STREAM_QUEUE_BYTES: &str = "umbel_stream_queue_bytes";
+
+fn describe_streams() {
+    describe_counter!(STREAM_MESSAGES, "Messages that a stream took");
+    describe_counter!(STREAM_REPORTS, "Reports that a stream decoded");
+    describe_counter!(STREAM_FAILURES, "Messages that did not decode wholly");
+    describe_counter!(STREAM_DROPPED, "Reports that no owner took, by reason");
+    describe_counter!(STREAM_UNKNOWN_RULE, "Basic ingest that no stream took");
+    describe_gauge!(
+        STREAM_QUEUE_BYTES,
+        Unit::Bytes,
+        "Reports that wait for owners"
+    );
+}
 
 /// Gives every metric of this crate its text and unit.
 pub fn describe() {
+    describe_streams();
     describe_gauge!(AWAKE, "Device actors awake");
     describe_counter!(WAKES, "Device actors woken");
     describe_counter!(SLEEPS, "Device actors put to sleep");

@@ -86,6 +86,7 @@ impl Definitions for Defined {
                 | Kind::User
                 | Kind::Session
                 | Kind::Setting
+                | Kind::Stream
                 | Kind::Template
                 | Kind::Type
                 | Kind::Command => Ok(prepared),

@@ -1,4 +1,6 @@
 //! What devices said with their last heartbeat: in memory only, for the next owner hears it with the next one.
+//!
+//! It is the message as it came, for people to read. Its numbers are the business of streams, and of [`super::latest`].
 
 use std::{collections::HashMap, sync::Arc};
 

@@ -59,6 +59,11 @@ pub(crate) fn record(
         RecordChange::Remove => {
             shard.set_volatile(slot.id(), None);
             shard.last_words.forget(slot.id());
+            // The record of an application of the same name goes with its session.
+            let was_device = before.is_some_and(|before| before.kind == Kind::Device);
+            if let Some(device) = slot.id().as_device().filter(|_| was_device) {
+                shard.latest.write().forget(&device);
+            }
             shard.uncount(slot);
             shard.executions.notice(slot.id(), Activity::Record);
             if before.is_some() {

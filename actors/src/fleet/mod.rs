@@ -9,6 +9,7 @@ mod heartbeats;
 mod list_sync;
 mod lists;
 pub(crate) mod query;
+mod reports;
 mod resync;
 pub(crate) mod running;
 mod serve;

@@ -6,7 +6,7 @@ use umbel_core::{
     device::Kind,
     ids::{ClientId, DeviceId, ShadowName},
     index::{Found, Index},
-    query::{Field, Value},
+    query::{Facts, Field, Value},
     shadow::ShadowKind,
     time::{Tick, Timestamp},
 };
@@ -26,9 +26,9 @@ const LOOKS_MAX: usize = 5_000;
 
 impl Filter {
     /// The devices of a shard that it may take, from what is known of all. Their records decide where that is not enough.
-    pub(super) fn find<'a>(&self, index: &'a Index) -> Found<'a> {
+    pub(super) fn find<'a>(&self, shard: &Shard, index: &'a Index) -> Found<'a> {
         let mut found = match &self.query {
-            Some(query) => index.find(query),
+            Some(query) => index.find_with(query, &|device, metric| shard.metric(device, metric)),
             None => index.all(),
         };
         if !self.presences.is_empty() {
@@ -56,7 +56,7 @@ impl Filter {
         found
     }
 
-    pub(super) fn takes(&self, view: &DeviceView) -> bool {
+    pub(super) fn takes(&self, shard: &Shard, view: &DeviceView) -> bool {
         let said = &view.record.attributes;
         let fits = |wanted: &Option<String>, is: &Option<String>| wanted.is_none() || wanted == is;
         view.record.kind == Kind::Device
@@ -69,7 +69,26 @@ impl Filter {
                 .tags
                 .iter()
                 .all(|(name, value)| said.tags.get(name) == Some(value))
-            && self.query.as_ref().is_none_or(|query| query.matches(view))
+            && self
+                .query
+                .as_ref()
+                .is_none_or(|query| query.matches(&Measured { shard, view }))
+    }
+}
+
+/// A device with its latest values.
+struct Measured<'a> {
+    shard: &'a Shard,
+    view: &'a DeviceView,
+}
+
+impl Facts for Measured<'_> {
+    fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
+        let Field::Metric(metric) = field else {
+            return self.view.any(field, passes);
+        };
+        let value = self.shard.metric(&self.view.id.as_device()?, metric);
+        Some(value.is_some_and(|value| passes(Value::Number(value))))
     }
 }
 
@@ -130,7 +149,7 @@ pub(crate) fn devices(
         };
         page.next = Some(device.clone());
         // The record may have changed since the index was asked, or gone.
-        if let Some(view) = look(shard, device)?.filter(|view| filter.takes(view)) {
+        if let Some(view) = look(shard, device)?.filter(|view| filter.takes(shard, view)) {
             // Only one more that is wanted makes another page: the last one names no next.
             if page.devices.len() == limit {
                 page.next = page.devices.last().and_then(|view| view.id.as_device());
@@ -250,7 +269,7 @@ impl Lane<'_> {
         }
         let index = self.shard.index.read();
         let after = self.after.as_ref().map(DeviceId::as_str);
-        self.devices = filter.find(&index).page(after, piece).into();
+        self.devices = filter.find(self.shard, &index).page(after, piece).into();
         self.is_at_end = self.devices.len() < piece;
         if let Some(last) = self.devices.back() {
             self.after = Some(last.clone());

@@ -8,7 +8,9 @@ use umbel_core::{
     shadow,
 };
 
-use super::{LocalFleet, certificates, heartbeats, list_sync, lists, query, resync, tally};
+use super::{
+    LocalFleet, certificates, heartbeats, list_sync, lists, query, reports, resync, tally,
+};
 use crate::{
     device::{Work, telling::Telling},
     executions,
@@ -102,6 +104,9 @@ async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
         Verb::Certificates(ask) => of_certificates(fleet, *ask).await,
         Verb::Executions(ask) => of_executions(fleet, *ask).await,
         Verb::Configured { shards } => Answer::of(fleet.configured_of(&shards), Answer::Configured),
+        Verb::Reports(ask) => {
+            Answer::of(reports::serve(fleet, *ask).map(Box::new), Answer::Reports)
+        },
         Verb::Heartbeats(ask) => of_heartbeats(fleet, *ask).await,
         Verb::Lists(ask) => Answer::of(list_sync::serve(fleet, *ask).await, Answer::Lists),
     }
@@ -222,6 +227,7 @@ fn subject(fleet: &LocalFleet, verb: &Verb) -> Option<Arc<Shard>> {
         | Verb::Counts { .. }
         | Verb::Quarantined { .. }
         | Verb::Touched { .. }
+        | Verb::Reports(_)
         | Verb::Holds { .. }
         | Verb::Failed { .. }
         | Verb::Wills { .. }

@@ -67,9 +67,9 @@ impl LocalFleet {
 
 fn of_shard(shard: &Arc<Shard>, filter: &Filter, by: Option<&Field>) -> Result<Tally, Refused> {
     let term = shard.term()?;
-    let (mut tally, doubt) = filter.find(&shard.index.read()).tally(by);
+    let (mut tally, doubt) = filter.find(shard, &shard.index.read()).tally(by);
     for device in doubt {
-        if let Some(view) = query::look(shard, device)?.filter(|view| filter.takes(view)) {
+        if let Some(view) = query::look(shard, device)?.filter(|view| filter.takes(shard, view)) {
             tally.add(&view, by);
         }
     }

@@ -3,171 +3,31 @@
 //! These types go over the wire between releases: a variant or field is only ever added at the end, and a field only
 //! together with a new format number of the link.
 
+mod arguments;
 pub mod certificates;
 pub mod executions;
 pub mod heartbeats;
 pub mod list_sync;
+pub mod reports;
 mod view;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use umbel_core::{
     audit,
-    device::{Connect, Disconnect, Opened},
-    ids::{ClientId, DeviceId, NodeId, SessionEpoch, ShadowName, ShardId, Term},
+    device::{Disconnect, Opened},
+    ids::{ClientId, DeviceId, SessionEpoch, ShadowName, ShardId},
     index::Tally,
-    query::Query,
     shadow::{Reply, Request},
 };
 use umbel_storage::nodes::Owner;
 
+pub use self::arguments::{
+    Call, Count, Edit, Find, Look, Opening, Over, RequestId, Resync, Resynced,
+};
 use crate::model::{
     ConfigurationProgress, Counts, DeviceView, EditError, EntryPage, Filter, NamedPage, Page,
     Quarantined, Refused,
 };
-
-/// The name of one command of one gateway: the same however often it is sent.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub struct RequestId {
-    /// Who asks.
-    pub gateway: NodeId,
-    /// In which life.
-    pub boot: u64,
-    /// Rises with each command of that life.
-    pub number: u64,
-}
-
-/// One sending of a command that changes something.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Call {
-    /// Of the command.
-    pub id: RequestId,
-    /// It was sent before, and may have been applied.
-    pub again: bool,
-}
-
-/// A session to open.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Opening {
-    /// The sending.
-    pub call: Call,
-    /// Who.
-    pub client: ClientId,
-    /// How.
-    pub connect: Connect,
-    /// The end of its connection before, which the owner may not have heard of yet.
-    pub ended: Option<Disconnect>,
-}
-
-/// What operators change.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Edit {
-    /// List a device.
-    Create {
-        /// Attributes, as a merge patch of none.
-        patch: Bytes,
-    },
-    /// Change what is said of it.
-    SetAttributes {
-        /// JSON merge patch.
-        patch: Bytes,
-        /// The revision it must have.
-        if_match: Option<u64>,
-    },
-    /// Delete it.
-    Delete {
-        /// The revision it must have.
-        if_match: Option<u64>,
-    },
-}
-
-/// A part of what a gateway holds of one shard, for the owner to compare with what is recorded.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Resync {
-    /// Of which shard.
-    pub shard: ShardId,
-    /// For the owner of this term and no other.
-    pub term: Term,
-    /// The gateway's life.
-    pub boot: u64,
-    /// Tells one comparison from the one before.
-    pub round: u64,
-    /// The comparison begins.
-    pub is_first: bool,
-    /// It ends: who was named in no part is not connected there.
-    pub is_last: bool,
-    /// Open connections.
-    pub connected: Vec<(ClientId, SessionEpoch)>,
-    /// Clients whose connection is being opened.
-    pub opening: Vec<ClientId>,
-    /// Ends of connections that the owner may not have heard of.
-    pub ended: Vec<(ClientId, Disconnect)>,
-}
-
-/// What an owner says to a part of a comparison.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Resynced {
-    /// Connections that are over, though the gateway holds them.
-    pub over: Vec<Over>,
-    /// Whose ends are recorded now.
-    pub recorded: Vec<ClientId>,
-    /// The owner could not take it all: begin again a little later.
-    pub is_incomplete: bool,
-}
-
-/// A connection that its gateway has to end.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Over {
-    /// Whose.
-    pub client: ClientId,
-    /// Which.
-    pub epoch: SessionEpoch,
-    /// A newer connection took over, elsewhere or here.
-    pub by_newer: bool,
-}
-
-/// A question for a page of devices that a query wants.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Find {
-    /// Of which shards.
-    pub shards: Vec<ShardId>,
-    /// Which. Its query travels by itself.
-    pub filter: Filter,
-    /// Which of these.
-    pub query: Query,
-    /// After this one.
-    pub after: Option<DeviceId>,
-    /// At most so many.
-    pub limit: u32,
-}
-
-/// A question for numbers of devices.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Count {
-    /// Of which shards.
-    pub shards: Vec<ShardId>,
-    /// Which. Its query travels by itself.
-    pub filter: Filter,
-    /// Which of these.
-    pub query: Option<Query>,
-    /// The name of the field by whose values they are counted, too.
-    pub by: Option<String>,
-}
-
-/// A look into the audit log.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Look {
-    /// In which shards.
-    pub shards: Vec<ShardId>,
-    /// Which entries.
-    pub filter: audit::Filter,
-    /// Before this one.
-    pub before: Option<audit::Stamp>,
-    /// At most so many.
-    pub limit: u32,
-}
 
 /// What one node asks of another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -320,6 +180,8 @@ pub enum Verb {
     Lists(Box<list_sync::Ask>),
     /// Something about executions of rollouts and commands. Since 0.2.
     Executions(Box<executions::Ask>),
+    /// Something about reports and streams. Since 0.2.
+    Reports(Box<reports::Ask>),
 }
 
 /// What a gateway says of a connection that is recorded as its own.
@@ -389,6 +251,8 @@ pub enum Answer {
     Lists(Box<list_sync::Told>),
     /// What is known of executions. Since 0.2.
     Executions(Box<executions::Told>),
+    /// What became of reports, or is known of streams. Since 0.2.
+    Reports(Box<reports::Told>),
 }
 
 impl Verb {
@@ -409,6 +273,7 @@ impl Verb {
             | Self::Release { .. }
             | Self::Touched { .. }
             | Self::Resync(_)
+            | Self::Reports(_)
             | Self::Holds { .. }
             | Self::Review { .. }
             | Self::Wills { .. }
@@ -445,6 +310,7 @@ impl Verb {
             | Self::Release { .. }
             | Self::Touched { .. }
             | Self::Resync(_)
+            | Self::Reports(_)
             | Self::Holds { .. }
             | Self::Review { .. }
             | Self::Wills { .. }
@@ -476,6 +342,7 @@ impl Verb {
             Self::Release { .. } => "release",
             Self::Touched { .. } => "touched",
             Self::Resync(_) => "resync",
+            Self::Reports(_) => "reports",
             Self::Holds { .. } => "holds",
             Self::Review { .. } => "review",
             Self::Wills { .. } => "wills",

@@ -1,5 +1,6 @@
 //! Heartbeats of devices without a connection, wherever their owner is.
 
+use futures_util::future::join_all;
 use tokio::time::Instant;
 use umbel_core::{
     cluster::Release,
@@ -40,6 +41,7 @@ impl FleetRouter {
             return Err(Refused::Unavailable);
         }
         let inner = &self.0;
+        let words = said.clone();
         let noted = match inner.way(inner.fleet.shard(&device.clone().into())) {
             Way::Here => {
                 let noted = inner.fleet.heartbeat(device, heartbeat, said);
@@ -56,6 +58,9 @@ impl FleetRouter {
             },
             Way::Nowhere => Err(Refused::Unavailable),
         };
+        if matches!(noted, Ok(Some(_))) {
+            join_all(inner.tap_heartbeat(device, words)).await;
+        }
         noted.map_err(|why| {
             // Whatever became of this one, another does no harm.
             if matches!(why, Refused::Unknown | Refused::Restarting) {

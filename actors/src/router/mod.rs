@@ -10,6 +10,7 @@ mod certificates;
 mod concurrency;
 mod edits;
 mod executions;
+mod forwarding;
 mod gateway;
 mod heartbeats;
 mod held_connections;
@@ -19,13 +20,14 @@ mod pulse;
 mod reconciliation;
 mod route;
 mod shadows;
+mod streams;
 mod tally;
 mod wills;
 
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -37,15 +39,18 @@ use umbel_core::{
     cluster::Release,
     device::{Connect, Disconnect, DisconnectReason},
     ids::{ClientId, DeviceId, NodeId, SessionEpoch, ShadowName, ShardId},
+    stream::SinkPort,
 };
 use umbel_storage::nodes::Nodes;
 
 pub use executions::{Executions, RolloutProgress};
 pub use pulse::{Opened, Pulse};
 pub use reconciliation::Rounds;
+pub use streams::{StreamStatuses, Tapped};
 
 use self::{
     concurrency::Turns,
+    forwarding::Queues,
     gateway::{Disclaimed, Gateway},
     route::{Orphans, Way},
 };
@@ -123,6 +128,9 @@ pub(crate) struct Inner {
     numbers: AtomicU64,
     /// Counts what was noted in the audit log, so that all shards take turns.
     entries: AtomicUsize,
+    /// Reports on their way to owners.
+    reports: Queues,
+    sinks: OnceLock<Arc<dyn SinkPort>>,
     meters: ForwardMeters,
 }
 
@@ -147,6 +155,8 @@ impl FleetRouter {
             prompt: Notify::new(),
             numbers: AtomicU64::new(0),
             entries: AtomicUsize::new(0),
+            reports: Queues::new(shards),
+            sinks: OnceLock::new(),
             meters: ForwardMeters::new(),
             fleet,
         }));

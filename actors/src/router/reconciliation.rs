@@ -19,7 +19,7 @@ use umbel_core::{
 };
 use umbel_storage::nodes::{Boot, Reach};
 
-use super::{Inner, held_connections, route::Way};
+use super::{Inner, forwarding, held_connections, route::Way};
 use crate::{
     fleet,
     ports::EvictReason,
@@ -54,15 +54,16 @@ pub struct Rounds {
 impl Rounds {
     pub(super) fn start(inner: Arc<Inner>) -> Self {
         let (stop, stopped) = watch::channel(false);
+        tokio::spawn(forwarding::run(Arc::clone(&inner), stopped.clone()));
         let task = tokio::spawn(walk(Arc::clone(&inner), stopped));
         Self { inner, stop, task }
     }
 
-    /// Stops the rounds, as soon as owners know of all connections that ended. What cannot be told soon is told by nobody: they
+    /// Stops the rounds, as soon as owners have all reports and know of all connections that ended. What cannot be told soon is told by nobody: they
     /// find it out as they do after a crash.
     pub async fn shutdown(self) {
         let all_told = async {
-            while self.inner.gateway.totals().ends > 0 {
+            while self.inner.gateway.totals().ends > 0 || !self.inner.reports.is_empty() {
                 sleep(LAST_ENDS_LOOK).await;
             }
         };

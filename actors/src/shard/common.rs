@@ -16,6 +16,7 @@ use umbel_core::{
     cluster::Release,
     device::{Input, Rules},
     rollout::Rollouts,
+    stream::HistoryPort,
     time::Tick,
 };
 use umbel_storage::{ledger::Ledger, nodes::Nodes};
@@ -29,6 +30,7 @@ use crate::{
         congestion::{CongestionWindow, Sizes},
         departures::Departures,
         incarnations::Lives,
+        streams::Streams,
         take_overs::TakeOvers,
         wills::Wills,
     },
@@ -83,6 +85,9 @@ pub(crate) struct Common {
     pub(crate) awake: Arc<Places>,
     /// Devices whose last words are kept.
     pub(crate) last_words: Arc<Places>,
+    pub(crate) streams: Streams,
+    /// None for a fleet that keeps none.
+    pub(crate) history: OnceLock<Arc<dyn HistoryPort>>,
     /// None for a fleet without a router. The router holds the fleet, so not the other way round, too.
     gateways: OnceLock<Weak<dyn Gateways>>,
     /// Idle actors, the longest idle first. Each awake actor is in it at most once.
@@ -106,6 +111,8 @@ impl Common {
             connects: CongestionWindow::new(CONNECTS),
             awake: Places::new(config.awake_max),
             last_words: Places::new(config.last_words_max),
+            streams: Streams::new(),
+            history: OnceLock::new(),
             gateways: OnceLock::new(),
             idle: Mutex::default(),
             serving: AtomicBool::new(false),

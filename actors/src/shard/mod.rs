@@ -1,6 +1,6 @@
 //! One shard on this node: its table of compact records, and the way from a command to an awake actor.
 //!
-//! Order of locks: table, then gate, then one of registry, troubles, alarms or index; never back.
+//! Order of locks: table, then gate, then one of registry, troubles, alarms or index, then latest; never back.
 
 pub(crate) mod common;
 pub(crate) mod dispatch;
@@ -41,6 +41,7 @@ use crate::{
         departures::Served,
         gateway_sweep::Rolls,
         last_words::AllLastWords,
+        latest::LatestTable,
         manifests::Manifests,
         quarantine::Troubles,
         unsettled::Unsettled,
@@ -76,6 +77,8 @@ pub(crate) struct Shard {
     pub(crate) configured: Tally,
     /// What its devices said with their heartbeats.
     pub(crate) last_words: AllLastWords,
+    /// What they measured last.
+    pub(crate) latest: RwLock<LatestTable>,
     /// What is known of certificates changes one at a time: no actor holds it.
     pub(crate) certificates: tokio::sync::Mutex<()>,
     /// Likewise the lists of its sites.
@@ -112,6 +115,7 @@ impl Shard {
             index: RwLock::default(),
             configured: Tally::default(),
             last_words: AllLastWords::default(),
+            latest: RwLock::default(),
             certificates: tokio::sync::Mutex::default(),
             lists: tokio::sync::Mutex::default(),
             supervisor: RwLock::new(None),
@@ -300,6 +304,7 @@ impl Shard {
         if shown != term.0 {
             self.volatile.lock().clear();
             self.last_words.clear();
+            *self.latest.write() = LatestTable::default();
         }
         self.rolls.clear();
         *self.index.write() = Index::default();
@@ -340,6 +345,7 @@ impl Shard {
         self.has_served.store(false, Ordering::Release);
         self.volatile.lock().clear();
         self.last_words.clear();
+        *self.latest.write() = LatestTable::default();
         self.rolls.clear();
         self.applied.clear();
         if let Ok(mut lists) = self.lists.try_lock() {

@@ -79,6 +79,7 @@ impl Area {
                 | Kind::Sink
                 | Kind::Group
                 | Kind::Policy
+                | Kind::Stream
                 | Kind::Type
                 | Kind::Configuration
                 | Kind::Command

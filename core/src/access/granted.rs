@@ -50,6 +50,14 @@ fn given(catalog: &Catalog, kind: Kind, spec: &Members) -> Rights {
         },
         Kind::Sink => used_by_sink(spec),
         Kind::Rollout => used_by_rollout(spec),
+        // A stream reads any topic, and writes the values of any device.
+        Kind::Stream => Rights::that(|area, verb| {
+            matches!(
+                (area, verb),
+                (Area::Clients | Area::Shadows, super::Verb::Read)
+                    | (Area::Devices, super::Verb::Write)
+            )
+        }),
         // Giving policies to its devices is the same as giving them to their certificates.
         Kind::Group if spec.get("policies").is_some() => {
             Rights::that(|area, verb| (area, verb) == (Area::Certificates, super::Verb::Write))

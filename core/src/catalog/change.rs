@@ -467,6 +467,10 @@ fn check_room(
     if before.is_none() && kind == Kind::Sink && catalog.is_full_of_sinks() {
         return Err(full("sinks", crate::sink::SINKS_MAX));
     }
+    let streams = || catalog.list(Kind::Stream, None).count();
+    if before.is_none() && kind == Kind::Stream && streams() >= super::stream::ALL_MAX {
+        return Err(full("streams", super::stream::ALL_MAX));
+    }
     let has_query = |group: &Resource| kind == Kind::Group && Group::of(group).query.is_some();
     if has_query(resource)
         && !before.is_some_and(|before| has_query(before))

@@ -9,7 +9,7 @@ use super::{
     authority, command, configuration, device_type, group, policy, role, rollout, session, setting,
     sink, site,
     spec::{Fault, Spec, Use},
-    template, token, user,
+    stream, template, token, user,
 };
 use crate::json::Members;
 
@@ -46,11 +46,13 @@ pub enum Kind {
     Setting,
     /// Where reports and messages go outside the cluster.
     Sink,
+    /// What devices send, and how it is decoded.
+    Stream,
 }
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Site,
         Self::Group,
         Self::Policy,
@@ -66,6 +68,7 @@ impl Kind {
         Self::Rollout,
         Self::Setting,
         Self::Sink,
+        Self::Stream,
     ];
 
     /// Whether people write it down. The others are made by nodes; people look at them and take them away.
@@ -91,6 +94,7 @@ impl Kind {
             Self::Rollout => "rollout",
             Self::Setting => "setting",
             Self::Sink => "sink",
+            Self::Stream => "stream",
         }
     }
 
@@ -112,6 +116,7 @@ impl Kind {
             Self::Rollout => "rollouts",
             Self::Setting => "settings",
             Self::Sink => "sinks",
+            Self::Stream => "streams",
         }
     }
 
@@ -138,6 +143,7 @@ impl Kind {
             Self::Command => 12,
             Self::Rollout => 13,
             Self::Sink => 15,
+            Self::Stream => 14,
             Self::Setting => 20,
         }
     }
@@ -158,6 +164,7 @@ impl Kind {
             | Self::Command
             | Self::Setting => &[],
             Self::Rollout => &[Self::Group, Self::Type, Self::Configuration, Self::Command],
+            Self::Stream => &[Self::Sink],
             Self::Authority => &[Self::Site, Self::Policy, Self::Template],
             Self::Group | Self::Role | Self::Template => &[Self::Policy],
             Self::User => &[Self::Policy, Self::Role],
@@ -186,6 +193,7 @@ impl Kind {
             Self::Authority => authority::check(&spec),
             Self::Setting => setting::check(name, &spec).map(|()| Vec::new()),
             Self::Template => template::check(name, &spec),
+            Self::Stream => stream::check(name, &spec),
             Self::Type => device_type::check(&spec).map(|()| Vec::new()),
             Self::Configuration => configuration::check(&spec).map(|()| Vec::new()),
             Self::Command => command::check(&spec).map(|()| Vec::new()),

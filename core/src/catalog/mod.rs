@@ -29,6 +29,7 @@ mod sink;
 mod site;
 mod spec;
 mod status;
+mod stream;
 mod template;
 #[cfg(test)]
 mod tests;

@@ -133,7 +133,8 @@ fn query(spec: &Spec<'_>, member: &str) -> Result<Option<Query>, Fault> {
         return Ok(None);
     };
     let query = Query::parse(text).map_err(|error| spec.fault(member, error.to_string()))?;
-    let answerable = query.answerable();
+    let answerable = query.answerable().map_err(Clone::clone);
+    let answerable = answerable.and_then(|()| query.without_metrics());
     answerable.map_err(|error| spec.fault(member, error.to_string()))?;
     Ok(Some(query))
 }

@@ -30,6 +30,7 @@ impl Kind {
             | Self::Policy
             | Self::Role
             | Self::Setting
+            | Self::Stream
             | Self::Template
             | Self::Type
             | Self::Configuration

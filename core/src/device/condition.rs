@@ -64,6 +64,7 @@ impl Facts for Condition {
             | Field::Fact(_)
             | Field::Position
             | Field::ConnectionChanged
+            | Field::Metric(_)
             | Field::NotKept(_) => return None,
         };
         Some(passes(Value::Text(text)))

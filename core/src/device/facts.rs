@@ -58,7 +58,7 @@ impl Facts for Known<'_> {
                 let changed = record.connection_changed();
                 changed.is_some_and(|at| passes(number(at.millis())))
             },
-            Field::NotKept(_) => return None,
+            Field::Metric(_) | Field::NotKept(_) => return None,
         })
     }
 }

@@ -13,6 +13,9 @@ pub(super) struct Ask<'a> {
     pub(super) beginning: String,
 }
 
+/// Tells the latest value of a device's metric.
+pub type Metrics<'a> = &'a dyn Fn(&DeviceId, &str) -> Option<f64>;
+
 /// Devices for which something holds, and such that only their records can tell. None is both.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Answer {
@@ -60,11 +63,16 @@ impl Index {
         }
     }
 
-    /// The devices that a query wants.
+    /// The devices that a query wants, of which none has metrics.
     pub fn find(&self, query: &Query) -> Found<'_> {
+        self.find_with(query, &|_, _| None)
+    }
+
+    /// The devices that a query wants. Metrics change too often to be indexed: a term about one looks at every device.
+    pub fn find_with(&self, query: &Query, metrics: Metrics<'_>) -> Found<'_> {
         Found {
             index: self,
-            answer: self.verdict(query.tree(), true),
+            answer: self.verdict(query.tree(), true, metrics),
         }
     }
 
@@ -84,45 +92,48 @@ impl Index {
     }
 
     /// The devices for which the verdict of a part is `holds`. One that cannot say is in neither answer.
-    fn verdict(&self, part: &Node, holds: bool) -> Answer {
+    fn verdict(&self, part: &Node, holds: bool, metrics: Metrics<'_>) -> Answer {
         match (part, holds) {
-            (Node::Not(part), _) => self.verdict(part, !holds),
+            (Node::Not(part), _) => self.verdict(part, !holds, metrics),
             (Node::All(parts), true) | (Node::Any(parts), false) => {
                 let mut all = self.everybody();
                 for part in parts.iter() {
                     if all.is_empty() {
                         break;
                     }
-                    all.keep(self.verdict(part, holds));
+                    all.keep(self.verdict(part, holds, metrics));
                 }
                 all
             },
             (Node::Any(parts), true) | (Node::All(parts), false) => {
                 let mut any = Answer::default();
                 for part in parts.iter() {
-                    any.add(&self.verdict(part, holds));
+                    any.add(&self.verdict(part, holds, metrics));
                 }
                 any
             },
             (Node::Term(term), _) => {
                 let (field, test) = term.as_ref();
-                self.term(field, test, holds)
+                self.term(field, test, holds, metrics)
             },
         }
     }
 
-    fn term(&self, field: &Field, test: &Test, holds: bool) -> Answer {
+    fn term(&self, field: &Field, test: &Test, holds: bool, metrics: Metrics<'_>) -> Answer {
         if matches!(field, Field::NotKept(_)) {
             return Answer::default();
         }
         let passes = |value: Value<'_>| test.passes(value);
-        let found = self.passed(
-            field,
-            &Ask {
-                passes: &passes,
-                beginning: test.beginning(),
-            },
-        );
+        let ask = Ask {
+            passes: &passes,
+            beginning: test.beginning(),
+        };
+        let mut found = self.passed(field, &ask);
+        if let Field::Metric(name) = field {
+            found.sure = self.those(&ask, |at| {
+                metrics(self.device(at)?, name).map(Value::Number)
+            });
+        }
         if holds {
             return found;
         }
@@ -171,7 +182,7 @@ impl Index {
             | Field::ConfigVersion
             | Field::Revision
             | Field::Fact(_) => self.values.ask(field, ask, &mut found),
-            Field::NotKept(_) => {},
+            Field::Metric(_) | Field::NotKept(_) => {},
         }
         found.open.leave_out(&found.sure);
         found

@@ -16,7 +16,7 @@ mod tally;
 mod tests;
 mod values;
 
-pub use find::Found;
+pub use find::{Found, Metrics};
 pub use tally::Tally;
 
 use self::{

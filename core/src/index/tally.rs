@@ -32,7 +32,11 @@ impl Tally {
             Field::Tag(name) | Field::Attribute(name) if name.is_empty() => {
                 Err("say which one, like `tags.floor` or `attributes.model`".to_owned())
             },
-            Field::Any | Field::Id | Field::ConnectionChanged | Field::Position => Err(format!(
+            Field::Any
+            | Field::Id
+            | Field::ConnectionChanged
+            | Field::Position
+            | Field::Metric(_) => Err(format!(
                 "devices cannot be counted by `{name}`: nearly each has its own"
             )),
             Field::NotKept(name) => Err(format!("devices cannot be asked for their `{name}` yet")),

@@ -19,6 +19,8 @@ fn may_publish_to_aws(rest: &str) -> bool {
     let (service, rest) = rest.split_once('/').unwrap_or((rest, ""));
     match service {
         "" | "events" => false,
+        // Basic ingest: what follows the rule is the client's own topic.
+        "rules" => true,
         "commands" => is_command_response(rest),
         _ => !is_answer(last_level(rest)),
     }
@@ -62,6 +64,7 @@ mod tests {
             "$aws/commands/clients/t/executions/e/response/json",
             "$aws/certificates/create/json",
             "$aws/rules/r/x",
+            "$aws/rules/r/x/accepted",
         ] {
             assert!(client_may_publish(open), "{open}");
         }

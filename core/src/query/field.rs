@@ -45,12 +45,14 @@ pub enum Field {
     Position,
     /// Its zone, its floor, or something that a shadow says, by its name in queries; any of these if there is none.
     Fact(Box<str>),
+    /// The latest value of a metric. No record has it, only the memory of the device's owner.
+    Metric(Box<str>),
     /// What no record has yet.
     NotKept(Box<str>),
 }
 
 /// What people write, for "did you mean". A dot is followed by a name.
-const WORDS: [&str; 29] = [
+const WORDS: [&str; 30] = [
     "id",
     "state",
     "reason",
@@ -80,6 +82,7 @@ const WORDS: [&str; 29] = [
     "bbox",
     "maintenance",
     "shadow.",
+    "metrics.",
 ];
 
 impl Field {
@@ -116,6 +119,7 @@ impl Field {
             _ => match name.split_once('.') {
                 Some(("tags", tag)) if !tag.is_empty() => Self::Tag(tag.into()),
                 Some(("attributes", one)) if !one.is_empty() => Self::Attribute(one.into()),
+                Some(("metrics", metric)) if !metric.is_empty() => Self::Metric(metric.into()),
                 Some(("shadow" | "models" | "network", path)) if !path.is_empty() => {
                     Self::Fact(name.into())
                 },

@@ -138,6 +138,20 @@ impl Query {
         Ok(())
     }
 
+    /// Refuses a query for a metric. Latest values are in one node's memory, and change with nobody being told: they answer a
+    /// question, but cannot say who is in a group or what somebody may do.
+    pub fn without_metrics(&self) -> Result<(), QueryError> {
+        for pair in token::tokens(&self.text)?.windows(2) {
+            if let [(column, Token::Word(name)), (_, Token::Sign(_))] = *pair
+                && matches!(Field::parse(&token::plain(name)), Ok(Field::Metric(_)))
+            {
+                let cause = "metrics can be asked for in lists and counts only".to_owned();
+                return Err(QueryError { column, cause });
+            }
+        }
+        Ok(())
+    }
+
     /// The query as it is evaluated.
     pub(crate) const fn tree(&self) -> &Node {
         &self.tree

@@ -1,9 +1,39 @@
 //! Streams: from what a device publishes to named numbers and events.
+//!
+//! A [`Stream`] says which messages it takes and whose they are ([`Stream::take`]); its [`Decoder`] knows only payloads. What
+//! comes out are [`Report`]s, of which the device's owner keeps the [`LatestValues`]. The spec that people write is read in
+//! `catalog/stream.rs`. Queues, counters and other nodes are not known here.
 
+mod decoder;
+mod definition;
+mod error;
+mod frame;
+mod json;
+mod latest;
+mod pattern;
 mod ports;
 mod report;
+mod scale;
+mod senml;
+mod status;
+#[cfg(test)]
+mod tests;
+mod time;
 
+pub use decoder::{Decoder, REPORTS_MAX, Sample};
+pub use definition::{Author, Decoded, HEARTBEATS, Stream, TELEMETRY, basic_ingest};
+pub use error::DecodeError;
+pub use latest::{Latest, LatestValues, Layouts, METRICS_MAX};
 pub use ports::{HistoryPort, Offer, SinkPort, Spooled};
 pub use report::{
-    Event, METRIC_BYTES_MAX, READINGS_MAX, ReadingError, Readings, Report, is_metric_name,
+    EVENT_BYTES_MAX, Event, METRIC_BYTES_MAX, READINGS_MAX, ReadingError, Readings, Report,
+    is_metric_name,
 };
+pub use status::{Failure, Status};
+
+pub(crate) use decoder::Format;
+pub(crate) use frame::{ByteOrder, Encoding, FrameField, NumberType};
+pub(crate) use json::{Capture, EventKind, Selection};
+pub(crate) use pattern::Pattern;
+pub(crate) use scale::Scale;
+pub(crate) use senml::BaseName;

@@ -15,11 +15,14 @@ pub const READINGS_MAX: usize = 128;
 /// Most bytes of the name of a metric.
 pub const METRIC_BYTES_MAX: usize = 128;
 
+/// Most bytes of the data of an event.
+pub const EVENT_BYTES_MAX: usize = 16 << 10;
+
 /// Ends each name in [`Readings::layout`]. No name holds a control character.
-const END: char = '\n';
+pub(super) const END: char = '\n';
 
 /// What one device measured at one time. A message yields several if it carries several times.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// Whose values these are; not always the client that published them.
     pub device: DeviceId,
@@ -29,10 +32,23 @@ pub struct Report {
     pub at: Timestamp,
     /// When the cluster received it.
     pub received_at: Timestamp,
-    /// The numbers. May be empty if there is an event.
+    /// The numbers. May be empty if there is an event, or if it is a heartbeat.
     pub readings: Readings,
     /// What happened, if the stream makes events.
     pub event: Option<Box<Event>>,
+}
+
+impl Report {
+    /// What it takes in memory, about.
+    pub fn bytes(&self) -> usize {
+        let Readings { names, values } = &self.readings;
+        let event = self.event.as_ref();
+        size_of::<Self>()
+            + self.device.as_str().len()
+            + names.capacity()
+            + values.capacity() * size_of::<f64>()
+            + event.map_or(0, |event| event.kind.len() + event.data.len())
+    }
 }
 
 /// Something that happened at a device, such as an opened door.
@@ -65,12 +81,16 @@ pub struct Readings {
     values: Vec<f64>,
 }
 
+/// No value is NaN.
+impl Eq for Readings {}
+
 impl Readings {
-    /// With room for a usual report.
-    pub fn roomy() -> Self {
+    /// With room for what a JSON text of so many bytes usually holds.
+    pub(super) fn for_text(bytes: usize) -> Self {
+        let bytes = bytes.min(1024);
         Self {
-            names: String::with_capacity(192),
-            values: Vec::with_capacity(16),
+            names: String::with_capacity(bytes * 3 / 4),
+            values: Vec::with_capacity(bytes / 16),
         }
     }
 
@@ -139,5 +159,9 @@ pub(super) fn names(layout: &str) -> impl Iterator<Item = &str> {
 
 /// Which name of a layout this is.
 pub(super) fn position(layout: &str, name: &str) -> Option<usize> {
+    // Much quicker than taking it apart, and for a name that is new it is all.
+    if !layout.contains(name) {
+        return None;
+    }
     names(layout).position(|known| known == name)
 }

@@ -1,13 +1,13 @@
 //! The real backend: the router for devices and shadows, the broker for sessions and messages.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use umbel_actors::{
     AuditPage, ConfigurationProgress, Counted, Delivery, DeviceView, EditError, Events, Executions,
     Filter, FleetRouter, LastWords, Lists, NamedPage, Noted, Page, Quarantined, Refused,
-    ports::Clock,
+    StreamStatuses, ports::Clock,
 };
 use umbel_core::{
     audit::{self, Entry, Stamp},
@@ -16,6 +16,7 @@ use umbel_core::{
     ids::{ClientId, DeviceId, ShadowName},
     message::Message,
     shadow,
+    stream::{Author, Latest},
     time::Timestamp,
 };
 use umbel_mqtt::broker::{
@@ -23,6 +24,7 @@ use umbel_mqtt::broker::{
 };
 
 use crate::{
+    aws::Caller,
     catalog::Definitions,
     certificates::Certificates,
     enrolment::Enrolment,
@@ -243,6 +245,17 @@ impl Backend for Api {
         self.router.last_words(id).boxed()
     }
 
+    fn latest<'a>(
+        &'a self,
+        id: &'a DeviceId,
+    ) -> BoxFuture<'a, Result<BTreeMap<String, Latest>, Refused>> {
+        self.router.latest(id).boxed()
+    }
+
+    fn stream_statuses(&self) -> BoxFuture<'_, StreamStatuses> {
+        self.router.stream_statuses().boxed()
+    }
+
     fn quarantined(&self) -> BoxFuture<'_, Result<Vec<Quarantined>, Refused>> {
         self.router.quarantined().boxed()
     }
@@ -311,6 +324,16 @@ impl Backend for Api {
             .publisher
             .get_or_insert_with(|| self.publisher.clone());
         self.broker.publish_external(message).boxed()
+    }
+
+    fn publish_as<'a>(
+        &'a self,
+        mut message: Message,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<(), PublishRefused>> {
+        message.publisher = Some(self.publisher.clone());
+        let author = Author::Device(&caller.device, &caller.policy);
+        self.broker.publish_as(message, author).boxed()
     }
 
     fn send_direct<'a>(&'a self, id: &'a ClientId, message: Message) -> BoxFuture<'a, bool> {

@@ -4,14 +4,14 @@
 //! It speaks their words: `umbel-core`'s requests to shadows, the fleet's filter, views and refusals, the broker's sessions
 //! and retained messages. Every call here is rare beside MQTT traffic, so futures are boxed and the trait stays object-safe.
 
-use std::{pin::Pin, sync::Arc};
+use std::{collections::BTreeMap, pin::Pin, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::Stream;
 pub use umbel_actors::ports::BoxFuture;
 use umbel_actors::{
     AuditPage, ConfigurationProgress, Counted, DeviceView, EditError, Executions, Filter,
-    LastWords, Lists, NamedPage, Noted, Page, Quarantined, Refused,
+    LastWords, Lists, NamedPage, Noted, Page, Quarantined, Refused, StreamStatuses,
 };
 use umbel_core::{
     audit::{self, Entry, Stamp},
@@ -20,6 +20,7 @@ use umbel_core::{
     ids::{ClientId, DeviceId, ShadowName, ShardId},
     message::Message,
     shadow,
+    stream::Latest,
     time::Timestamp,
 };
 use umbel_mqtt::broker::{
@@ -27,6 +28,7 @@ use umbel_mqtt::broker::{
 };
 
 use crate::{
+    aws::Caller,
     catalog::Definitions,
     certificates::Certificates,
     enrolment::Enrolment,
@@ -129,6 +131,17 @@ pub trait Backend: Send + Sync + 'static {
         &'a self,
         id: &'a DeviceId,
     ) -> BoxFuture<'a, Result<Option<LastWords>, Refused>>;
+    /// The latest values of a device, by metric.
+    fn latest<'a>(
+        &'a self,
+        _id: &'a DeviceId,
+    ) -> BoxFuture<'a, Result<BTreeMap<String, Latest>, Refused>> {
+        Box::pin(std::future::ready(Ok(BTreeMap::new())))
+    }
+    /// How streams are doing on all nodes.
+    fn stream_statuses(&self) -> BoxFuture<'_, StreamStatuses> {
+        Box::pin(std::future::ready(StreamStatuses::default()))
+    }
     /// Devices whose actor failed too often.
     fn quarantined(&self) -> BoxFuture<'_, Result<Vec<Quarantined>, Refused>>;
     /// Lets a quarantined device try again; `false` if it was not quarantined.
@@ -168,6 +181,14 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Publishes as an MQTT client would, shadow topics included. Resolves like a PUBACK.
     fn publish(&self, message: Message) -> BoxFuture<'_, Result<(), PublishRefused>>;
+    /// The same for a device, whose policy says for which others its payload may speak.
+    fn publish_as<'a>(
+        &'a self,
+        message: Message,
+        _caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<(), PublishRefused>> {
+        self.publish(message)
+    }
     /// Hands a message to one client, subscribed or not; `false` if it is not connected.
     fn send_direct<'a>(&'a self, id: &'a ClientId, message: Message) -> BoxFuture<'a, bool>;
     /// The retained message of a topic.

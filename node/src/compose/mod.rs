@@ -17,6 +17,7 @@ mod readiness;
 mod revocations;
 mod room;
 mod services;
+mod streams;
 mod sys_topics;
 mod tls;
 

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::{
     FleetRouter, LocalFleet, Rounds, Running, Timing,
     ports::{Clock, Outbox},
@@ -10,7 +11,7 @@ use umbel_core::device;
 use umbel_mqtt::broker::{self, Broker};
 use umbel_storage::Ledger;
 
-use super::{cluster::Cluster, disk::Disk, error::StartError};
+use super::{cluster::Cluster, disk::Disk, error::StartError, streams};
 use crate::{
     config::{Admission, Config},
     configurations,
@@ -24,6 +25,7 @@ pub(super) struct Services {
     pub(super) router: Arc<FleetRouter>,
     rounds: Rounds,
     running: Running,
+    _streams: AbortOnDropHandle<()>,
 }
 
 impl Services {
@@ -47,6 +49,7 @@ impl Services {
         let (fleet, running) = LocalFleet::start(settings, ledger, nodes, outbox, time).await?;
         let (router, rounds) = FleetRouter::start(fleet, cluster.fleets(), Timing::default());
         let router = Arc::new(router);
+        let streams = streams::follow(&cluster.catalog, router.local());
         broker.attach(Arc::new(Arc::downgrade(&router)));
         if cluster.is_alone() {
             recover_alone(router.local(), &broker).await?;
@@ -61,6 +64,7 @@ impl Services {
             router,
             rounds,
             running,
+            _streams: streams,
         })
     }
 

@@ -11,6 +11,7 @@ use super::{
     list_sync::EnrollmentArgs,
     provisioning::ProvisioningCommand,
     rollouts::FleetCommand,
+    streams::StreamCommand,
     target::Connection,
 };
 
@@ -116,6 +117,12 @@ pub enum Command {
         /// What to do with it.
         #[command(subcommand)]
         command: ShadowCommand,
+    },
+    /// What devices send: try a payload, or see how streams are doing. They are defined with `apply`.
+    Stream {
+        /// What to do.
+        #[command(subcommand)]
+        command: StreamCommand,
     },
     /// List MQTT clients.
     Clients {

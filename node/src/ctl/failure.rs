@@ -51,7 +51,7 @@ pub(crate) enum Failure {
         /// Why not the rest.
         refused: String,
     },
-    /// A rollout or a command did not succeed.
+    /// A rollout, a command or a trial did not succeed.
     #[error("{why}")]
     Unsuccessful {
         /// How it ended, ready to print.

@@ -28,6 +28,7 @@ mod rollouts;
 mod settings;
 mod show;
 mod show_cluster;
+mod streams;
 mod table;
 pub(crate) mod target;
 
@@ -169,6 +170,7 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
         | Command::Token { .. }) => cluster::run(client, command, style).await,
         Command::Audit(filter) => audit::run(client, filter, style).await,
         Command::Enrollments(args) => list_sync::run(client, args, style).await,
+        Command::Stream { command } => streams::run(client, command, style).await,
         Command::Zones { site } => counts::zones(client, &site, style).await,
         Command::Config(args) => config::run(client, args, style).await,
         Command::Fleet(command) => Box::pin(rollouts::run(client, command, style)).await,

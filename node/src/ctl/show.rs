@@ -129,7 +129,7 @@ pub(super) fn device(device: &Value, style: Style) -> String {
             ("principal", cell(session, "principal")),
         ]);
     }
-    pairs(rows, style.is_colored)
+    pairs(rows, style.is_colored) + &super::streams::latest_values(&device["metrics"], style)
 }
 
 pub(super) fn shadow(shadow: &Json, style: Style) -> String {

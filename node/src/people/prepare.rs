@@ -55,6 +55,7 @@ pub(crate) fn check(
         | Kind::Role
         | Kind::Session
         | Kind::Setting
+        | Kind::Stream
         | Kind::Template
         | Kind::Type
         | Kind::Configuration
@@ -105,6 +106,7 @@ pub(crate) async fn prepared(
             | Kind::Session
             | Kind::Setting
             | Kind::Authority
+            | Kind::Stream
             | Kind::Template
             | Kind::Type
             | Kind::Configuration

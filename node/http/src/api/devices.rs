@@ -36,7 +36,7 @@ use crate::{
     audit::Change,
     etag::{self, Preconditions},
     guard::Scope,
-    model::{Device, Devices, LastHeartbeat, Registration},
+    model::{Device, Devices, LastHeartbeat, Registration, latest_values},
     port::Backend,
     problem::{Kind, Problem},
 };
@@ -118,9 +118,11 @@ pub(super) async fn get(
         return Ok((StatusCode::NOT_MODIFIED, [tag]).into_response());
     }
     // The record is worth an answer also if nobody can say this.
-    let words = context.backend.last_words(&id).await.unwrap_or_default();
+    let (words, latest) =
+        tokio::join!(context.backend.last_words(&id), context.backend.latest(&id));
     let shown = Device {
-        heartbeat: words.and_then(LastHeartbeat::new),
+        heartbeat: words.unwrap_or_default().and_then(LastHeartbeat::new),
+        metrics: latest_values(latest.unwrap_or_default()),
         ..Device::from(&device)
     };
     let tag = (header::ETAG, etag::of(device.record.revision));

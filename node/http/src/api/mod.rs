@@ -54,6 +54,7 @@ mod security;
 mod sessions;
 mod shadows;
 mod sinks;
+mod streams;
 mod waiting;
 mod zones;
 
@@ -241,6 +242,7 @@ fn described() -> OpenApiRouter<Context> {
         .routes(routes!(events::stream))
         .merge(catalog::routes())
         .merge(sinks::routes())
+        .merge(streams::routes())
         .merge(rollouts::routes())
         .merge(executions::routes())
         .merge(of_certificates())

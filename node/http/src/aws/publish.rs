@@ -47,14 +47,12 @@ pub(super) async fn publish(
         &parameters,
         payload,
     )?;
-    plane
-        .backend
-        .publish(Message {
-            qos,
-            retain,
-            ..draft
-        })
-        .await?;
+    let message = Message {
+        qos,
+        retain,
+        ..draft
+    };
+    plane.backend.publish_as(message, &caller).await?;
     Ok(accepted(&request))
 }
 

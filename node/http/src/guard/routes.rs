@@ -114,6 +114,18 @@ const MORE: &[Route] = &[
         &[("post", Right(Area::Catalog(Kind::Template), Read))],
     ),
     (
+        "/api/v1/devices/{id}/metrics",
+        &[("get", Device(Devices, Read))],
+    ),
+    (
+        "/api/v1/stream-status",
+        &[("get", Right(Area::Catalog(Kind::Stream), Read))],
+    ),
+    (
+        "/api/v1/streams/{name}/test",
+        &[("post", Right(Area::Catalog(Kind::Stream), Read))],
+    ),
+    (
         "/api/v1/devices/{id}/heartbeat",
         &[("post", Need::Own(Devices, Write))],
     ),

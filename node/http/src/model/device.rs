@@ -24,6 +24,7 @@ use utoipa::{
 use super::{
     client::Session,
     inventory::{DeviceLocation, Inventory},
+    stream::LatestValue,
 };
 use crate::time::Moment;
 
@@ -88,6 +89,10 @@ pub struct Device {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
     pub heartbeat: Option<LastHeartbeat>,
+    /// The latest value of each of its metrics, if its owner has heard any. Not in lists.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(required = false)]
+    pub metrics: BTreeMap<String, LatestValue>,
     /// The last thing that went wrong with it.
     pub last_error: Option<LastError>,
     /// Of its last accepted connection. Rises with each, not by one, and never repeats.
@@ -147,6 +152,7 @@ impl From<&DeviceView> for Device {
             flapping: view.flapping,
             last_seen: view.last_seen.or(record.last_seen).map(Into::into),
             heartbeat: None,
+            metrics: BTreeMap::new(),
             last_error: record.last_error.as_ref().map(Into::into),
             epoch: record.epoch.0,
             session: record.session.as_ref().map(Into::into),

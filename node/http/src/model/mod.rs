@@ -15,6 +15,7 @@ mod rollout;
 mod setting;
 mod shadow;
 mod sink;
+mod stream;
 
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -48,6 +49,8 @@ pub(crate) use setting::SettingSpec;
 pub(crate) use shadow::CLASSIC;
 pub use shadow::{Shadow, ShadowSections, ShadowWritten, Shadows};
 pub(crate) use sink::{DeadLetterCount, DeadLetters, SinkSpec, SinkStatus};
+pub use stream::LatestValue;
+pub(crate) use stream::{StreamSpec, latest_values};
 
 /// Whether this node can serve.
 #[derive(Debug, Serialize, ToSchema)]

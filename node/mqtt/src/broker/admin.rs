@@ -8,12 +8,13 @@ use umbel_core::{
     device::Kind,
     ids::{ClientId, SessionEpoch},
     message::{Message, Qos},
+    stream::Author,
     time::Timestamp,
     topic::{TopicError, check_name},
 };
 
 use super::{
-    Broker,
+    Attempt, Broker,
     mailbox::Mailbox,
     metrics::{self, Totals},
     ticket::Outcome,
@@ -180,11 +181,23 @@ impl Broker {
         self: &Arc<Self>,
         message: Message,
     ) -> Result<(), PublishRefused> {
+        self.publish_as(message, Author::Trusted).await
+    }
+
+    /// The same for somebody who may not speak for every device.
+    pub async fn publish_as(
+        self: &Arc<Self>,
+        message: Message,
+        author: Author<'_>,
+    ) -> Result<(), PublishRefused> {
         check_name(&message.topic, &self.common.config.topics).map_err(PublishRefused::Topic)?;
         if message.retain && message.topic.starts_with('$') {
             return Err(PublishRefused::Retain);
         }
-        match self.connections.accept(message).outcome().await {
+        let accepted = self
+            .connections
+            .accept(message, Attempt::First(author), false);
+        match accepted.outcome().await {
             Outcome::Done | Outcome::NoMatch => Ok(()),
             Outcome::QuotaExceeded => Err(PublishRefused::QuotaExceeded),
             Outcome::TooLarge => Err(PublishRefused::TooLarge),

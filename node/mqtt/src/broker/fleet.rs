@@ -2,11 +2,13 @@
 
 use std::{fmt, sync::Weak};
 
-use umbel_actors::{Executions, Refused, ports::BoxFuture};
+use umbel_actors::{Executions, Refused, Tapped, ports::BoxFuture};
 use umbel_core::{
     device::{Connect, DisconnectReason},
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
+    message::Message,
     shadow,
+    stream::Author,
     time::Tick,
 };
 
@@ -118,6 +120,11 @@ pub trait FleetPort: Send + Sync + 'static {
         Known::Unclear
     }
 
+    /// Shows streams and sinks a message that enters the cluster here.
+    fn tap(&self, _message: &Message, _author: Author<'_>) -> Tapped {
+        Tapped::default()
+    }
+
     /// Jobs and commands, if the cluster has them.
     fn executions(&self) -> Option<Executions> {
         None
@@ -205,6 +212,11 @@ impl<T: FleetPort> FleetPort for Weak<T> {
 
     fn current_epoch(&self, client: &ClientId) -> Option<SessionEpoch> {
         self.upgrade()?.current_epoch(client)
+    }
+
+    fn tap(&self, message: &Message, author: Author<'_>) -> Tapped {
+        let tapped = self.upgrade().map(|fleet| fleet.tap(message, author));
+        tapped.unwrap_or_default()
     }
 
     fn executions(&self) -> Option<Executions> {

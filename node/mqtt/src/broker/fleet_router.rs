@@ -1,10 +1,12 @@
 //! The fleet of the whole cluster, as the broker uses it.
 
-use umbel_actors::{Executions, FleetRouter, Superseded, ports::BoxFuture};
+use umbel_actors::{Executions, FleetRouter, Superseded, Tapped, ports::BoxFuture};
 use umbel_core::{
     device::Connect,
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
+    message::Message,
     shadow,
+    stream::Author,
 };
 
 use super::fleet::{End, FleetError, FleetPort, Known, Opened, Pulse, answered};
@@ -71,6 +73,10 @@ impl FleetPort for FleetRouter {
     fn current_epoch(&self, client: &ClientId) -> Option<SessionEpoch> {
         let view = self.local().client(client).ok()??;
         Some(view.record.session.as_ref()?.epoch)
+    }
+
+    fn tap(&self, message: &Message, author: Author<'_>) -> Tapped {
+        Self::tap(self, message, author)
     }
 
     fn executions(&self) -> Option<Executions> {

@@ -72,6 +72,7 @@ pub(crate) use outbound::{Acknowledged, Outbound};
 pub use peers::{NoPeers, Peers};
 pub use provisioning::{Asker, Provisioned, Provisioning};
 pub(crate) use reject::Rejection;
+pub(crate) use routing::Attempt;
 pub use routing::{RetainedPage, RetainedUnavailable};
 pub(crate) use sessions::Asked;
 pub use sessions::{Recovered, Rights};

@@ -24,7 +24,10 @@ use super::{
     Session,
     reply::{Reply, What},
 };
-use crate::{broker::Outcome, close::Close};
+use crate::{
+    broker::{Attempt, Outcome},
+    close::Close,
+};
 
 /// How long a message is tried. An owner that died has an heir within seconds, on a machine that is overloaded within
 /// some more; a client that waits longer for an acknowledgement had better look for another node.
@@ -105,10 +108,10 @@ impl Session {
             if let What::PubRec(id) = reply.what {
                 // exactly once: neither what was done nor what is under way is begun again
                 if is_missing {
-                    reply.after = self.begin_exactly_once(message, id)?;
+                    reply.after = self.begin_exactly_once(message, id, Attempt::Again)?;
                 }
             } else {
-                reply.after = self.broker.accept_from(message, true);
+                reply.after = self.broker.accept(message, Attempt::Again, true);
             }
         }
         self.replies = replies;

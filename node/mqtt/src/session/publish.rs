@@ -6,12 +6,13 @@ use umbel_core::{
     cluster::Release,
     ids::SessionEpoch,
     message::{Message, Qos},
+    stream::Author,
     topic::{check_name, is_bridge_state, keeps_retained},
 };
 
 use super::{Objection, Session, detail_of, reply::What};
 use crate::{
-    broker::{Connections, Inbound, Outcome, Pending, Ticket, metrics},
+    broker::{Attempt, Connections, Inbound, Outcome, Pending, Ticket, metrics},
     close::{Close, CloseCause},
     outgoing::Outgoing,
     packet::{Ack, AckProperties, Packet, Publish},
@@ -39,13 +40,18 @@ impl Session {
             (Qos::AtLeastOnce, Some(id)) => {
                 let message = self.message(publish);
                 let again = self.for_another_attempt(&message);
-                let effect = self.broker.accept_from(message, !self.speaks_v5());
+                let effect = self
+                    .broker
+                    .accept(message, self.first_attempt(), !self.speaks_v5());
                 self.reply_to(again, What::PubAck(id), effect, out)
             },
             (Qos::ExactlyOnce, Some(id)) => self.take_exactly_once(publish, id, out),
             (Qos::AtMostOnce, _) => {
                 // nobody is told; the effect goes on without us
-                drop(self.broker.accept(self.message(publish)));
+                drop(
+                    self.broker
+                        .accept(self.message(publish), self.first_attempt(), false),
+                );
                 Ok(())
             },
             (Qos::AtLeastOnce | Qos::ExactlyOnce, None) => Err(Close::protocol_error()),
@@ -220,7 +226,7 @@ impl Session {
     ) -> Result<(), Close> {
         let message = self.message(publish);
         let again = self.for_another_attempt(&message);
-        let pending = self.begin_exactly_once(message, id)?;
+        let pending = self.begin_exactly_once(message, id, self.first_attempt())?;
         self.reply_to(again, What::PubRec(id), pending, out)
     }
 
@@ -229,6 +235,7 @@ impl Session {
         &self,
         message: Message,
         id: NonZeroU16,
+        attempt: Attempt<'_>,
     ) -> Result<Pending, Close> {
         let (settler, ticket) = Ticket::pair();
         let pending = Pending::Waiting(ticket);
@@ -242,10 +249,14 @@ impl Session {
         if self.mailbox.is_window() {
             Connections::receiving(&self.mailbox, id, &pending);
         }
-        let effect = self.broker.accept_from(message, !self.speaks_v5());
+        let effect = self.broker.accept(message, attempt, !self.speaks_v5());
         self.broker
             .remember_identifier(&self.mailbox, self.epoch, id, effect, settler);
         Ok(pending)
+    }
+
+    fn first_attempt(&self) -> Attempt<'_> {
+        Attempt::First(Author::Client(&self.policy))
     }
 
     fn message(&self, publish: Publish) -> Message {

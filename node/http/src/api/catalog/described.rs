@@ -16,7 +16,8 @@ use utoipa_axum::{
 use super::super::Context;
 use crate::model::{
     AuthoritySpec, CommandSpec, ConfigurationSpec, GroupSpec, PolicySpec, RoleSpec, RolloutSpec,
-    SessionSpec, SettingSpec, SinkSpec, SiteSpec, TemplateSpec, TokenSpec, TypeSpec, UserSpec,
+    SessionSpec, SettingSpec, SinkSpec, SiteSpec, StreamSpec, TemplateSpec, TokenSpec, TypeSpec,
+    UserSpec,
 };
 
 type Schemas = Vec<(String, RefOr<Schema>)>;
@@ -81,6 +82,7 @@ fn spec(kind: Kind) -> Schemas {
         Kind::Setting => with_parts::<SettingSpec>(),
         Kind::Authority => with_parts::<AuthoritySpec>(),
         Kind::Template => with_parts::<TemplateSpec>(),
+        Kind::Stream => with_parts::<StreamSpec>(),
         Kind::Type => with_parts::<TypeSpec>(),
         Kind::Configuration => with_parts::<ConfigurationSpec>(),
         Kind::Command => with_parts::<CommandSpec>(),

@@ -10,6 +10,7 @@ use crate::{
         mailbox::{Inbound, Mailbox},
         patience::Patience,
         reject::Rejection,
+        routing::Attempt,
         ticket::{Outcome, Pending, Settler, start},
     },
     reason::ReasonCode,
@@ -23,13 +24,13 @@ use umbel_core::{
 
 impl Connections {
     /// A message of a client, its rights judged. As AWS does, a request to a shadow is also seen by those who subscribe
-    /// to its topic.
-    pub(crate) fn accept(self: &Arc<Self>, message: Message) -> Pending {
-        self.accept_from(message, false)
-    }
-
-    /// As [`Self::accept`]. A client that `is_patient` rather waits for its acknowledgement than loses its connection.
-    pub(crate) fn accept_from(self: &Arc<Self>, message: Message, is_patient: bool) -> Pending {
+    /// to its topic. A client that `is_patient` rather waits for its acknowledgement than loses its connection.
+    pub(crate) fn accept(
+        self: &Arc<Self>,
+        message: Message,
+        attempt: Attempt<'_>,
+        is_patient: bool,
+    ) -> Pending {
         if let Some(asked) = self.provision(&message) {
             return asked;
         }
@@ -41,7 +42,7 @@ impl Connections {
         };
         let Some((device, request)) = request else {
             let executed = self.execute(&message);
-            let routed = self.routing.route(message, patience);
+            let routed = self.routing.route_from(message, attempt, patience);
             return match executed {
                 Some(executed) => routed.and(executed),
                 None => routed,
@@ -51,7 +52,7 @@ impl Connections {
             client: message.publisher.clone(),
             topic: message.topic.clone(),
         };
-        let routed = self.routing.route(message, patience);
+        let routed = self.routing.route_from(message, attempt, patience);
         routed.and(self.ask(device, request, is_patient, asked))
     }
 

@@ -1,6 +1,6 @@
 //! Routing: who gets a message, on this node and on others, and what is retained.
 //!
-//! [`publish`] is the way of a message: kept if it is to be retained, then handed to every receiver the [`router`] of this
+//! [`publish`] is the way of a message, once streams and sinks have seen it ([`tap`]): kept if it is to be retained, then handed to every receiver the [`router`] of this
 //! node finds, to one member of each shared group ([`share`]), and to the nodes that [`routes`] knows to have more.
 //! Sessions stand above it: they [join](Routing::join) with what they want, and lend their [`Queues`].
 
@@ -12,6 +12,7 @@ mod router;
 mod routes;
 mod share;
 mod status;
+mod tap;
 mod writers;
 
 use std::sync::{Arc, Weak, atomic::AtomicBool};
@@ -20,6 +21,7 @@ use umbel_actors::ports::BoxFuture;
 use umbel_core::ids::NodeId;
 
 pub use self::retained_view::{RetainedPage, RetainedUnavailable};
+pub(crate) use self::tap::Attempt;
 use super::{
     batch::Queues,
     common::Common,

@@ -27,7 +27,11 @@ impl Routing {
     ///
     /// Without a durable receiver this touches no log, starts no task and is done when it returns. Two messages of one
     /// caller reach each receiver in the order of the calls.
-    pub(crate) fn route(self: &Arc<Self>, message: Message, patience: Patience) -> Pending {
+    pub(super) fn route_to_subscribers(
+        self: &Arc<Self>,
+        message: Message,
+        patience: Patience,
+    ) -> Pending {
         let message = match self.hold_back(message, patience) {
             Ok(pending) => return pending,
             Err(message) => message,

@@ -1,0 +1,136 @@
+//! The latest values of the devices of a shard: in memory only, for the next owner hears them with the next report.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::Duration,
+};
+
+use umbel_core::{
+    ids::{DeviceId, NodeId},
+    stream::{LatestValues, Layouts, Report},
+    time::Timestamp,
+};
+
+use crate::remote::RequestId;
+
+/// Devices without a record that a shard keeps values of. Whoever may publish for others can make up any number of names.
+const UNREGISTERED_MAX: usize = 4_096;
+/// When there is no room for another, those go that have been silent for so long.
+const UNREGISTERED_SILENCE: Duration = Duration::from_hours(24);
+/// They are looked for so often at most.
+const SWEEP_EVERY: Duration = Duration::from_mins(1);
+
+/// There is no room for one more device without a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Full;
+
+/// See the module. Devices with a record are bounded by the fleet.
+#[derive(Debug, Default)]
+pub(crate) struct LatestTable {
+    devices: HashMap<DeviceId, LatestValues>,
+    /// Those of them without a record, and when each reported last.
+    unregistered: HashMap<DeviceId, Timestamp>,
+    swept_at: Timestamp,
+    layouts: Layouts,
+    /// The last batch of each gateway.
+    taken: BTreeMap<NodeId, RequestId>,
+}
+
+impl LatestTable {
+    /// Whether a batch comes for the first time. A gateway sends the next only when it is done with this one.
+    pub(crate) fn is_new(&mut self, batch: RequestId) -> bool {
+        let last = self.taken.get(&batch.gateway);
+        let is_new = last.is_none_or(|last| last.boot != batch.boot || last.number < batch.number);
+        if is_new {
+            self.taken.insert(batch.gateway, batch);
+        }
+        is_new
+    }
+
+    /// Takes the values of a report, and says how many of the device's metrics had to go for them.
+    pub(crate) fn add(&mut self, report: &Report, is_registered: bool) -> Result<usize, Full> {
+        if !is_registered {
+            self.admit(&report.device, report.received_at)?;
+        } else if !self.unregistered.is_empty() {
+            self.unregistered.remove(&report.device);
+        }
+        if report.readings.is_empty() {
+            return Ok(0);
+        }
+        if let Some(latest) = self.devices.get_mut(&report.device) {
+            return Ok(latest.add(&report.readings, report.at, &mut self.layouts));
+        }
+        let first = LatestValues::new(&report.readings, report.at, &mut self.layouts);
+        self.devices.insert(report.device.clone(), first);
+        Ok(0)
+    }
+
+    fn admit(&mut self, device: &DeviceId, now: Timestamp) -> Result<(), Full> {
+        if let Some(heard_at) = self.unregistered.get_mut(device) {
+            *heard_at = now;
+            return Ok(());
+        }
+        if self.unregistered.len() >= UNREGISTERED_MAX && now.since(self.swept_at) >= SWEEP_EVERY {
+            self.swept_at = now;
+            let is_silent =
+                |_: &DeviceId, at: &mut Timestamp| now.since(*at) >= UNREGISTERED_SILENCE;
+            for (gone, _) in self.unregistered.extract_if(is_silent) {
+                self.devices.remove(&gone);
+            }
+        }
+        if self.unregistered.len() >= UNREGISTERED_MAX {
+            return Err(Full);
+        }
+        self.unregistered.insert(device.clone(), now);
+        Ok(())
+    }
+
+    pub(crate) fn of(&self, device: &DeviceId) -> Option<&LatestValues> {
+        self.devices.get(device)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&DeviceId, &LatestValues)> {
+        self.devices.iter()
+    }
+
+    /// The device is gone.
+    pub(crate) fn forget(&mut self, device: &DeviceId) {
+        self.devices.remove(device);
+        self.unregistered.remove(device);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use umbel_core::stream::Readings;
+
+    use super::*;
+
+    fn report(device: usize, at: Timestamp) -> Report {
+        let mut readings = Readings::default();
+        readings.push("a", 1.0).expect("a reading");
+        Report {
+            device: DeviceId::parse(&format!("d{device}")).expect("an id"),
+            stream: "s".into(),
+            at,
+            received_at: at,
+            readings,
+            event: None,
+        }
+    }
+
+    #[test]
+    fn made_up_names_crowd_out_no_device_and_go_when_they_are_silent() {
+        let (mut table, now) = (LatestTable::default(), Timestamp::default());
+        for device in 0..UNREGISTERED_MAX {
+            assert_eq!(table.add(&report(device, now), false), Ok(0));
+        }
+        let one_more = UNREGISTERED_MAX;
+        assert_eq!(table.add(&report(one_more, now), false), Err(Full));
+        assert_eq!(table.add(&report(one_more + 1, now), true), Ok(0));
+        let later = now + UNREGISTERED_SILENCE;
+        assert_eq!(table.add(&report(0, later), false), Ok(0));
+        assert_eq!(table.add(&report(one_more, later), false), Ok(0));
+        assert_eq!(table.iter().count(), 3);
+    }
+}

@@ -1,0 +1,195 @@
+//! The streams that this node runs, and what each has done here.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use arc_swap::{ArcSwap, Guard};
+use metrics::{Counter, counter};
+use parking_lot::Mutex;
+use umbel_core::{
+    catalog::Catalog,
+    message::Message,
+    stream::{Decoded, Failure, METRICS_MAX, Report, Status, Stream},
+    time::Timestamp,
+};
+
+use crate::metrics::{STREAM_DROPPED, STREAM_FAILURES, STREAM_MESSAGES, STREAM_REPORTS};
+
+/// Why a report reaches neither latest values nor history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dropped {
+    QueueFull,
+    OlderRelease,
+    NotListed,
+    TooManyUnregistered,
+}
+
+impl Dropped {
+    const ALL: [Self; 4] = [
+        Self::QueueFull,
+        Self::OlderRelease,
+        Self::NotListed,
+        Self::TooManyUnregistered,
+    ];
+
+    /// The label of the metric, and words for people.
+    const fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Self::QueueFull => ("queue_full", "too many wait for the owner of its shard"),
+            Self::OlderRelease => (
+                "older_release",
+                "its owner is another node, and not all nodes run release 0.2 yet",
+            ),
+            Self::NotListed => (
+                "not_listed",
+                "the device is not registered, and `devices.admission` is `listed`",
+            ),
+            Self::TooManyUnregistered => (
+                "too_many_unregistered",
+                "there is no room for more devices that are not registered",
+            ),
+        }
+    }
+}
+
+/// A stream and its counts, which outlast a change of its spec.
+pub(crate) struct RunningStream {
+    pub(crate) stream: Stream,
+    pub(crate) meter: Arc<StreamMeter>,
+}
+
+/// Read for every message, without a lock.
+pub(crate) struct Streams(ArcSwap<Vec<RunningStream>>);
+
+impl Streams {
+    /// The built-in ones.
+    pub(crate) fn new() -> Self {
+        for why in Dropped::ALL {
+            counter!(STREAM_DROPPED, "reason" => why.words().0).increment(0);
+        }
+        let streams = Self(ArcSwap::default());
+        streams.adopt(Catalog::default().streams());
+        streams
+    }
+
+    /// Runs these from now on.
+    pub(crate) fn adopt(&self, streams: Vec<Stream>) {
+        let running = streams.into_iter().map(|stream| {
+            let meter = self.meter(&stream.name);
+            let meter = meter.unwrap_or_else(|| Arc::new(StreamMeter::new(&stream.name)));
+            RunningStream { stream, meter }
+        });
+        self.0.store(Arc::new(running.collect()));
+    }
+
+    pub(crate) fn all(&self) -> Guard<Arc<Vec<RunningStream>>> {
+        self.0.load()
+    }
+
+    pub(crate) fn statuses(&self) -> BTreeMap<String, Status> {
+        let status =
+            |one: &RunningStream| (one.stream.name.as_ref().to_owned(), one.meter.status());
+        self.all().iter().map(status).collect()
+    }
+
+    /// Counts a report that goes no further.
+    pub(crate) fn dropped(&self, report: &Report, why: Dropped) {
+        let (label, words) = why.words();
+        counter!(STREAM_DROPPED, "reason" => label).increment(1);
+        if let Some(meter) = self.meter(&report.stream) {
+            meter.dropped.fetch_add(1, Relaxed);
+            let reason = format!("a report of `{}` was dropped: {words}", report.device);
+            *meter.last_failure.lock() = Some(Failure::new(report.received_at, reason));
+        }
+    }
+
+    /// Notes that latest values had to go for those of a report.
+    pub(crate) fn crowded(&self, report: &Report) {
+        if let Some(meter) = self.meter(&report.stream) {
+            let reason = format!(
+                "`{}` has more than {METRICS_MAX} metrics: the latest values of the oldest are forgotten",
+                report.device
+            );
+            meter.failed(Failure::new(report.received_at, reason));
+        }
+    }
+
+    fn meter(&self, name: &str) -> Option<Arc<StreamMeter>> {
+        let all = self.all();
+        let found = all.iter().find(|one| *one.stream.name == *name);
+        found.map(|one| Arc::clone(&one.meter))
+    }
+}
+
+/// A number for the status and for Prometheus, whose counters cannot be read.
+struct Count(AtomicU64, Counter);
+
+impl Count {
+    fn new(metric: &'static str, stream: &str) -> Self {
+        let counter = counter!(metric, "stream" => stream.to_owned());
+        counter.increment(0);
+        Self(AtomicU64::new(0), counter)
+    }
+
+    fn add(&self, more: u64) {
+        self.0.fetch_add(more, Relaxed);
+        self.1.increment(more);
+    }
+}
+
+/// What one stream has done on this node.
+pub(crate) struct StreamMeter {
+    messages: Count,
+    reports: Count,
+    failures: Count,
+    dropped: AtomicU64,
+    /// Milliseconds; zero for never.
+    last_message_at: AtomicU64,
+    last_failure: Mutex<Option<Failure>>,
+}
+
+impl StreamMeter {
+    fn new(stream: &str) -> Self {
+        Self {
+            messages: Count::new(STREAM_MESSAGES, stream),
+            reports: Count::new(STREAM_REPORTS, stream),
+            failures: Count::new(STREAM_FAILURES, stream),
+            dropped: AtomicU64::new(0),
+            last_message_at: AtomicU64::new(0),
+            last_failure: Mutex::default(),
+        }
+    }
+
+    /// Counts a message, and what came of it.
+    pub(crate) fn took(&self, message: &Message, decoded: &Decoded) {
+        self.messages.add(1);
+        self.reports.add(decoded.reports.len() as u64);
+        self.last_message_at
+            .store(message.received_at.millis(), Relaxed);
+        if let Some(error) = &decoded.error {
+            self.failed(Failure::of(message, error.to_string()));
+        }
+    }
+
+    fn failed(&self, failure: Failure) {
+        self.failures.add(1);
+        *self.last_failure.lock() = Some(failure);
+    }
+
+    fn status(&self) -> Status {
+        let last = self.last_message_at.load(Relaxed);
+        Status {
+            messages: self.messages.0.load(Relaxed),
+            reports: self.reports.0.load(Relaxed),
+            failures: self.failures.0.load(Relaxed),
+            dropped: self.dropped.load(Relaxed),
+            last_message_at: (last > 0).then(|| Timestamp::from_millis(last)),
+            last_failure: self.last_failure.lock().clone(),
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The owner's part of streams: reports become latest values and go on to history. Nobody is woken, and nothing is committed.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use umbel_core::{
+    device::Admission,
+    ids::{ClientId, DeviceId},
+    stream::{HistoryPort, Latest, LatestValues, Report, Stream},
+};
+
+use super::LocalFleet;
+use crate::{
+    bookkeeping::{latest::Full, streams::Dropped},
+    model::Refused,
+    remote::reports::{Ask, Batch, Forwarded, Told},
+    shard::Shard,
+};
+
+/// Answers for the shards of this node.
+pub(super) fn serve(fleet: &LocalFleet, ask: Ask) -> Result<Told, Refused> {
+    match ask {
+        Ask::Take(batches) => {
+            let refused = batches
+                .into_iter()
+                .filter_map(|batch| fleet.take(batch).err());
+            Ok(Told::TakenBut(refused.map(|batch| batch.shard).collect()))
+        },
+        Ask::Latest(device) => fleet.latest(&device).map(Told::Latest),
+        Ask::Statuses => Ok(Told::Statuses(fleet.common.streams.statuses())),
+    }
+}
+
+impl LocalFleet {
+    /// Runs these streams from now on.
+    pub fn adopt_streams(&self, streams: Vec<Stream>) {
+        self.common.streams.adopt(streams);
+    }
+
+    /// Says who keeps the history of this node's devices. Only the first call counts.
+    pub fn record_to(&self, history: Arc<dyn HistoryPort>) {
+        if self.common.history.set(history).is_err() {
+            tracing::warn!("somebody keeps the history already");
+        }
+    }
+
+    /// Tells the latest value of a metric for each device of this node that has one. Reports wait meanwhile, shard by shard.
+    pub fn each_latest(&self, metric: &str, mut visit: impl FnMut(&DeviceId, Latest)) {
+        for shard in self.shards.iter().filter(|shard| shard.term().is_ok()) {
+            let table = shard.latest.read();
+            for (device, values) in table.iter() {
+                if let Some(latest) = values.get(metric) {
+                    visit(device, latest);
+                }
+            }
+        }
+    }
+
+    /// The latest values of a device, by metric.
+    pub(crate) fn latest(&self, device: &DeviceId) -> Result<BTreeMap<String, Latest>, Refused> {
+        let shard = self.shard_of_key(device.as_str());
+        shard.term()?;
+        let table = shard.latest.read();
+        let all = table.of(device).into_iter().flat_map(LatestValues::iter);
+        Ok(all
+            .map(|(name, latest)| (name.to_owned(), latest))
+            .collect())
+    }
+
+    /// Takes a batch, once; gives it back if this node does not serve its shard.
+    pub(crate) fn take(&self, batch: Batch) -> Result<(), Batch> {
+        let Some(shard) = self
+            .numbered(batch.shard)
+            .filter(|shard| shard.term().is_ok())
+        else {
+            return Err(batch);
+        };
+        // Before the lock of the values is taken: it is the last in the order.
+        let registered = batch
+            .reports
+            .iter()
+            .map(|one| shard.has_device(&one.report.device));
+        let registered: Vec<_> = registered.collect();
+        let is_open = self.common.config.rules.admission == Admission::Open;
+        let streams = &self.common.streams;
+        let mut kept: Vec<Report> = Vec::with_capacity(batch.reports.len());
+        let mut table = shard.latest.write();
+        if !table.is_new(batch.id) {
+            return Ok(());
+        }
+        for (
+            Forwarded {
+                report,
+                is_for_history,
+            },
+            is_registered,
+        ) in batch.reports.into_iter().zip(registered)
+        {
+            let added = if is_registered || is_open {
+                table
+                    .add(&report, is_registered)
+                    .map_err(|Full| Dropped::TooManyUnregistered)
+            } else {
+                Err(Dropped::NotListed)
+            };
+            match added {
+                Ok(0) => {},
+                Ok(_forgotten) => streams.crowded(&report),
+                Err(why) => streams.dropped(&report, why),
+            }
+            if is_for_history && added.is_ok() {
+                kept.push(report);
+            }
+        }
+        drop(table);
+        if let Some(history) = self.common.history.get().filter(|_| !kept.is_empty()) {
+            history.append(kept);
+        }
+        Ok(())
+    }
+}
+
+impl Shard {
+    fn has_device(&self, device: &DeviceId) -> bool {
+        let table = self.table.read();
+        let slot = table.get(&ClientId::from(device.clone()));
+        slot.is_some_and(|slot| slot.is_stored() && slot.is_device())
+    }
+
+    /// The latest value of a metric, for queries.
+    pub(super) fn metric(&self, device: &DeviceId, metric: &str) -> Option<f64> {
+        Some(self.latest.read().of(device)?.get(metric)?.value)
+    }
+}

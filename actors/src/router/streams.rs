@@ -1,0 +1,182 @@
+//! The gateway's part of streams: a message is decoded on its publisher's task, offered to the sinks, and its reports are queued
+//! for the owners of their devices ([`super::forwarding`]).
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use futures_util::future::join_all;
+use metrics::counter;
+use umbel_core::{
+    cluster::Release,
+    ids::{DeviceId, NodeId},
+    message::{Message, Qos},
+    stream::{Author, Decoded, Latest, Offer, SinkPort, Spooled, Status, basic_ingest},
+};
+
+use super::{FleetRouter, Inner, odd};
+use crate::{
+    bookkeeping::streams::RunningStream,
+    metrics::STREAM_UNKNOWN_RULE,
+    model::Refused,
+    remote::{
+        Answer, Verb,
+        reports::{Ask, Told},
+    },
+};
+
+/// What streams and sinks did with a message.
+#[derive(Default)]
+pub struct Tapped {
+    /// Whether its publisher is not to hear that nobody wanted it.
+    pub is_taken: bool,
+    /// Whether it came by basic ingest for a stream, and is for no subscriber.
+    pub is_consumed: bool,
+    /// What its acknowledgement waits for.
+    pub spooled: Vec<Spooled>,
+}
+
+/// How streams are doing in the whole cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StreamStatuses {
+    /// By name, summed over the nodes that answered.
+    pub streams: BTreeMap<String, Status>,
+    /// The nodes that did not.
+    pub missing: Vec<NodeId>,
+}
+
+impl FleetRouter {
+    /// Says where the sinks of this node are. Only the first call counts.
+    pub fn deliver_to(&self, sinks: Arc<dyn SinkPort>) {
+        if self.0.sinks.set(sinks).is_err() {
+            tracing::warn!("there are sinks already");
+        }
+    }
+
+    /// Shows streams and sinks a message that enters the cluster here. One that nobody wants costs a comparison for each topic
+    /// of a stream.
+    pub fn tap(&self, message: &Message, author: Author<'_>) -> Tapped {
+        let inner = &self.0;
+        let mut tapped = Tapped::default();
+        let streams = inner.fleet.common.streams.all();
+        for running in streams.iter().filter(|one| !one.stream.is_disabled) {
+            if let Some(decoded) = running.stream.take(message, author) {
+                tapped.is_taken = true;
+                tapped
+                    .spooled
+                    .extend(inner.pass_on(running, message, decoded));
+            }
+        }
+        if let Some((rule, _)) = basic_ingest(&message.topic) {
+            if !tapped.is_taken {
+                counter!(STREAM_UNKNOWN_RULE).increment(1);
+            }
+            // As on AWS, where no client learns which rules there are.
+            tapped.is_taken = true;
+            tapped.is_consumed = streams.iter().any(|one| one.stream.is_rule(rule));
+        }
+        let sinks = inner.sinks.get();
+        tapped
+            .spooled
+            .extend(sinks.and_then(|sinks| sinks.tap(message)));
+        tapped
+    }
+
+    /// The latest values of a device by metric, as far as its owner has heard.
+    pub async fn latest(&self, device: &DeviceId) -> Result<BTreeMap<String, Latest>, Refused> {
+        let inner = &self.0;
+        match inner.fleet.latest(device) {
+            Err(Refused::NotOwner) if inner.do_all_know_streams() => {},
+            Err(Refused::NotOwner) => return Ok(BTreeMap::new()),
+            read => return read,
+        }
+        let verb = Verb::Reports(Box::new(Ask::Latest(device.clone())));
+        let answer = inner
+            .route(inner.fleet.shard_of_key(device.as_str()), verb)
+            .await?;
+        if let Answer::Reports(told) = &answer
+            && let Told::Latest(latest) = told.as_ref()
+        {
+            return Ok(latest.clone());
+        }
+        Err(odd(device, &answer))
+    }
+
+    /// Asks every node how the streams are doing.
+    pub async fn stream_statuses(&self) -> StreamStatuses {
+        let inner = &self.0;
+        let peers = inner.nodes.peers();
+        let asked = join_all(peers.iter().map(|peer| inner.statuses_of(peer.node))).await;
+        let mut all = StreamStatuses {
+            streams: inner.fleet.common.streams.statuses(),
+            missing: Vec::new(),
+        };
+        for (peer, theirs) in peers.iter().zip(asked) {
+            let Some(mut theirs) = theirs else {
+                all.missing.push(peer.node);
+                continue;
+            };
+            for (name, status) in &mut all.streams {
+                *status += theirs.remove(name).unwrap_or_default();
+            }
+        }
+        all
+    }
+}
+
+impl Inner {
+    pub(super) fn do_all_know_streams(&self) -> bool {
+        self.nodes.oldest_release() >= Release::V0_2
+    }
+
+    /// Shows streams what a device said with a heartbeat, as a message of its own topic.
+    pub(super) fn tap_heartbeat(&self, device: &DeviceId, said: Option<String>) -> Vec<Spooled> {
+        let common = &self.fleet.common;
+        let topic = format!("umbel/devices/{device}/heartbeat");
+        let payload = said.map_or_else(|| "{}".into(), Into::into);
+        let message =
+            Message::from_cluster(topic, payload, Qos::AtLeastOnce, common.clock.shared());
+        let streams = common.streams.all();
+        let wanting = streams
+            .iter()
+            .filter(|one| one.stream.takes_heartbeats() && !one.stream.is_disabled);
+        wanting
+            .filter_map(|one| {
+                self.pass_on(one, &message, one.stream.take_heartbeat(device, &message))
+            })
+            .collect()
+    }
+
+    fn pass_on(
+        &self,
+        running: &RunningStream,
+        message: &Message,
+        decoded: Decoded,
+    ) -> Option<Spooled> {
+        running.meter.took(message, &decoded);
+        let offer = Offer {
+            stream: &running.stream.name,
+            sinks: &running.stream.sinks,
+            message,
+            device: decoded.device.as_ref(),
+            reports: &decoded.reports,
+        };
+        let spooled = self.sinks.get().and_then(|sinks| sinks.offer(offer));
+        for report in decoded.reports {
+            self.enqueue(report, running.stream.keeps_history);
+        }
+        spooled
+    }
+
+    async fn statuses_of(&self, node: NodeId) -> Option<BTreeMap<String, Status>> {
+        if !self.do_all_know_streams() {
+            return None;
+        }
+        let verb = Verb::Reports(Box::new(Ask::Statuses));
+        let answer = self.peers.ask(node, &verb, self.timing.deadline).await;
+        if let Ok(Answer::Reports(told)) = answer
+            && let Told::Statuses(statuses) = *told
+        {
+            return Some(statuses);
+        }
+        None
+    }
+}

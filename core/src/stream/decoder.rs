@@ -1,0 +1,191 @@
+//! From a payload to samples. Topics, clients and rights are not known here.
+
+use std::borrow::Cow;
+
+use super::{
+    BaseName, Capture, DecodeError, Encoding, Event, EventKind, FrameField, Readings, Scale,
+    Selection, error::Flaw, frame, json, scale::spelled, senml, time,
+};
+use crate::{json::shown, time::Timestamp};
+
+/// Most reports of one message: a day's values of one a minute.
+pub const REPORTS_MAX: usize = 1500;
+
+/// Reads payloads of one format.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Decoder(pub(crate) Format);
+
+/// What payloads are.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Format {
+    /// Anything. Only sinks get it.
+    Raw,
+    /// One number, with the name that it has unless the topic says one.
+    Number(String, Scale),
+    /// Packed numbers, as they are or as text.
+    Frame(Option<Encoding>, Vec<FrameField>),
+    /// JSON, in which one member may be a frame.
+    Json {
+        selection: Selection,
+        frame: Option<(Encoding, Vec<FrameField>)>,
+        event: Option<EventKind>,
+    },
+    SenmlJson(BaseName),
+    SenmlCbor(BaseName),
+}
+
+/// What a payload says of one time. It may be empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sample<'a> {
+    /// The device, if the payload names one.
+    pub device: Option<Cow<'a, str>>,
+    /// When it was measured, if the payload says so.
+    pub at: Option<Timestamp>,
+    /// The numbers.
+    pub readings: Readings,
+    /// What happened.
+    pub event: Option<Box<Event>>,
+}
+
+/// Takes the samples of a payload.
+pub(super) type Take<'f> = &'f mut dyn FnMut(Sample<'_>);
+
+impl Decoder {
+    /// Tells the samples of a payload that came `now`, and the first thing that was wrong with it. `metric` is the name for a
+    /// plain number.
+    pub fn decode(
+        &self,
+        payload: &[u8],
+        metric: Option<&str>,
+        now: Timestamp,
+        take: &mut dyn FnMut(Sample<'_>),
+    ) -> Option<DecodeError> {
+        let mut flaw = Flaw::default();
+        let read = self.read(payload, metric, now, take, &mut flaw);
+        read.err().or(flaw.0)
+    }
+
+    fn read(
+        &self,
+        payload: &[u8],
+        metric: Option<&str>,
+        now: Timestamp,
+        take: Take<'_>,
+        flaw: &mut Flaw,
+    ) -> Result<(), DecodeError> {
+        let mut sample = Sample::default();
+        match &self.0 {
+            Format::Raw => return Ok(()),
+            Format::Number(name, scale) => {
+                let name = metric.unwrap_or(name);
+                let value = scale.apply(number(&text(payload)?)?);
+                flaw.check(name, sample.readings.push(name, value));
+            },
+            Format::Frame(None, fields) => frame::read(fields, payload, &mut sample.readings, flaw),
+            Format::Frame(Some(encoding), fields) => {
+                let bytes = encoding.bytes(trimmed(&text(payload)?))?;
+                frame::read(fields, &bytes, &mut sample.readings, flaw);
+            },
+            Format::Json {
+                selection,
+                frame,
+                event,
+            } => {
+                let document = Document {
+                    selection,
+                    frame: frame.as_ref(),
+                    event: event.as_ref(),
+                    now,
+                };
+                return document.read(trimmed(&text(payload)?), take, flaw);
+            },
+            Format::SenmlJson(base) => {
+                return senml::of_json(trimmed(&text(payload)?), *base, now, take, flaw);
+            },
+            Format::SenmlCbor(base) => return senml::of_cbor(payload, *base, now, take, flaw),
+        }
+        take(sample);
+        Ok(())
+    }
+}
+
+/// How a JSON payload is read.
+struct Document<'a> {
+    selection: &'a Selection,
+    frame: Option<&'a (Encoding, Vec<FrameField>)>,
+    event: Option<&'a EventKind>,
+    now: Timestamp,
+}
+
+impl Document<'_> {
+    fn read(&self, text: &str, take: Take<'_>, flaw: &mut Flaw) -> Result<(), DecodeError> {
+        let is_batch = text.strip_prefix('[').map(str::trim_start);
+        let is_batch = is_batch.is_some_and(|items| items.starts_with('{'));
+        if !is_batch || self.selection.indexes_root() {
+            // The walk checks an object or an array as it goes.
+            if !text.starts_with(['{', '[']) {
+                json::check(text)?;
+            }
+            take(self.sample(text, flaw)?);
+            return Ok(());
+        }
+        let mut count = 0;
+        json::each(text, &mut |_, item| {
+            count += 1;
+            if count > REPORTS_MAX {
+                return Err(DecodeError::TooManyReports);
+            }
+            match self.sample(item, flaw) {
+                Ok(sample) => take(sample),
+                Err(error) => flaw.note(|| error),
+            }
+            Ok(())
+        })
+    }
+
+    fn sample<'a>(&self, text: &'a str, flaw: &mut Flaw) -> Result<Sample<'a>, DecodeError> {
+        let mut found = self.selection.find(text, flaw)?;
+        if let Some(((encoding, fields), text)) = self.frame.zip(found.text(Capture::Frame)) {
+            frame::read(fields, &encoding.bytes(&text)?, &mut found.readings, flaw);
+        }
+        let at = found.text(Capture::Time).and_then(|said| {
+            let at = time::of_text(&said, self.now);
+            if at.is_none() {
+                flaw.note(|| DecodeError::Time(shown(&said)));
+            }
+            at
+        });
+        Ok(Sample {
+            device: found.text(Capture::Device),
+            at,
+            event: self.event.and_then(|kind| found.event(kind, flaw)),
+            readings: found.readings,
+        })
+    }
+}
+
+/// UTF-8, or UTF-16 from a file that Windows saved.
+fn text(payload: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
+    match str::from_utf8(payload) {
+        Ok(text) => Ok(Cow::Borrowed(text)),
+        Err(cause) => {
+            crate::text::decode(payload).map_err(|_neither| DecodeError::malformed("text", cause))
+        },
+    }
+}
+
+/// Without a byte-order mark, and without the zero that firmware in C sends along.
+fn trimmed(text: &str) -> &str {
+    text.trim_matches([' ', '\t', '\r', '\n', '\0', '\u{feff}'])
+}
+
+fn number(text: &str) -> Result<f64, DecodeError> {
+    let text = json::text(trimmed(text));
+    spelled(&text).ok_or_else(|| {
+        let cause = format!(
+            "`{}` is not like `21.5`, `-3e2`, `true` or `off`",
+            shown(&text)
+        );
+        DecodeError::malformed("a number", cause)
+    })
+}

@@ -1,0 +1,99 @@
+//! Topic filters in which a level may have a meaning: `plant/{device}/{metric}`.
+
+use crate::{
+    json::shown,
+    topic::{Filter, Limits, matches},
+};
+
+const DEVICE: &str = "{device}";
+const METRIC: &str = "{metric}";
+
+/// A topic filter of a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Pattern {
+    /// With `+` in place of the levels that have a meaning.
+    filter: String,
+    /// What all its topics begin with: most others are turned away by one comparison.
+    prefix: String,
+    device: Option<usize>,
+    metric: Option<usize>,
+}
+
+/// What the levels of a topic say.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Levels<'a> {
+    pub(super) device: Option<&'a str>,
+    pub(super) metric: Option<&'a str>,
+}
+
+impl Pattern {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let (mut device, mut metric) = (None, None);
+        let mut levels = Vec::new();
+        for (at, level) in text.split('/').enumerate() {
+            let place = match level {
+                DEVICE => &mut device,
+                METRIC => &mut metric,
+                _ if level.contains(['{', '}']) => {
+                    return Err(format!(
+                        "`{}` means nothing: a whole level may be `{DEVICE}` or `{METRIC}`",
+                        shown(level)
+                    ));
+                },
+                _ => {
+                    levels.push(level);
+                    continue;
+                },
+            };
+            if place.replace(at).is_some() {
+                return Err(format!("`{level}` stands twice"));
+            }
+            levels.push("+");
+        }
+        let filter = levels.join("/");
+        let parsed = Filter::parse(&filter, &Limits::default());
+        if parsed.map_err(|error| error.to_string())?.group().is_some() {
+            return Err("a stream gets every message: leave out `$share/GROUP/`".to_owned());
+        }
+        // `a/#` matches `a`.
+        let literal = filter.split(['+', '#']).next().unwrap_or_default();
+        Ok(Self {
+            prefix: literal.trim_end_matches('/').to_owned(),
+            filter,
+            device,
+            metric,
+        })
+    }
+
+    pub(crate) const fn names_device(&self) -> bool {
+        self.device.is_some()
+    }
+
+    pub(crate) const fn names_metric(&self) -> bool {
+        self.metric.is_some()
+    }
+
+    /// A topic that matches.
+    pub(super) fn example(&self, device: &str) -> String {
+        let levels = self
+            .filter
+            .split('/')
+            .enumerate()
+            .map(|(at, level)| match level {
+                _ if self.device == Some(at) => device,
+                _ if self.metric == Some(at) => "value",
+                "+" | "#" => "any",
+                level => level,
+            });
+        levels.collect::<Vec<_>>().join("/")
+    }
+
+    /// What a topic says, if it matches.
+    pub(super) fn levels<'a>(&self, topic: &'a str) -> Option<Levels<'a>> {
+        let level = |at: Option<usize>| topic.split('/').nth(at?);
+        (topic.starts_with(&self.prefix) && matches(&self.filter, topic)).then(|| Levels {
+            device: level(self.device),
+            metric: level(self.metric),
+        })
+    }
+}

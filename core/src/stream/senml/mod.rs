@@ -1,0 +1,210 @@
+//! Sensor Measurement Lists (RFC 8428): records are resolved against their base fields, and those of one time make one sample.
+
+mod cbor;
+
+use std::{borrow::Cow, collections::BTreeMap};
+
+use super::{
+    DecodeError, METRIC_BYTES_MAX, REPORTS_MAX, Readings, Sample, decoder::Take, error::Flaw, json,
+    time,
+};
+use crate::{json::shown, time::Timestamp};
+
+/// The version that the RFC describes; a pack of a later one must not be used (4.4).
+const VERSION: f64 = 10.0;
+/// Times below 2²⁸ count from now (4.5.3).
+const RELATIVE_BELOW: f64 = 268_435_456.0;
+
+/// What the base name is good for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BaseName {
+    /// It begins the names of metrics, as the RFC has it.
+    Keep,
+    /// Nothing: it is another for each device, and their metrics should have the same names.
+    Drop,
+    /// It names the device.
+    Device,
+}
+
+/// The value of a field.
+enum Value<'a> {
+    Number(f64),
+    Text(Cow<'a, str>),
+    Bool(bool),
+    Other,
+}
+
+/// The fields that hold until a later record says them anew (4.1).
+#[derive(Default)]
+struct Base<'a> {
+    name: Cow<'a, str>,
+    time: f64,
+    value: f64,
+    sum: f64,
+}
+
+#[derive(Default)]
+struct Record<'a> {
+    name: Cow<'a, str>,
+    time: f64,
+    value: Option<f64>,
+    switch: Option<bool>,
+    sum: Option<f64>,
+}
+
+/// A pack that is being read.
+struct Pack<'a, 'f> {
+    base_name: BaseName,
+    now: Timestamp,
+    base: Base<'a>,
+    record: Record<'a>,
+    /// By device and time.
+    samples: BTreeMap<(Option<String>, Timestamp), Readings>,
+    flaw: &'f mut Flaw,
+}
+
+pub(super) fn of_json(
+    text: &str,
+    base_name: BaseName,
+    now: Timestamp,
+    take: Take<'_>,
+    flaw: &mut Flaw,
+) -> Result<(), DecodeError> {
+    if !text.starts_with('[') {
+        return Err(wrong("a pack is an array of records"));
+    }
+    let mut pack = Pack::new(base_name, now, flaw);
+    json::each(text, &mut |_, record| {
+        if !record.starts_with('{') {
+            return Err(wrong("a record is an object"));
+        }
+        json::each(record, &mut |label, value| {
+            let value = match value {
+                "true" | "false" => Value::Bool(value == "true"),
+                _ if value.starts_with('"') => Value::Text(json::text(value)),
+                _ => value.parse().map_or(Value::Other, Value::Number),
+            };
+            pack.field(label, value)
+        })?;
+        pack.end_record();
+        Ok(())
+    })?;
+    pack.tell(take);
+    Ok(())
+}
+
+pub(super) fn of_cbor(
+    bytes: &[u8],
+    base_name: BaseName,
+    now: Timestamp,
+    take: Take<'_>,
+    flaw: &mut Flaw,
+) -> Result<(), DecodeError> {
+    let mut pack = Pack::new(base_name, now, flaw);
+    cbor::read(bytes, &mut pack)?;
+    pack.tell(take);
+    Ok(())
+}
+
+fn wrong(cause: impl std::fmt::Display) -> DecodeError {
+    DecodeError::malformed("SenML", cause)
+}
+
+impl<'a, 'f> Pack<'a, 'f> {
+    fn new(base_name: BaseName, now: Timestamp, flaw: &'f mut Flaw) -> Self {
+        Self {
+            base_name,
+            now,
+            base: Base::default(),
+            record: Record::default(),
+            samples: BTreeMap::new(),
+            flaw,
+        }
+    }
+
+    fn field(&mut self, label: &str, value: Value<'a>) -> Result<(), DecodeError> {
+        match (label, value) {
+            ("bn", Value::Text(name)) => self.base.name = name,
+            ("bt", Value::Number(time)) => self.base.time = time,
+            ("bv", Value::Number(value)) => self.base.value = value,
+            ("bs", Value::Number(sum)) => self.base.sum = sum,
+            ("n", Value::Text(name)) => self.record.name = name,
+            ("t", Value::Number(time)) => self.record.time = time,
+            ("v", Value::Number(value)) => self.record.value = Some(value),
+            ("vb", Value::Bool(switch)) => self.record.switch = Some(switch),
+            ("s", Value::Number(sum)) => self.record.sum = Some(sum),
+            ("bver", Value::Number(version)) if version <= VERSION => {},
+            ("bver", _) => return Err(wrong("only versions up to 10 are known")),
+            ("bn" | "bt" | "bv" | "bs" | "n" | "t" | "v" | "vb" | "s", _) => {
+                return Err(wrong(format!("`{label}` has a value of another type")));
+            },
+            // 4.4
+            _ if label.ends_with('_') => {
+                let label = shown(label);
+                return Err(wrong(format!("`{label}` has to be understood, and is not")));
+            },
+            _ => {},
+        }
+        Ok(())
+    }
+
+    fn end_record(&mut self) {
+        let record = std::mem::take(&mut self.record);
+        let value = record.value.map(|value| self.base.value + value);
+        let value = value.or_else(|| record.switch.map(f64::from));
+        let sum = record.sum.map(|sum| self.base.sum + sum);
+        if value.is_none() && sum.is_none() {
+            return;
+        }
+        // A long one would be copied for each record, and can name neither a metric nor a device.
+        let base = &self.base.name;
+        let base = base.get(..base.ceil_char_boundary(2 * METRIC_BYTES_MAX));
+        let base = base.unwrap_or_default();
+        let name = match (self.base_name, record.name.as_ref()) {
+            (BaseName::Keep, name) => format!("{base}{name}"),
+            (BaseName::Drop | BaseName::Device, "") => "value".to_owned(),
+            (BaseName::Drop | BaseName::Device, name) => name.to_owned(),
+        };
+        let device = base.trim_end_matches([':', '/']);
+        let is_named = self.base_name == BaseName::Device && !device.is_empty();
+        let key = (is_named.then(|| device.to_owned()), self.time(record.time));
+        if self.samples.len() >= REPORTS_MAX && !self.samples.contains_key(&key) {
+            self.flaw.note(|| DecodeError::TooManyReports);
+            return;
+        }
+        let readings = self.samples.entry(key).or_default();
+        if let Some(value) = value {
+            self.flaw.check(&name, readings.push(&name, value));
+        }
+        if let Some(sum) = sum {
+            let name = format!("{name}.sum");
+            self.flaw.check(&name, readings.push(&name, sum));
+        }
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "times are far below 2^53")]
+    fn time(&mut self, of_record: f64) -> Timestamp {
+        let seconds = self.base.time + of_record;
+        let from = if seconds < RELATIVE_BELOW {
+            self.now.millis() as f64
+        } else {
+            0.0
+        };
+        time::of_millis(from + seconds * 1e3, self.now).unwrap_or_else(|| {
+            self.flaw
+                .note(|| DecodeError::Time(shown(&seconds.to_string())));
+            self.now
+        })
+    }
+
+    fn tell(self, take: Take<'_>) {
+        for ((device, at), readings) in self.samples {
+            take(Sample {
+                device: device.map(Cow::Owned),
+                at: Some(at),
+                readings,
+                event: None,
+            });
+        }
+    }
+}

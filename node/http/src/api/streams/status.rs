@@ -1,0 +1,146 @@
+//! `GET /api/v1/stream-status`: how each stream is doing, summed over all nodes. The built-in ones are no resources, so this is
+//! no part of the catalog's routes.
+
+use std::fmt::Write as _;
+
+use axum::{Extension, Json, extract::State};
+use serde::Serialize;
+use umbel_core::{
+    access::{Area, Reach, Verb},
+    stream::{Failure, HEARTBEATS, TELEMETRY},
+};
+use utoipa::ToSchema;
+
+use crate::{
+    api::{Context, docs::Always},
+    guard::Asker,
+    time::Moment,
+};
+
+/// All streams.
+#[derive(Serialize, ToSchema)]
+pub(super) struct StreamStatuses {
+    /// In the order of their names.
+    items: Vec<StreamStatus>,
+    /// Nodes that did not answer: what they counted is missing.
+    missing_nodes: Vec<u64>,
+}
+
+/// What a stream did. Each node counts from its start.
+#[derive(Serialize, ToSchema)]
+pub(super) struct StreamStatus {
+    /// Its name.
+    name: String,
+    /// Whether it is there also without a resource.
+    built_in: bool,
+    /// Whether it takes no message at all.
+    disabled: bool,
+    /// Messages that it took.
+    messages: u64,
+    /// Reports that came of them.
+    reports: u64,
+    /// Messages that did not decode, or not wholly.
+    failures: u64,
+    /// Reports that reached neither latest values nor history.
+    dropped: u64,
+    /// When it took a message last.
+    last_message_at: Option<Moment>,
+    /// What went wrong last. Null, too, for whoever may not read all devices, shadows and clients: it quotes a message.
+    last_failure: Option<StreamFailure>,
+}
+
+/// A sample of what went wrong.
+#[derive(Serialize, ToSchema)]
+pub(super) struct StreamFailure {
+    /// When.
+    at: Moment,
+    /// What.
+    reason: String,
+    /// The topic of the message.
+    topic: Option<String>,
+    /// Who published it.
+    client: Option<String>,
+    /// The first 256 bytes of its payload, if they are text.
+    payload: Option<String>,
+    /// The same in hex, if they are not.
+    payload_hex: Option<String>,
+}
+
+impl From<Failure> for StreamFailure {
+    fn from(failure: Failure) -> Self {
+        let bytes = failure.topic.as_ref().map(|_| failure.payload.as_slice());
+        let payload = bytes.and_then(text);
+        Self {
+            at: failure.at.into(),
+            payload_hex: bytes.filter(|_| payload.is_none()).map(hex),
+            payload: payload.map(str::to_owned),
+            client: failure.client.map(Into::into),
+            reason: failure.reason,
+            topic: failure.topic,
+        }
+    }
+}
+
+/// The sample may end within a character.
+fn text(bytes: &[u8]) -> Option<&str> {
+    let text = match str::from_utf8(bytes) {
+        Ok(text) => text,
+        Err(cut) if cut.error_len().is_none() && cut.valid_up_to() > 0 => {
+            bytes.utf8_chunks().next()?.valid()
+        },
+        Err(_) => return None,
+    };
+    let is_binary = text.contains(|c: char| c.is_control() && !c.is_whitespace());
+    (!is_binary).then_some(text)
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut hex, byte| {
+        write!(hex, "{byte:02x}").expect("a string takes all text");
+        hex
+    })
+}
+
+/// How each stream is doing, summed over all nodes, with a sample of what went wrong last.
+#[utoipa::path(
+    get,
+    path = "/api/v1/stream-status",
+    operation_id = "listStreamStatuses",
+    tag = "catalog",
+    responses((status = 200, description = "All streams", body = StreamStatuses), Always)
+)]
+pub(super) async fn list(
+    State(context): State<Context>,
+    Extension(asker): Extension<Asker>,
+) -> Json<StreamStatuses> {
+    let mut counted = context.backend.stream_statuses().await;
+    let mut streams = Vec::new();
+    context
+        .backend
+        .catalog()
+        .read(&mut |catalog| streams = catalog.streams());
+    let sees_messages = [Area::Devices, Area::Shadows, Area::Clients]
+        .into_iter()
+        .all(|area| asker.principal.rights.reach(area, Verb::Read) == Reach::Everything);
+    let items = streams.into_iter().map(|stream| {
+        let status = counted.streams.remove(&*stream.name).unwrap_or_default();
+        StreamStatus {
+            name: stream.name.as_ref().to_owned(),
+            built_in: [TELEMETRY, HEARTBEATS].contains(&&*stream.name),
+            disabled: stream.is_disabled,
+            messages: status.messages,
+            reports: status.reports,
+            failures: status.failures,
+            dropped: status.dropped,
+            last_message_at: status.last_message_at.map(Into::into),
+            last_failure: status
+                .last_failure
+                .filter(|_| sees_messages)
+                .map(Into::into),
+        }
+    });
+    Json(StreamStatuses {
+        items: items.collect(),
+        missing_nodes: counted.missing.iter().map(|node| node.0).collect(),
+    })
+}

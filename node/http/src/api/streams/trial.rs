@@ -1,0 +1,198 @@
+//! `POST /api/v1/streams/{name}/test`: what a stream makes of a message, or why nothing. Nothing is published or kept.
+
+use std::collections::BTreeMap;
+
+use axum::{Extension, Json, extract::State, http::HeaderMap};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use umbel_core::{
+    catalog::Name,
+    ids::ClientId,
+    message::{Message, Qos},
+    stream::{Author, DecodeError, Decoded, Report, Stream},
+    time::Timestamp,
+    topic::device_scope,
+};
+use utoipa::ToSchema;
+
+use crate::{
+    api::{Context, body, docs::OnChange, input::Segments},
+    audit::Change,
+    problem::Problem,
+    time::Moment,
+};
+
+/// Who publishes if nobody is named.
+const CLIENT: &str = "test-client";
+
+/// The path of a stream.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct StreamPath {
+    /// Its name.
+    #[param(value_type = String, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$", example = "telemetry")]
+    name: Name,
+}
+
+/// A message.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct StreamTrial {
+    /// Its topic; for a heartbeat `umbel/devices/{id}/heartbeat`. Without one, the client publishes to the first of the
+    /// stream's.
+    #[schema(example = "umbel/devices/lamp/telemetry")]
+    topic: Option<String>,
+    /// Its payload, if that is text.
+    #[schema(example = "{\"watts\": 7.5}")]
+    payload: Option<String>,
+    /// Its payload, in place of `payload`.
+    payload_base64: Option<String>,
+    /// Who publishes it; `test-client` if nothing is said. No policy is asked.
+    client: Option<String>,
+}
+
+/// What came of it. `device`, `metrics` and `event` are those of the last report, and mostly there is one.
+#[derive(Default, Serialize, ToSchema)]
+pub(super) struct StreamTried {
+    /// Whose values these are.
+    device: Option<String>,
+    /// The numbers, by name.
+    metrics: BTreeMap<String, f64>,
+    /// What happened.
+    event: Option<DecodedEvent>,
+    /// All that came of it.
+    reports: Vec<DecodedReport>,
+    /// The first thing that was wrong. There may be reports all the same.
+    error: Option<String>,
+}
+
+/// What one device measured at one time.
+#[derive(Serialize, ToSchema)]
+pub(super) struct DecodedReport {
+    /// Which.
+    device: String,
+    /// When.
+    at: Moment,
+    /// The numbers, by name.
+    metrics: BTreeMap<String, f64>,
+    /// What happened.
+    event: Option<DecodedEvent>,
+}
+
+/// Something that happened at a device.
+#[derive(Clone, Serialize, ToSchema)]
+pub(super) struct DecodedEvent {
+    /// What it is called.
+    kind: String,
+    /// What is kept of it.
+    #[schema(value_type = Value)]
+    data: Box<RawValue>,
+}
+
+impl From<Report> for DecodedReport {
+    fn from(report: Report) -> Self {
+        let readings = report.readings.iter();
+        Self {
+            device: report.device.to_string(),
+            at: report.at.into(),
+            metrics: readings
+                .map(|(name, value)| (name.to_owned(), value))
+                .collect(),
+            event: report.event.and_then(|event| {
+                let data = RawValue::from_string(event.data).ok()?;
+                let kind = event.kind;
+                Some(DecodedEvent { kind, data })
+            }),
+        }
+    }
+}
+
+impl From<Decoded> for StreamTried {
+    fn from(decoded: Decoded) -> Self {
+        let reports: Vec<DecodedReport> = decoded.reports.into_iter().map(Into::into).collect();
+        let last = reports.last();
+        let device = last.map(|last| last.device.clone());
+        Self {
+            device: device.or_else(|| decoded.device.map(Into::into)),
+            metrics: last.map(|last| last.metrics.clone()).unwrap_or_default(),
+            event: last.and_then(|last| last.event.clone()),
+            error: decoded.error.as_ref().map(DecodeError::to_string),
+            reports,
+        }
+    }
+}
+
+/// Says what a stream makes of a message, also if it is disabled. Nothing is published or kept.
+#[utoipa::path(
+    post,
+    path = "/api/v1/streams/{name}/test",
+    operation_id = "testStream",
+    tag = "catalog",
+    params(StreamPath),
+    request_body = StreamTrial,
+    responses((status = 200, description = "What came of it", body = StreamTried), OnChange)
+)]
+pub(super) async fn attempt(
+    State(context): State<Context>,
+    Segments(StreamPath { name }): Segments<StreamPath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<(Extension<Change>, Json<StreamTried>), Problem> {
+    let trial: StreamTrial = body::shape(&headers, &body)?;
+    let mut found = None;
+    context
+        .backend
+        .catalog()
+        .read(&mut |catalog| found = catalog.stream(&name));
+    let stream = found.ok_or_else(|| Problem::not_found("stream", name.as_str()))?;
+    let tried = trial.decode(&stream, context.backend.now());
+    let tried = tried.map_or_else(
+        |why| StreamTried {
+            error: Some(why),
+            ..StreamTried::default()
+        },
+        Into::into,
+    );
+    Ok((Extension(Change::Nothing), Json(tried)))
+}
+
+impl StreamTrial {
+    fn decode(self, stream: &Stream, now: Timestamp) -> Result<Decoded, String> {
+        let payload = match (self.payload, self.payload_base64) {
+            (Some(_), Some(_)) => {
+                return Err("`payload` and `payload_base64` exclude each other".to_owned());
+            },
+            (None, Some(encoded)) => {
+                let decoded = STANDARD.decode(encoded);
+                decoded.map_err(|error| format!("`payload_base64` is no base64: {error}"))?
+            },
+            (text, None) => text.unwrap_or_default().into_bytes(),
+        };
+        let client = ClientId::parse(self.client.as_deref().unwrap_or(CLIENT));
+        let client = client.map_err(|error| error.to_string())?;
+        let examples = stream.example_topics(client.as_str());
+        let topic = self.topic.or_else(|| examples.first().cloned());
+        let message = Message {
+            publisher: Some(client),
+            ..Message::from_cluster(
+                topic.unwrap_or_default(),
+                payload.into(),
+                Qos::AtMostOnce,
+                now,
+            )
+        };
+        let is_heartbeat = stream.takes_heartbeats() && message.topic.ends_with("/heartbeat");
+        let decoded = match device_scope(&message.topic).filter(|_| is_heartbeat) {
+            Some(device) => Some(stream.take_heartbeat(&device, &message)),
+            None => stream.take(&message, Author::Trusted),
+        };
+        decoded.ok_or_else(|| {
+            format!(
+                "the stream does not take this topic; it takes such as `{}`",
+                examples.join("`, `")
+            )
+        })
+    }
+}

@@ -1,0 +1,189 @@
+//! Streams: what one makes of a payload, and how all are doing.
+
+use std::io::{IsTerminal, Read, stdin};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use clap::Subcommand;
+use serde_json::{Value, json};
+
+use super::{
+    Printed,
+    client::Client,
+    cluster::post,
+    failure::Failure,
+    print,
+    show::{Style, cell, items, pretty, text},
+    table::{Cell, Color, columns, pairs},
+};
+
+/// In base64 it has to fit a request.
+const PAYLOAD_BYTES_MAX: usize = 128 << 10;
+
+/// What to do with streams.
+#[derive(Clone, Debug, Subcommand)]
+pub enum StreamCommand {
+    /// Say what a stream makes of the payload on standard input, as JSON. Nothing is published or kept. Exit code 3 if it
+    /// makes nothing of it.
+    Test {
+        /// The stream.
+        name: String,
+        /// The topic of the message; without it, the first of the stream's.
+        #[arg(long)]
+        topic: Option<String>,
+        /// Who publishes it.
+        #[arg(long, value_name = "ID")]
+        client: Option<String>,
+    },
+    /// What each stream took on all nodes together, and what went wrong last.
+    Status {
+        /// Only this one, with a sample of the message that failed.
+        name: Option<String>,
+    },
+}
+
+pub(super) async fn run(
+    client: &Client,
+    command: StreamCommand,
+    style: Style,
+) -> Result<Printed, Failure> {
+    match command {
+        StreamCommand::Test {
+            name,
+            topic,
+            client: publisher,
+        } => {
+            let trial = json!({"topic": topic, "client": publisher, "payload_base64": STANDARD.encode(payload()?)});
+            outcome(&post(client, &["api", "v1", "streams", &name, "test"], trial).await?)
+        },
+        StreamCommand::Status { name } => status(client, name, style).await,
+    }
+}
+
+fn payload() -> Result<Vec<u8>, Failure> {
+    if stdin().is_terminal() {
+        return Err(Failure::Usage(
+            "the payload is read from standard input: add `< FILE`".to_owned(),
+        ));
+    }
+    let mut payload = Vec::new();
+    let read = stdin()
+        .take(PAYLOAD_BYTES_MAX as u64 + 1)
+        .read_to_end(&mut payload);
+    read.map_err(|error| Failure::Usage(format!("standard input: {error}")))?;
+    if payload.len() > PAYLOAD_BYTES_MAX {
+        return Err(Failure::Usage(format!(
+            "a payload of up to {PAYLOAD_BYTES_MAX} bytes can be tried"
+        )));
+    }
+    Ok(payload)
+}
+
+fn outcome(tried: &Value) -> Result<Printed, Failure> {
+    let shown = pretty(tried);
+    match tried["error"].as_str() {
+        Some(why) if items(tried, "reports").next().is_none() => Err(Failure::Unsuccessful {
+            shown,
+            why: why.to_owned(),
+        }),
+        Some(_) | None => Ok(print(shown)),
+    }
+}
+
+async fn status(client: &Client, name: Option<String>, style: Style) -> Result<Printed, Failure> {
+    let all = client.get(&["api", "v1", "stream-status"], &[]).await?;
+    let out = match name {
+        None => style.value(&all, table),
+        Some(name) => {
+            let found = items(&all, "items").find(|one| one["name"] == name.as_str());
+            let missing = || {
+                Failure::of_answer(
+                    404,
+                    &json!({"title": "Not found", "detail": format!("there is no stream `{name}`")}),
+                )
+            };
+            style.value(found.ok_or_else(missing)?, one)
+        },
+    };
+    let missing = items(&all, "missing_nodes");
+    let note = missing.map(|node| {
+        format!(
+            "node {} did not answer: what it counted is missing\n",
+            text(node)
+        )
+    });
+    Ok(Printed {
+        out,
+        note: note.collect::<Vec<_>>().concat(),
+    })
+}
+
+const COUNTS: [&str; 4] = ["messages", "reports", "failures", "dropped"];
+
+fn table(all: &Value, style: Style) -> String {
+    let rows = items(all, "items").map(|stream| {
+        let mut row = vec![name(stream)];
+        row.extend(COUNTS.map(|member| cell(stream, member)));
+        row.push(cell(stream, "last_message_at"));
+        row.push(cell(&stream["last_failure"], "reason").colored(Color::Bad));
+        row
+    });
+    let head = [
+        "NAME",
+        "MESSAGES",
+        "REPORTS",
+        "FAILURES",
+        "DROPPED",
+        "LAST MESSAGE",
+        "LAST FAILURE",
+    ];
+    columns(&head, rows.collect(), style.is_colored)
+}
+
+fn one(stream: &Value, style: Style) -> String {
+    let mut rows = vec![("name", name(stream))];
+    rows.extend(COUNTS.map(|member| (member, cell(stream, member))));
+    rows.push(("last message", cell(stream, "last_message_at")));
+    let failure = &stream["last_failure"];
+    let said = [
+        ("last failure", "at"),
+        ("reason", "reason"),
+        ("topic", "topic"),
+        ("client", "client"),
+        ("payload", "payload"),
+        ("payload in hex", "payload_hex"),
+    ];
+    let said = said
+        .into_iter()
+        .filter(|(_, member)| failure[member].is_string());
+    rows.extend(said.map(|(label, member)| (label, cell(failure, member))));
+    pairs(rows, style.is_colored)
+}
+
+fn name(stream: &Value) -> Cell {
+    let note = if stream["disabled"] == true {
+        " (disabled)"
+    } else {
+        ""
+    };
+    Cell::new(&format!("{}{note}", text(&stream["name"])))
+}
+
+/// The table below a device; nothing if it has no metrics.
+pub(super) fn latest_values(metrics: &Value, style: Style) -> String {
+    let Some(metrics) = metrics.as_object() else {
+        return String::new();
+    };
+    let row = |(name, latest): (&String, &Value)| {
+        let value = latest["value"].as_f64().map(|value| value.to_string());
+        vec![
+            Cell::new(name),
+            Cell::new(&value.unwrap_or_default()),
+            cell(latest, "at"),
+        ]
+    };
+    let rows = metrics.iter().map(row).collect();
+    format!(
+        "\n{}",
+        columns(&["METRIC", "VALUE", "AT"], rows, style.is_colored)
+    )
+}
