@@ -43,6 +43,11 @@ impl Position {
         })
     }
 
+    /// Latitude and longitude in ten-millionths of a degree.
+    pub const fn parts(self) -> (i32, i32) {
+        (self.lat, self.lng)
+    }
+
     /// Whether the great-circle distance (haversine) is at most so long.
     fn is_within(self, km: f64, of: Self) -> bool {
         let (one, other) = (Degrees::from(self), Degrees::from(of));
@@ -112,15 +117,18 @@ impl Geofence {
 
     /// Reads `WEST,SOUTH,EAST,NORTH`, the order of RFC 7946.
     pub fn bounding_box(text: &str) -> Result<Self, String> {
+        Self::corners(text)
+            .map(|(south_west, north_east)| Self::BoundingBox(south_west, north_east))
+    }
+
+    /// The south-west and the north-east corner of such a box.
+    pub fn corners(text: &str) -> Result<(Position, Position), String> {
         let form = "`bbox` is WEST,SOUTH,EAST,NORTH, like 13.0,52.3,13.8,52.7";
         let [west, south, east, north] = numbers(text).ok_or(form)?;
         if south > north {
             return Err(format!("south lies above north: {form}"));
         }
-        Ok(Self::BoundingBox(
-            Position::new(south, west)?,
-            Position::new(north, east)?,
-        ))
+        Ok((Position::new(south, west)?, Position::new(north, east)?))
     }
 
     /// Whether a position lies in it.
@@ -136,20 +144,88 @@ impl Geofence {
     }
 }
 
+/// An area with straight edges in longitude and latitude, as in RFC 7946; `LNG,LAT,LNG,LAT,…` as text. One that crosses the
+/// antimeridian has to be cut in two there.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Polygon(Box<[Position]>);
+
+impl Polygon {
+    /// Each device is compared with each edge.
+    const CORNERS_MAX: usize = 64;
+
+    /// Whether a position lies in it or on its border, by the even-odd rule.
+    pub fn contains(&self, at: Position) -> bool {
+        let mut is_inside = false;
+        for (from, to) in self.0.iter().zip(self.0.iter().cycle().skip(1)) {
+            if at.lat < from.lat.min(to.lat) || at.lat > from.lat.max(to.lat) {
+                continue;
+            }
+            let way = |from: i32, to: i32| i128::from(to) - i128::from(from);
+            let side = way(from.lng, to.lng) * way(from.lat, at.lat)
+                - way(from.lat, to.lat) * way(from.lng, at.lng);
+            if side == 0 && (from.lng.min(to.lng)..=from.lng.max(to.lng)).contains(&at.lng) {
+                return true;
+            }
+            let is_crossed = (from.lat > at.lat) != (to.lat > at.lat);
+            is_inside ^= is_crossed && (side > 0) == (to.lat > from.lat);
+        }
+        is_inside
+    }
+}
+
+impl FromStr for Polygon {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let form = "`polygon` is LNG,LAT of each corner, like 13.0,52.3,13.8,52.3,13.4,52.7";
+        let numbers = all_numbers(text).ok_or(form)?;
+        let (corners, rest) = numbers.as_chunks();
+        if !rest.is_empty() {
+            return Err(format!("the last corner has no latitude: {form}"));
+        }
+        if !(3..=Self::CORNERS_MAX).contains(&corners.len()) {
+            return Err(format!("a polygon has 3 to {} corners", Self::CORNERS_MAX));
+        }
+        let corners = corners.iter().map(|[lng, lat]| Position::new(*lat, *lng));
+        corners.collect::<Result<_, _>>().map(Self)
+    }
+}
+
 fn numbers<const N: usize>(text: &str) -> Option<[f64; N]> {
+    all_numbers(text)?.try_into().ok()
+}
+
+fn all_numbers(text: &str) -> Option<Vec<f64>> {
     let number = |part: &str| {
         part.trim()
             .parse()
             .ok()
             .filter(|number: &f64| number.is_finite())
     };
-    let numbers: Vec<f64> = text.split(',').map(number).collect::<Option<_>>()?;
-    numbers.try_into().ok()
+    text.split(',').map(number).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_polygon_holds_its_inside_and_its_border_whichever_way_it_is_drawn() {
+        // A square with a notch from the north.
+        for corners in ["0,0,4,0,4,4,2,2,0,4", "0,4,2,2,4,4,4,0,0,0,0,4"] {
+            let polygon: Polygon = corners.parse().unwrap();
+            let holds = |at: &str| polygon.contains(at.parse().unwrap());
+            assert!(
+                ["1,1", "2,1", "2,3", "0,2", "3,3", "4,4"]
+                    .into_iter()
+                    .all(holds)
+            );
+            assert!(!["3,2", "2,-1", "4,2", "0,5", "4,-1"].into_iter().any(holds));
+        }
+        for wrong in ["", "0,0,1,1", "0,0,1,1,2", "0,0,1,1,2,91", "0;0;1;1;2;0"] {
+            assert!(wrong.parse::<Polygon>().is_err(), "{wrong}");
+        }
+    }
 
     #[test]
     fn circles_and_boxes_hold_across_the_antimeridian_and_the_pole() {

@@ -59,9 +59,12 @@ pub struct DevArgs {
     /// How many nodes, each a process of its own.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// How many simulated devices to play.
-    #[arg(long, default_value_t = 0)]
+    /// How many simulated devices to play; 240 with --demo.
+    #[arg(long, default_value_t = 0, default_value_if("demo", "true", "240"))]
     pub devices: usize,
+    /// Play a fleet for the console: with sites, positions and telemetry, and with devices and a site that fail.
+    #[arg(long)]
+    pub demo: bool,
     /// Let the system choose the ports.
     #[arg(long)]
     pub any_port: bool,

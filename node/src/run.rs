@@ -270,11 +270,12 @@ async fn dev_node(args: DevArgs) -> ExitCode {
                     error
                 }
             };
+            let fleet = dev::Fleet::of(&args);
             let greet = |at: &Endpoints| {
                 drop(say(dev::welcome(&files, at, args.devices)));
                 at.listeners
                     .get("mqtt")
-                    .map(|broker| dev::simulate::start(args.devices, &[*broker]))
+                    .map(|broker| fleet.start(at.http, vec![*broker], |line| drop(say(line))))
             };
             let ca = Some(files.ca.clone());
             concluded(

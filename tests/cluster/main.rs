@@ -18,6 +18,7 @@ mod configurations;
 mod crowds;
 mod days;
 mod dev;
+mod diagnostics;
 mod disks;
 mod first_connect;
 mod gateway;

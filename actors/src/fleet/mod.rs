@@ -8,6 +8,7 @@ mod edits;
 mod heartbeats;
 mod list_sync;
 mod lists;
+mod map;
 pub(crate) mod query;
 mod reports;
 mod resync;

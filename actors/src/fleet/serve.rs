@@ -76,6 +76,7 @@ async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
         Verb::Counts { shards } => lists::counts(fleet, &shards),
         Verb::AtSites { shards, sites } => tally::at_sites(fleet, &shards, &sites),
         Verb::Count(count) => tally::serve(fleet, *count).await,
+        Verb::Draw(draw) => super::map::serve(fleet, *draw).await,
         Verb::Quarantined { shards } => Answer::of(fleet.owned(&shards), |shards| {
             Answer::Quarantined(query::quarantined(&shards))
         }),
@@ -224,6 +225,7 @@ fn subject(fleet: &LocalFleet, verb: &Verb) -> Option<Arc<Shard>> {
         | Verb::Find(_)
         | Verb::AtSites { .. }
         | Verb::Count(_)
+        | Verb::Draw(_)
         | Verb::Counts { .. }
         | Verb::Quarantined { .. }
         | Verb::Touched { .. }

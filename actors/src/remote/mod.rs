@@ -8,6 +8,7 @@ pub mod certificates;
 pub mod executions;
 pub mod heartbeats;
 pub mod list_sync;
+pub mod map;
 pub mod reports;
 mod view;
 
@@ -16,7 +17,7 @@ use umbel_core::{
     audit,
     device::{Disconnect, Opened},
     ids::{ClientId, DeviceId, SessionEpoch, ShadowName, ShardId},
-    index::Tally,
+    index::{DeviceMap, Tally},
     shadow::{Reply, Request},
 };
 use umbel_storage::nodes::Owner;
@@ -182,6 +183,8 @@ pub enum Verb {
     Executions(Box<executions::Ask>),
     /// Something about reports and streams. Since 0.2.
     Reports(Box<reports::Ask>),
+    /// Where the devices of some shards are. Since 0.2.
+    Draw(Box<map::Draw>),
 }
 
 /// What a gateway says of a connection that is recorded as its own.
@@ -253,6 +256,8 @@ pub enum Answer {
     Executions(Box<executions::Told>),
     /// What became of reports, or is known of streams. Since 0.2.
     Reports(Box<reports::Told>),
+    /// Where devices are. Since 0.2.
+    Map(Box<DeviceMap>),
 }
 
 impl Verb {
@@ -285,6 +290,7 @@ impl Verb {
             | Self::Certificates(_)
             | Self::Executions(_)
             | Self::Count(_)
+            | Self::Draw(_)
             | Self::Configured { .. }
             | Self::Heartbeats(_) => {},
         }
@@ -320,6 +326,7 @@ impl Verb {
             | Self::Note { .. }
             | Self::Entries(_)
             | Self::Count(_)
+            | Self::Draw(_)
             | Self::Configured { .. }
             | Self::Heartbeats(_) => false,
         }
@@ -354,6 +361,7 @@ impl Verb {
             Self::Certificates(_) => "certificates",
             Self::Executions(_) => "executions",
             Self::Count(_) => "count",
+            Self::Draw(_) => "draw",
             Self::Configured { .. } => "configured",
             Self::Heartbeats(_) => "heartbeats",
             Self::Lists(_) => "lists",

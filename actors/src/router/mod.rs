@@ -16,6 +16,7 @@ mod heartbeats;
 mod held_connections;
 pub(crate) mod list_sync;
 mod lists;
+mod map;
 mod pulse;
 mod reconciliation;
 mod route;

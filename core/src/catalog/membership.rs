@@ -7,10 +7,12 @@ use super::{
     device_type::DeviceType,
     group::Group,
     kind::{Kind, Name},
+    site,
     spec::Fault,
 };
 use crate::{
     device::Attributes,
+    geo::Position,
     query::{Facts, Query, QueryError},
 };
 
@@ -23,16 +25,24 @@ impl Catalog {
         groups.filter(move |(_, group)| may_have_one(group) && Group::of(group).query.is_some())
     }
 
-    /// A query as devices can be asked: they know those groups that they were put into.
+    /// A query as devices can be asked: they know those groups that they were put into, and not where their site is.
     pub fn asked(&self, query: &Query) -> Result<Query, QueryError> {
-        query.with_groups(|| {
+        let query = query.with_groups(|| {
             let groups = self.groups_with_query();
             let queries = groups.filter_map(|(name, group)| {
                 let query = Group::of(group).query?;
                 Some((name.clone(), query))
             });
             queries.collect()
-        })
+        })?;
+        query.with_sites(|| self.site_positions())
+    }
+
+    /// The sites that say where they are.
+    pub fn site_positions(&self) -> Vec<(Name, Position)> {
+        let sites = self.list(Kind::Site, None);
+        let placed = sites.filter_map(|(name, site)| Some((name.clone(), site::position(site)?)));
+        placed.collect()
     }
 
     /// The devices that a right is for, from its text.
@@ -45,6 +55,7 @@ impl Catalog {
         let groups = self.groups_with_query();
         let matched = groups.filter(|(_, group)| {
             let query = Group::of(group).query;
+            let query = query.and_then(|query| query.with_sites(|| self.site_positions()).ok());
             query.is_some_and(|query| query.matches(device))
         });
         matched.map(|(name, _)| name.clone()).collect()

@@ -2,8 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::spec::{Fault, Spec};
+use super::{
+    copy::Resource,
+    spec::{Fault, Spec},
+};
 use crate::{
+    geo::Position,
     json::{Json, Number},
     spelling::nearest,
 };
@@ -16,7 +20,15 @@ const FLOORS_MAX: usize = 200;
 const SCHEMES: [&str; 4] = ["mqtt://", "mqtts://", "ws://", "wss://"];
 
 pub(super) fn check(spec: &Spec<'_>) -> Result<(), Fault> {
-    spec.only(&["description", "address", "time_zone", "zones", "broker"])?;
+    spec.only(&[
+        "description",
+        "address",
+        "time_zone",
+        "zones",
+        "broker",
+        "gps",
+    ])?;
+    gps(spec)?;
     spec.text("description")?;
     spec.text("address")?;
     if let Some(name) = spec.text("time_zone")? {
@@ -40,6 +52,24 @@ pub(super) fn check(spec: &Spec<'_>) -> Result<(), Fault> {
         }
     }
     Ok(())
+}
+
+/// Where a site is, if it says so.
+pub(super) fn position(site: &Resource) -> Option<Position> {
+    gps(&Spec::new(&site.members())).ok().flatten()
+}
+
+fn gps(spec: &Spec<'_>) -> Result<Option<Position>, Fault> {
+    let Some(gps) = spec.object("gps")? else {
+        return Ok(None);
+    };
+    gps.only(&["lat", "lng"])?;
+    let degrees = |name: &str| match gps.members().get(name) {
+        Some(Json::Number(degrees)) => Ok(degrees.as_f64()),
+        Some(_) | None => Err(gps.fault(name, "must be a number of degrees, like 52.52")),
+    };
+    let position = Position::new(degrees("lat")?, degrees("lng")?);
+    position.map(Some).map_err(|cause| spec.fault("gps", cause))
 }
 
 /// `-1`, `G` and `2.5` are floors somewhere.

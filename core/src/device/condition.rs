@@ -28,6 +28,11 @@ impl Condition {
         }
     }
 
+    /// Whether the device is there.
+    pub const fn presence(self) -> Presence {
+        self.presence
+    }
+
     /// Whether the device came and went too often. That passes by itself; it only begins with a change.
     pub const fn is_flapping(self) -> bool {
         self.is_flapping

@@ -1,6 +1,6 @@
 //! From a query to the devices that it wants.
 
-use super::{Index, Tally, bits::Bits};
+use super::{DeviceMap, Index, MapView, Tally, bits::Bits};
 use crate::{
     ids::DeviceId,
     query::{Facts, Field, Node, Query, Test, Value, lower},
@@ -245,6 +245,14 @@ impl Found<'_> {
         rest.filter(|number| sure.contains(**number) || open.contains(**number))
             .take(limit)
             .filter_map(|number| self.index.device(*number).cloned())
+            .collect()
+    }
+
+    /// Adds them to a map, but for those in doubt, which are given back.
+    pub fn draw(&self, view: &MapView, map: &mut DeviceMap) -> Vec<DeviceId> {
+        self.index.draw(&self.answer.sure, view, map);
+        let open = self.answer.open.iter();
+        open.filter_map(|number| self.index.device(number).cloned())
             .collect()
     }
 

@@ -102,6 +102,15 @@ impl Holders {
         }
     }
 
+    pub(super) fn for_each(&self, mut visit: impl FnMut(u32)) {
+        match self {
+            Self::Nobody => {},
+            Self::One(one) => visit(*one),
+            Self::Few(list) => list.0.iter().copied().for_each(visit),
+            Self::Many(bits) => bits.iter().for_each(visit),
+        }
+    }
+
     /// What it costs beside itself.
     pub(super) fn heap(&self) -> usize {
         match self {

@@ -11,12 +11,14 @@
 mod bits;
 mod find;
 mod holders;
+mod map;
 mod tally;
 #[cfg(test)]
 mod tests;
 mod values;
 
 pub use find::{Found, Metrics};
+pub use map::{Cluster, DeviceMap, MapView};
 pub use tally::Tally;
 
 use self::{

@@ -52,7 +52,7 @@ pub enum Field {
 }
 
 /// What people write, for "did you mean". A dot is followed by a name.
-const WORDS: [&str; 30] = [
+const WORDS: [&str; 31] = [
     "id",
     "state",
     "reason",
@@ -80,6 +80,7 @@ const WORDS: [&str; 30] = [
     "floor",
     "near",
     "bbox",
+    "polygon",
     "maintenance",
     "shadow.",
     "metrics.",
@@ -111,7 +112,7 @@ impl Field {
             "connectivity.timestamp" => Self::ConnectionChanged,
             "connectivity.disconnectReason" => Self::DisconnectReason,
             "maintenance" => Self::Maintenance,
-            "near" | "bbox" => Self::Position,
+            "near" | "bbox" | "polygon" => Self::Position,
             "firmware" | "firmware_version" => Self::Fact("firmware".into()),
             "capability" | "capabilities" => Self::Fact("capability".into()),
             "zone" | "floor" => Self::Fact(name.into()),

@@ -114,7 +114,7 @@ impl Parts {
     }
 }
 
-fn written(token: Token<'_>) -> String {
+pub(super) fn written(token: Token<'_>) -> String {
     match token {
         Token::Sign(text) | Token::Word(text) => text.to_owned(),
         Token::Phrase(text) => format!("\"{text}\""),

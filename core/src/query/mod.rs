@@ -13,6 +13,7 @@
 mod field;
 mod groups;
 mod parser;
+mod sites;
 #[cfg(test)]
 mod tests;
 mod token;

@@ -161,13 +161,15 @@ impl<'a> Reader<'a> {
         Ok(Node::Term((field, test).into()))
     }
 
-    /// `near:…` or `bbox:…`, from the name of the field on.
+    /// `near:…`, `bbox:…` or `polygon:…`, from the name of the field on.
     fn geofence(&mut self) -> Result<Test, QueryError> {
         let is_circle = self.peek() == Some(Token::Word("near"));
+        let is_polygon = self.peek() == Some(Token::Word("polygon"));
         self.at += 2;
         let test = match self.word()? {
             "*" => Ok(Test::There),
             text if is_circle => Geofence::circle(text).map(Test::Inside),
+            text if is_polygon => text.parse().map(Test::InPolygon),
             text => Geofence::bounding_box(text).map(Test::Inside),
         };
         self.counted()?;

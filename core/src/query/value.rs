@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     configuration::Version,
-    geo::{Geofence, Position},
+    geo::{Geofence, Polygon, Position},
 };
 
 /// A value of a record.
@@ -37,6 +37,8 @@ pub(crate) enum Test {
     Within(Bound<Word>, Bound<Word>),
     /// That it is a position in this area.
     Inside(Geofence),
+    /// Likewise.
+    InPolygon(Polygon),
 }
 
 /// A value that somebody wrote.
@@ -82,7 +84,7 @@ impl Test {
     /// What every text begins with that passes, in lower case.
     pub(crate) fn beginning(&self) -> String {
         match self {
-            Self::There | Self::Within(..) | Self::Inside(_) => String::new(),
+            Self::There | Self::Within(..) | Self::Inside(_) | Self::InPolygon(_) => String::new(),
             Self::Same(word) => word.text.as_ref().to_owned(),
             Self::Like(pieces) => {
                 let plain = pieces.iter().map_while(|piece| match piece {
@@ -98,7 +100,8 @@ impl Test {
         match (self, value) {
             (Self::There, _) => true,
             (Self::Inside(fence), Value::Position(at)) => fence.contains(at),
-            (Self::Inside(_), _) | (_, Value::Position(_)) => false,
+            (Self::InPolygon(polygon), Value::Position(at)) => polygon.contains(at),
+            (Self::Inside(_) | Self::InPolygon(_), _) | (_, Value::Position(_)) => false,
             (Self::Same(word), Value::Text(text)) => word.is(text),
             (Self::Same(word), Value::Number(_)) => word.order_of(value) == Some(Ordering::Equal),
             (Self::Like(pieces), Value::Text(text)) => is_like(pieces, text),

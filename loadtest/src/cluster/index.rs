@@ -30,7 +30,7 @@ const PAGE: usize = 100;
 /// `umbel-loadtest cluster index`
 #[derive(Args)]
 pub(crate) struct IndexArgs {
-    /// Devices in all, each with an id of 20 bytes and five attributes.
+    /// Devices in all, each with an id of 20 bytes and five attributes, and every other one with a position.
     #[arg(long, default_value = "1000000")]
     devices: std::num::NonZeroUsize,
     /// Shards.
@@ -78,7 +78,9 @@ pub(super) async fn run(args: IndexArgs) -> Result<()> {
     println!(
         "index: {index_bytes_each:.0} bytes a device, without its id; the nodes have {resident:?} MiB"
     );
-    let latencies = ask(&nodes, devices, args.requests).await?;
+    let mut latencies = ask(&nodes, devices, args.requests).await?;
+    let maps = draw(&nodes, devices, args.requests.div_ceil(10)).await?;
+    latencies.insert("map of the earth", maps);
     for (what, latency) in &latencies {
         println!("{what}: {latency}");
     }
@@ -107,13 +109,59 @@ fn path(n: usize) -> String {
     format!("devices/device-{n:013}")
 }
 
+fn position(n: usize) -> Value {
+    let fraction = |irrational: f64| (n as f64 * irrational).fract();
+    json!({"lat": fraction(std::f64::consts::SQRT_2) * 130.0 - 60.0, "lng": fraction(std::f64::consts::E) * 360.0 - 180.0})
+}
+
+/// Times the first picture of the map, the whole earth in its finest grid, and counts the devices in it.
+async fn draw(nodes: &Nodes, devices: usize, requests: usize) -> Result<Summary> {
+    /// Bytes before the clusters, before the counts of one, and before its id.
+    const HEADER: usize = 8;
+    const PLACE: usize = 24;
+    const CLUSTER: usize = 41;
+    let (mut api, latencies) = (Api::new(nodes.api(0)?), Latencies::new());
+    for _ in 0..requests {
+        let began = Instant::now();
+        let answer = api.send("GET", "map?level=7", "").await?;
+        latencies.record(began.elapsed());
+        let (mut rest, mut found) = (answer.get(HEADER..).unwrap_or_default(), 0);
+        while let Some(([.., id], after)) = rest.split_first_chunk::<CLUSTER>() {
+            let counts = rest
+                .get(PLACE..CLUSTER)
+                .unwrap_or_default()
+                .as_chunks()
+                .0
+                .iter();
+            found += counts
+                .map(|count| u32::from_le_bytes(*count) as usize)
+                .sum::<usize>();
+            rest = after.get(usize::from(*id)..).unwrap_or_default();
+        }
+        ensure!(
+            found == devices,
+            "the map has {found} devices, and not {devices}"
+        );
+    }
+    Ok(latencies.summary())
+}
+
 async fn register(nodes: &Nodes, devices: usize) -> Result<()> {
     let (mut tasks, began) = (JoinSet::new(), Instant::now());
+    let mut api = Api::new(nodes.api(0)?);
+    for n in 0..SITES {
+        let site = json!({"spec": {"gps": position(n)}});
+        api.send("PUT", &format!("sites/site-{n}"), &site.to_string())
+            .await?;
+    }
     for first in 0..AT_ONCE {
         let mut api = Api::new(nodes.api(first % NODES)?);
         tasks.spawn(async move {
             for n in (first..devices).step_by(AT_ONCE) {
+                // Every other device has a position, evenly over most of the earth; the others stand at their sites.
+                let gps = n.is_multiple_of(2).then(|| position(n));
                 let said = json!({
+                    "location": {"gps": gps},
                     "type": format!("type-{}", n % TYPES),
                     "site": format!("site-{}", n % SITES),
                     "region": format!("region-{}", n % SITES % 8),

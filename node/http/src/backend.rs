@@ -13,14 +13,19 @@ use umbel_core::{
     audit::{self, Entry, Stamp},
     configuration::{Plan, resources},
     device::Heartbeat,
-    ids::{ClientId, DeviceId, ShadowName},
+    ids::{ClientId, DeviceId, ShadowName, ShardId},
+    index::{DeviceMap, MapView},
     message::Message,
     shadow,
     stream::{Author, Latest},
     time::Timestamp,
 };
-use umbel_mqtt::broker::{
-    Broker, Kick, PublishRefused, RetainedPage, RetainedUnavailable, SubscriptionView,
+use umbel_mqtt::{
+    broker::{
+        Broker, Kick, PublishRefused, RetainedPage, RetainedUnavailable, SubscriptionView,
+        diagnostics::{Ask, Watch},
+    },
+    reason::ReasonCode,
 };
 
 use crate::{
@@ -33,6 +38,7 @@ use crate::{
     port::{Backend, BoxFuture, Check, ClientPage, EventStream, Feed},
 };
 
+mod diagnostics;
 mod edits;
 mod elsewhere;
 mod groups;
@@ -41,6 +47,7 @@ mod relay;
 use edits::change_device;
 use relay::Relay;
 
+pub use diagnostics::Diagnosis;
 pub use elsewhere::Elsewhere;
 pub use relay::Carried;
 
@@ -180,6 +187,26 @@ impl Backend for Api {
 
     fn tally(&self, filter: Filter, by: Option<String>) -> BoxFuture<'_, Result<Counted, Refused>> {
         self.tally_now(filter, by).boxed()
+    }
+
+    fn map(
+        &self,
+        filter: Filter,
+        view: MapView,
+    ) -> BoxFuture<'_, Result<(DeviceMap, Vec<ShardId>), Refused>> {
+        self.router.map(filter, view).boxed()
+    }
+
+    fn diagnose(&self, ask: Ask) -> BoxFuture<'_, Result<Diagnosis, Refused>> {
+        self.diagnose_now(ask).boxed()
+    }
+
+    fn watch<'a>(
+        &'a self,
+        filter: &'a str,
+        by: &'a str,
+    ) -> BoxFuture<'a, Result<Watch, ReasonCode>> {
+        self.broker.watch(filter, by).boxed()
     }
 
     fn devices_at(&self, sites: Vec<String>) -> BoxFuture<'_, Result<Vec<u64>, Refused>> {

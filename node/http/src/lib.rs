@@ -31,5 +31,5 @@ pub use axum::Router;
 
 pub use api::{openapi, router, waiting_router};
 pub use aws::{Caller, Control, Identify, aws_router};
-pub use backend::{Api, Carried, Elsewhere, Instruments, carried};
+pub use backend::{Api, Carried, Diagnosis, Elsewhere, Instruments, carried};
 pub use limits::Limits;

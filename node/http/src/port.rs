@@ -18,17 +18,23 @@ use umbel_core::{
     configuration::Plan,
     device::Heartbeat,
     ids::{ClientId, DeviceId, ShadowName, ShardId},
+    index::{DeviceMap, MapView},
     message::Message,
     shadow,
     stream::Latest,
     time::Timestamp,
 };
-use umbel_mqtt::broker::{
-    Kick, PublishRefused, RetainedPage, RetainedUnavailable, SubscriptionView,
+use umbel_mqtt::{
+    broker::{
+        Kick, PublishRefused, RetainedPage, RetainedUnavailable, SubscriptionView,
+        diagnostics::{Ask, Watch},
+    },
+    reason::ReasonCode,
 };
 
 use crate::{
     aws::Caller,
+    backend::Diagnosis,
     catalog::Definitions,
     certificates::Certificates,
     enrolment::Enrolment,
@@ -91,6 +97,26 @@ pub trait Backend: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Page, Refused>>;
     /// How many devices there are; with the name of a field, also how many have each of its values.
     fn tally(&self, filter: Filter, by: Option<String>) -> BoxFuture<'_, Result<Counted, Refused>>;
+    /// Where devices are, and the shards that nobody could read.
+    fn map(
+        &self,
+        _filter: Filter,
+        _view: MapView,
+    ) -> BoxFuture<'_, Result<(DeviceMap, Vec<ShardId>), Refused>> {
+        Box::pin(std::future::ready(Err(Refused::Unavailable)))
+    }
+    /// Asks every node about traces or slow consumers.
+    fn diagnose(&self, _ask: Ask) -> BoxFuture<'_, Result<Diagnosis, Refused>> {
+        Box::pin(std::future::ready(Err(Refused::Unavailable)))
+    }
+    /// Subscribes to a topic filter in somebody's name.
+    fn watch<'a>(
+        &'a self,
+        _filter: &'a str,
+        _by: &'a str,
+    ) -> BoxFuture<'a, Result<Watch, ReasonCode>> {
+        Box::pin(std::future::ready(Err(ReasonCode::ServerUnavailable)))
+    }
     /// How many devices are at each of these sites.
     fn devices_at(&self, sites: Vec<String>) -> BoxFuture<'_, Result<Vec<u64>, Refused>>;
     /// One device.

@@ -11,7 +11,10 @@ use umbel_core::{device::Kind, time::Tick};
 
 use crate::{
     authenticate::{AuthError, Authenticator, Credentials, Known, Standing},
-    broker::Broker,
+    broker::{
+        Broker,
+        diagnostics::{Seen, TraceEvent},
+    },
     close::{Close, CloseCause},
     driver::{Admission, SessionDriver, TurnedAway},
     outgoing::Outgoing,
@@ -37,6 +40,46 @@ impl BrokerAdmission {
             broker,
             authenticator,
         }
+    }
+
+    /// [`Self::admit`], with its beginning and its end in the trace of the client.
+    async fn admit_traced(
+        &self,
+        connect: Connect,
+        peer: Peer,
+    ) -> Result<(Session, ConnAck), TurnedAway> {
+        let (tracer, claimed) = (self.broker.tracer(), connect.client_id.clone());
+        let (address, listener) = (peer.address, peer.listener.clone());
+        tracer.note(&claimed, || {
+            let session = if connect.clean_start { "clean" } else { "persistent" };
+            let (level, keep_alive) = (connect.version.level(), connect.keep_alive);
+            let detail = format!("from {address} at listener {listener}, protocol level {level}, {session} session, keep-alive {keep_alive} s");
+            Seen::new(TraceEvent::Connect, "", detail)
+        });
+        let answer = self.admit(connect, peer).await;
+        match &answer {
+            // Its certificate may have given it another name.
+            Ok((session, ack)) => tracer.note(session.client().as_str(), || {
+                let session = if ack.session_present {
+                    "resumed"
+                } else {
+                    "new"
+                };
+                Seen::new(TraceEvent::Connected, "", format!("{session} session"))
+            }),
+            Err(TurnedAway { ack, .. }) => tracer.note(&claimed, || {
+                let words = ack
+                    .reason_string
+                    .as_ref()
+                    .map_or_else(String::new, |words| format!(": {words}"));
+                Seen::new(
+                    TraceEvent::Refused,
+                    "",
+                    format!("connect: {}{words}", ack.reason.label()),
+                )
+            }),
+        }
+        answer
     }
 
     async fn admit(
@@ -127,7 +170,7 @@ impl Admission for BrokerAdmission {
         connect: Box<Connect>,
         peer: Peer,
     ) -> BoxFuture<'static, Result<(Session, ConnAck), TurnedAway>> {
-        Box::pin(async move { self.admit(*connect, peer).await })
+        Box::pin(async move { self.admit_traced(*connect, peer).await })
     }
 
     fn judge_again(&self, peer: &Peer, session: &mut Session) -> bool {

@@ -214,6 +214,8 @@ pub enum Command {
         /// The site.
         site: String,
     },
+    /// What a device does on MQTT, as it happens: connects, subscriptions, messages, refusals.
+    Trace(super::trace::TraceArgs),
     /// Rollouts, commands and bulk edits.
     #[command(flatten)]
     Fleet(FleetCommand),

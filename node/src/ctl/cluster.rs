@@ -95,6 +95,7 @@ pub(super) async fn run(
         | Command::Get(_)
         | Command::Apply(_)
         | Command::Diff(_)
+        | Command::Trace(_)
         | Command::Kick { .. } => Err(Failure::Usage("not a command of the cluster".to_owned())),
     }
 }

@@ -31,6 +31,7 @@ mod show_cluster;
 mod streams;
 mod table;
 pub(crate) mod target;
+mod trace;
 
 pub(crate) use certificates::register;
 
@@ -171,6 +172,7 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
         Command::Audit(filter) => audit::run(client, filter, style).await,
         Command::Enrollments(args) => list_sync::run(client, args, style).await,
         Command::Stream { command } => streams::run(client, command, style).await,
+        Command::Trace(args) => Box::pin(trace::run(client, args, style)).await,
         Command::Zones { site } => counts::zones(client, &site, style).await,
         Command::Config(args) => config::run(client, args, style).await,
         Command::Fleet(command) => Box::pin(rollouts::run(client, command, style)).await,
@@ -186,18 +188,25 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
             id,
             clean_session,
             prevent_will,
-        } => {
-            let query = [
-                ("clean_session", clean_session.to_string()),
-                ("prevent_will", prevent_will.to_string()),
-            ];
-            let path = ["api", "v1", "clients", &id];
-            client
-                .send(Method::DELETE, &path, &query, None, None)
-                .await?;
-            Ok(noted(format!("kicked {id}\n")))
-        },
+        } => kick(client, &id, clean_session, prevent_will).await,
     }
+}
+
+async fn kick(
+    client: &Client,
+    id: &str,
+    clean_session: bool,
+    prevent_will: bool,
+) -> Result<Printed, Failure> {
+    let query = [
+        ("clean_session", clean_session.to_string()),
+        ("prevent_will", prevent_will.to_string()),
+    ];
+    let path = ["api", "v1", "clients", id];
+    client
+        .send(Method::DELETE, &path, &query, None, None)
+        .await?;
+    Ok(noted(format!("kicked {id}\n")))
 }
 
 async fn status(client: &Client, style: Style) -> Result<Printed, Failure> {

@@ -4,6 +4,7 @@
 //! will run.
 
 mod agent;
+mod demo;
 mod many;
 pub mod simulate;
 mod watch;
@@ -11,10 +12,12 @@ mod watch;
 use std::{
     fs,
     future::Future,
+    net::SocketAddr,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context as _, Result};
+use tokio::task::JoinSet;
 use umbel_actors::ports::Clock;
 use umbel_core::ids::DeviceId;
 use umbel_pki::{Authority, CERTIFICATE_FILE};
@@ -37,6 +40,39 @@ pub struct Files {
     /// The authority's folder.
     authority: PathBuf,
     sample: (PathBuf, PathBuf),
+}
+
+/// The devices that are played.
+#[derive(Clone, Copy, Debug)]
+pub struct Fleet {
+    devices: usize,
+    is_demo: bool,
+}
+
+impl Fleet {
+    /// As the arguments say.
+    pub const fn of(args: &DevArgs) -> Self {
+        Self {
+            devices: args.devices,
+            is_demo: args.demo,
+        }
+    }
+
+    /// Plays them until the set is dropped.
+    pub fn start(
+        self,
+        api: Option<SocketAddr>,
+        brokers: Vec<SocketAddr>,
+        mut tell: impl FnMut(&str),
+    ) -> JoinSet<()> {
+        let Some(api) = api.filter(|_| self.is_demo) else {
+            return simulate::start(self.devices, &brokers);
+        };
+        tell(&demo::welcome(self.devices));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(Box::pin(demo::play(self.devices, api, brokers)));
+        tasks
+    }
 }
 
 /// Makes certificates and a configuration in the data folder. What is there already is kept, except the
@@ -135,11 +171,11 @@ pub fn welcome(files: &Files, at: &Endpoints, devices: usize) -> String {
             .get(name)
             .map_or_else(|| "off".to_owned(), ToString::to_string)
     };
-    let port = |name: &str| at.listeners.get(name).map_or(0, std::net::SocketAddr::port);
+    let port = |name: &str| at.listeners.get(name).map_or(0, SocketAddr::port);
     let http = at
         .http
         .map_or_else(|| "off".to_owned(), |http| format!("http://{http}"));
-    let secure = |at: Option<std::net::SocketAddr>| {
+    let secure = |at: Option<SocketAddr>| {
         at.map_or_else(
             || "off".to_owned(),
             |at| format!("https://localhost:{}", at.port()),
@@ -192,7 +228,8 @@ pub async fn cluster(
     }
     tell(&many_welcome(&members, args.devices));
     let brokers: Vec<_> = members.iter().map(|member| member.at.mqtt).collect();
-    let devices = simulate::start(args.devices, &brokers);
+    let api = members.first().map(|member| member.at.http);
+    let devices = Fleet::of(args).start(api, brokers, &mut tell);
     tokio::select! {
         () = ended => {},
         () = watch::watch(&mut members, &mut tell) => {},

@@ -7,10 +7,10 @@ use rumqttc::{AsyncClient, Event, EventLoop, MqttOptions, Packet, Publish, QoS, 
 use serde_json::{Map, Value, json};
 use tokio::{task::JoinSet, time};
 
-use super::agent;
+use super::{agent, demo::Sensors};
 
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
-const REPORT_EVERY: Duration = Duration::from_secs(10);
+pub(super) const REPORT_EVERY: Duration = Duration::from_secs(10);
 const RECONNECT_AFTER: Duration = Duration::from_secs(2);
 /// Room for the longest job document.
 const PACKET_BYTES_MAX: usize = 128 << 10;
@@ -28,19 +28,21 @@ pub fn start(devices: usize, brokers: &[SocketAddr]) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     for n in 1..=devices {
         let delay = ARRIVAL.mul_f64(rand::rng().random());
-        let mut brokers = brokers.to_vec();
-        let mine = n % brokers.len().max(1);
-        brokers.rotate_left(mine);
+        let brokers = rotated(brokers, n);
         tasks.spawn(async move {
             time::sleep(delay).await;
-            let mut device = Device::new(name(n));
-            for broker in brokers.iter().cycle() {
-                play(&mut device, *broker).await;
-                time::sleep(RECONNECT_AFTER).await;
-            }
+            Device::new(name(n)).run(&brokers).await;
         });
     }
     tasks
+}
+
+/// The brokers in the order in which the `n`th device tries them.
+pub(super) fn rotated(brokers: &[SocketAddr], n: usize) -> Vec<SocketAddr> {
+    let mut brokers = brokers.to_vec();
+    let mine = n % brokers.len().max(1);
+    brokers.rotate_left(mine);
+    brokers
 }
 
 /// Plays one device until it loses this broker.
@@ -52,12 +54,28 @@ async fn play(device: &mut Device, broker: SocketAddr) {
     let publish = |topic: String, body: Value| {
         drop(client.try_publish(topic, QoS::AtLeastOnce, false, body.to_string()));
     };
-    let mut reports = time::interval(REPORT_EVERY);
+    let every = device
+        .sensors
+        .as_ref()
+        .map_or(REPORT_EVERY, |sensors| sensors.interval);
+    // Devices that came together do not report together.
+    let first = time::Instant::now() + every.mul_f64(rand::random());
+    let mut reports = time::interval_at(first, every);
+    reports.set_missed_tick_behavior(time::MissedTickBehavior::Skip);
+    let measure = |device: &Device, is_first| {
+        let sensors = device.sensors.iter();
+        for (topic, body) in sensors.flat_map(|sensors| sensors.messages(&device.id, is_first)) {
+            publish(topic, body);
+        }
+    };
     // A connection that is being made would be given up for a report.
     let mut is_connected = false;
     loop {
         let told = tokio::select! {
-            _ = reports.tick(), if is_connected => Some(device.report()),
+            _ = reports.tick(), if is_connected => {
+                measure(device, false);
+                device.sensors.is_none().then(|| device.report())
+            },
             event = next(&mut events) => match event {
                 Heard::Connected => {
                     is_connected = true;
@@ -65,6 +83,7 @@ async fn play(device: &mut Device, broker: SocketAddr) {
                     let filters = filters.map(|filter| SubscribeFilter::new(filter, QoS::AtLeastOnce));
                     // A full queue means the event loop is behind; the next connection tries again.
                     drop(client.try_subscribe_many(filters));
+                    measure(device, true);
                     Some(device.report())
                 },
                 Heard::Subscribed => {
@@ -109,10 +128,12 @@ async fn next(events: &mut EventLoop) -> Heard {
 }
 
 /// What a simulated device knows about itself.
-struct Device {
+pub(super) struct Device {
     id: String,
     temperature: f64,
     settings: Map<String, Value>,
+    /// With these it sends telemetry, and leaves its shadow alone until something is desired.
+    sensors: Option<Sensors>,
 }
 
 impl Device {
@@ -121,6 +142,22 @@ impl Device {
             id,
             temperature: rand::rng().random_range(15.0..25.0),
             settings: Map::new(),
+            sensors: None,
+        }
+    }
+
+    pub(super) fn with_sensors(id: String, sensors: Sensors) -> Self {
+        Self {
+            sensors: Some(sensors),
+            ..Self::new(id)
+        }
+    }
+
+    /// Stays connected to one of the brokers, without end.
+    pub(super) async fn run(&mut self, brokers: &[SocketAddr]) {
+        for broker in brokers.iter().cycle() {
+            Box::pin(play(self, *broker)).await;
+            time::sleep(RECONNECT_AFTER).await;
         }
     }
 
@@ -136,7 +173,8 @@ impl Device {
             "temperature".into(),
             json!((self.temperature * 10.0).round() / 10.0),
         );
-        reported.insert("firmware".into(), json!("1.0.0"));
+        let firmware = self.sensors.as_ref().map_or("1.0.0", Sensors::firmware);
+        reported.insert("firmware".into(), json!(firmware));
         json!({ "state": { "reported": reported } })
     }
 

@@ -1,11 +1,11 @@
 //! What other nodes know of sessions and connections, for the HTTP edge.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use umbel_actors::ports::BoxFuture;
+use umbel_actors::{Refused, ports::BoxFuture};
 use umbel_core::{cluster::Release, ids::ClientId, message::Message};
-use umbel_http::{Elsewhere, port::EventStream};
-use umbel_mqtt::broker::{ClientView, Kick, SubscriptionView};
+use umbel_http::{Diagnosis, Elsewhere, port::EventStream};
+use umbel_mqtt::broker::{ClientView, Kick, SubscriptionView, diagnostics};
 
 use super::{
     gather::Operations,
@@ -18,6 +18,16 @@ const WITHIN: Duration = Duration::from_secs(2);
 impl Operations {
     async fn asked(&self, ask: Ask) -> impl Iterator<Item = Answer> {
         self.ask_all(&ask, WITHIN).await.into_values()
+    }
+
+    /// To look at a million sessions takes a moment.
+    pub(super) async fn diagnose_here(
+        &self,
+        ask: diagnostics::Ask,
+    ) -> Result<diagnostics::Answer, String> {
+        let broker = Arc::clone(&self.0.broker);
+        let answer = tokio::task::spawn_blocking(move || broker.diagnose(&ask).1).await;
+        answer.map_err(|error| error.to_string())
     }
 
     /// Whether any other node did it.
@@ -84,6 +94,24 @@ impl Elsewhere for Operations {
             client: id,
             kick: how,
         }))
+    }
+
+    fn diagnose(&self, ask: diagnostics::Ask) -> BoxFuture<'_, Result<Diagnosis, Refused>> {
+        Box::pin(async move {
+            if self.0.nodes.oldest_release() < Release::V0_2 {
+                return Err(Refused::Unavailable);
+            }
+            let mut all = Diagnosis::default();
+            let mut answers = self.ask_all(&Ask::Diagnose(ask), WITHIN).await;
+            for peer in self.0.nodes.peers() {
+                if let Some(Answer::Diagnosis(answer)) = answers.remove(&peer.node) {
+                    all.answers.insert(peer.node, answer);
+                } else {
+                    all.missing.push(peer.node);
+                }
+            }
+            Ok(all)
+        })
     }
 
     fn events(&self) -> EventStream {

@@ -145,6 +145,7 @@ impl Operations {
             Ask::CutCatalog => Answer::Cut(self.0.cuts.take_catalog(&self.0.shards).await?),
             Ask::Events { from } => Answer::Events(super::feed::answer(&self.0.fleet, from).await),
             Ask::Part { ticket, offset } => Answer::Part(self.0.cuts.part(ticket, offset).await?),
+            Ask::Diagnose(ask) => Answer::Diagnosis(self.diagnose_here(ask).await?),
             Ask::Bearers(ids) => Answer::Bearers(self.bearers_here(&ids)),
             Ask::Attached(attachment) => {
                 self.heard(*attachment).await;
@@ -251,6 +252,7 @@ impl Operations {
                 | Answer::Part(_)
                 | Answer::Connection(..)
                 | Answer::Events(_)
+                | Answer::Diagnosis(_)
                 | Answer::Bearers(_) => None,
             });
         let mut reports: BTreeMap<_, _> = reports.collect();

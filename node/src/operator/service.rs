@@ -18,7 +18,7 @@ use umbel_core::{
     message::Message,
 };
 use umbel_http::Carried;
-use umbel_mqtt::broker::{ClientView, Kick, SubscriptionView};
+use umbel_mqtt::broker::{ClientView, Kick, SubscriptionView, diagnostics};
 
 use super::{
     cuts::{Cut, Part},
@@ -62,6 +62,8 @@ pub(crate) enum Ask {
     Bearers(Vec<CertificateId>),
     /// Has those who are connected to it with a certificate do what this says. Asked from release 0.2.0 on.
     Attached(Box<Attachment>),
+    /// Something about traces or slow consumers. Asked from release 0.2.0 on.
+    Diagnose(diagnostics::Ask),
 }
 
 /// What happened on a node.
@@ -87,6 +89,7 @@ pub(crate) enum Answer {
     Events(Events),
     Connection(Option<ClientView>, Option<SocketAddr>),
     Bearers(Vec<ClientId>),
+    Diagnosis(diagnostics::Answer),
 }
 
 /// Lets other nodes ask this one.

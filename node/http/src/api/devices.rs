@@ -3,6 +3,7 @@
 mod admission;
 pub(super) mod counts;
 mod filter;
+pub(super) mod map;
 
 use std::sync::Arc;
 

@@ -166,7 +166,10 @@ impl Wanted {
     }
 }
 
-fn until_stop<S>(events: S, mut stop: watch::Receiver<bool>) -> impl Stream<Item = S::Item> + Send
+pub(super) fn until_stop<S>(
+    events: S,
+    mut stop: watch::Receiver<bool>,
+) -> impl Stream<Item = S::Item> + Send
 where
     S: Stream + Send,
 {

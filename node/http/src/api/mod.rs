@@ -36,6 +36,7 @@ mod cluster;
 mod configurations;
 mod device_certificates;
 mod devices;
+mod diagnostics;
 mod docs;
 mod enrolment;
 mod events;
@@ -236,6 +237,7 @@ fn described() -> OpenApiRouter<Context> {
             shadows::patch,
             shadows::delete
         ))
+        .merge(diagnostics::routes())
         .routes(routes!(clients::list))
         .routes(routes!(clients::get, clients::kick))
         .merge(of_new_and_broken_devices())
@@ -273,7 +275,9 @@ fn of_certificates() -> OpenApiRouter<Context> {
 }
 
 fn of_sites() -> OpenApiRouter<Context> {
-    list_sync::routes().routes(routes!(zones::list))
+    list_sync::routes()
+        .routes(routes!(zones::list))
+        .routes(routes!(devices::map::get))
 }
 
 fn of_configurations() -> OpenApiRouter<Context> {

@@ -1,9 +1,11 @@
 //! The same questions, asked of the other nodes. A node that does not answer is left out: what it had is lost, or it
 //! answers next time.
 
+use umbel_actors::Refused;
 use umbel_core::{ids::ClientId, message::Message};
-use umbel_mqtt::broker::{ClientView, Kick, SubscriptionView};
+use umbel_mqtt::broker::{ClientView, Kick, SubscriptionView, diagnostics::Ask};
 
+use super::Diagnosis;
 use crate::port::{BoxFuture, EventStream};
 
 /// What other nodes know of sessions and connections.
@@ -23,6 +25,10 @@ pub trait Elsewhere: Send + Sync + 'static {
     fn events(&self) -> EventStream;
     /// Hands a message to a client, wherever it is connected; false if it is not.
     fn send_direct(&self, id: ClientId, message: Message) -> BoxFuture<'_, bool>;
+    /// What they say about traces or slow consumers. Refused while one of them is too old to be asked.
+    fn diagnose(&self, _ask: Ask) -> BoxFuture<'_, Result<Diagnosis, Refused>> {
+        Box::pin(std::future::ready(Ok(Diagnosis::default())))
+    }
 }
 
 /// One view of a client out of those of several nodes: the connection of whoever has it (the latest, if a take-over is

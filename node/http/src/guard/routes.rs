@@ -107,6 +107,25 @@ const MORE: &[Route] = &[
         "/api/v1/provisioning/log",
         &[("get", Right(Certificates, Read))],
     ),
+    ("/api/v1/map", &[("get", Right(Devices, Read))]),
+    // Who sees the messages of clients sees what only a client would.
+    (
+        "/api/v1/devices/{id}/trace",
+        &[
+            ("get", Device(Clients, Write)),
+            ("post", Device(Clients, Write)),
+            ("delete", Device(Clients, Write)),
+        ],
+    ),
+    (
+        "/api/v1/messages",
+        &[
+            ("get", Right(Clients, Write)),
+            ("post", Right(Clients, Write)),
+        ],
+    ),
+    ("/api/v1/retained", &[("get", Right(Clients, Write))]),
+    ("/api/v1/slow-consumers", &[("get", Right(Clients, Read))]),
     ("/api/v1/devices/count", &[("get", Right(Devices, Read))]),
     ("/api/v1/devices/counts", &[("get", Right(Devices, Read))]),
     (

@@ -141,6 +141,9 @@ pub(crate) struct SiteSpec {
     /// Where a broker of its own is reached.
     #[schema(required = false, example = "mqtts://10.0.0.5:8883")]
     broker: String,
+    /// Where on the earth. On the map its devices stand here, unless they have a position.
+    #[schema(required = false, value_type = super::inventory::Gps)]
+    gps: serde_json::Value,
 }
 
 /// A part of a site.

@@ -59,7 +59,7 @@ pub(super) struct DeviceLocation {
 /// Degrees (WGS 84), north and east positive.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct Gps {
+pub(super) struct Gps {
     #[schema(minimum = -90, maximum = 90)]
     lat: f64,
     #[schema(minimum = -180, maximum = 180)]

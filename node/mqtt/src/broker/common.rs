@@ -12,6 +12,7 @@ use umbel_storage::{Ledger, Nodes};
 use super::{
     config::Config,
     delivery::Bounds,
+    diagnostics::Tracer,
     fleet::FleetPort,
     lifetime::{FurthestClock, Moment},
     peers::Peers,
@@ -28,6 +29,7 @@ pub(crate) struct Common {
     pub(crate) nodes: Arc<dyn Nodes>,
     pub(crate) peers: Arc<dyn Peers>,
     pub(super) rejections: RejectionLimits,
+    pub(crate) tracer: Tracer,
     is_alone: bool,
     furthest: FurthestClock,
     fleet: OnceLock<Arc<dyn FleetPort>>,
@@ -44,6 +46,7 @@ impl Common {
     ) -> Self {
         Self {
             bounds: config.bounds(),
+            tracer: Tracer::new(Arc::clone(&clock)),
             config,
             ledger,
             clock,

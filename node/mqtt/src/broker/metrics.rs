@@ -128,7 +128,7 @@ impl Drop {
         Self::NodeUnreachable,
     ];
 
-    const fn label(self) -> &'static str {
+    pub(crate) const fn label(self) -> &'static str {
         match self {
             Self::QueueFull => "queue_full",
             Self::Expired => "expired",

@@ -26,6 +26,7 @@ mod common;
 mod config;
 mod connections;
 mod delivery;
+pub mod diagnostics;
 mod executions;
 mod fleet;
 mod fleet_router;

@@ -7,6 +7,7 @@ use umbel_core::{ids::ClientId, message::Message};
 
 use super::{
     common::Common,
+    diagnostics::{Seen, TraceEvent},
     metrics::{self, Drop},
 };
 use crate::{limiter::EventLimiter, reason::ReasonCode};
@@ -91,6 +92,13 @@ impl Common {
             topic,
             detail,
         } = rejection;
+        // The end of a CONNECT is traced where it is answered.
+        if let Some(client) = client.filter(|_| request != "connect") {
+            self.tracer.note(client.as_str(), || {
+                let detail = format!("{request}: {}: {detail}", reason.label());
+                Seen::new(TraceEvent::Refused, topic, detail)
+            });
+        }
         let now = self.clock.tick();
         let subject = (client, request, reason.value());
         let shown = || topic.chars().take(TOPIC_CHARS_MAX).collect::<String>();

@@ -6,7 +6,11 @@ use umbel_core::message::Qos;
 
 use super::{Session, alias::Naming};
 use crate::{
-    broker::{Acknowledged, Queued, metrics, packet_id},
+    broker::{
+        Acknowledged, Queued,
+        diagnostics::{Seen, TraceEvent},
+        metrics, packet_id,
+    },
     close::Close,
     outgoing::{Delivery, Outgoing},
     packet::{Ack, Packet},
@@ -126,12 +130,28 @@ impl Session {
                 .introduced(&message.topic, alias);
         }
         self.broker.meters().sent(queued.qos);
+        self.trace(|| {
+            Seen::message(
+                TraceEvent::Deliver,
+                &message.topic,
+                queued.qos,
+                queued.retain,
+                &message.payload,
+            )
+        });
         Ok(())
     }
 
     /// A message that is not sent counts as delivered (MQTT-3.1.2-25).
     fn skip(&self, queued: &Queued, reason: metrics::Drop) -> Result<(), Close> {
         metrics::dropped(reason, 1);
+        self.trace(|| {
+            Seen::new(
+                TraceEvent::Dropped,
+                &queued.message.topic,
+                reason.label().replace('_', " "),
+            )
+        });
         if queued.qos == Qos::AtMostOnce {
             return Ok(());
         }

@@ -34,7 +34,11 @@ use umbel_core::{
 
 use self::{again::Trouble, alias::Aliases, reply::Reply};
 use crate::{
-    broker::{Connections, End, Eviction, Mailbox, Pulse, Rejection, State, metrics},
+    broker::{
+        Connections, End, Eviction, Mailbox, Pulse, Rejection, State,
+        diagnostics::{Seen, TraceEvent},
+        metrics,
+    },
     close::{Close, CloseCause},
     outgoing::{Outgoing, TooLarge},
     packet::{Ack, Disconnect, Packet},
@@ -177,6 +181,10 @@ impl Session {
     pub fn handle(&mut self, packet: Packet, now: Tick, out: &mut Outgoing) -> Result<(), Close> {
         self.pulse.touch(now);
         self.check_current()?;
+        self.broker
+            .common
+            .tracer
+            .note_packet(self.client(), &packet);
         match packet {
             Packet::Publish(publish) => self.on_publish(publish, out),
             Packet::PubAck(ack) => self.on_puback(&ack),
@@ -232,6 +240,13 @@ impl Session {
         if std::mem::replace(&mut self.is_closed, true) {
             return None;
         }
+        self.trace(|| {
+            Seen::new(
+                TraceEvent::Disconnected,
+                "",
+                close.cause.label().replace('_', " "),
+            )
+        });
         let roll_call = self.mailbox.lock().roll_call.take();
         let is_current = self.broker.disconnect(&self.mailbox, self.epoch);
         if !is_current {
@@ -270,6 +285,11 @@ impl Session {
             self.broker.fleet_disconnect(client, self.epoch, end),
             roll_call,
         ))
+    }
+
+    /// Records something if the client is traced.
+    fn trace<'a>(&self, seen: impl FnOnce() -> Seen<'a>) {
+        self.broker.common.tracer.note(self.client().as_str(), seen);
     }
 
     /// Tells operators what the client was refused.

@@ -164,3 +164,54 @@ fn what_is_answered_for_operators_keeps_its_bytes() {
         keeps(&answer, golden);
     }
 }
+
+#[test]
+fn what_is_said_about_traces_and_slow_consumers_keeps_its_bytes() {
+    use diagnostics::{
+        Answer as Told, Ask as Asked, Backlog, Recorded, Recording, TraceEntry, TraceEvent,
+    };
+    let recording = Recording {
+        started_at: NOW,
+        until: NOW,
+        has_payloads: true,
+    };
+    for (ask, golden) in [
+        (Asked::StartTrace(client(), recording), "000161060601"),
+        (Asked::StopTrace(client()), "010161"),
+        (
+            Asked::ReadTrace(client(), vec![(NodeId(2), 3)]),
+            "020161010203",
+        ),
+        (Asked::Backlogs, "03"),
+    ] {
+        keeps(&Ask::Diagnose(ask), &format!("0d{golden}"));
+    }
+    let entries = vec![TraceEntry {
+        number: 3,
+        at: NOW,
+        event: TraceEvent::Disconnected,
+        topic: "t".to_owned(),
+        detail: "d".to_owned(),
+        payload: Some(Bytes::from_static(b"p")),
+    }];
+    let backlog = Backlog {
+        client: client(),
+        is_connected: true,
+        inflight: 2,
+        queued: 3,
+    };
+    for (told, golden) in [
+        (
+            Told::Trace(Some(Recorded {
+                recording,
+                entries,
+                overwritten: 4,
+            })),
+            "00010606010103060a0174016401017004",
+        ),
+        (Told::Full, "01"),
+        (Told::Backlogs(vec![backlog]), "02010161010203"),
+    ] {
+        keeps(&Answer::Diagnosis(told), &format!("0a{golden}"));
+    }
+}

@@ -1,0 +1,298 @@
+//! Devices on a map: grid clustering of their positions, with counts by state.
+
+use std::{collections::BTreeMap, ops::AddAssign};
+
+use serde::{Deserialize, Serialize};
+
+use super::Index;
+use crate::{
+    device::{Known, Presence},
+    geo::{Geofence, Position},
+    ids::DeviceId,
+    query::{Field, Value},
+};
+
+/// Parts of a degree, as positions have them, around the earth.
+const AROUND: i64 = 3_600_000_000;
+
+/// What a map is to show.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MapView {
+    /// The south-west and the north-east corner.
+    corners: (Position, Position),
+    level: u8,
+    /// Where a device without a position stands.
+    pub sites: BTreeMap<String, Position>,
+    /// States that count in place of those of now: for a look at an earlier time. `None`: it was not there yet.
+    pub earlier: BTreeMap<DeviceId, Option<Presence>>,
+}
+
+/// The devices in a square of the grid.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cluster {
+    /// In the order of [`Presence::ALL`].
+    pub counts: [u32; 4],
+    /// Of latitudes and longitudes, in parts of a degree.
+    sums: [i64; 2],
+    /// The least latitude and longitude, and the greatest.
+    bounds: [i32; 4],
+    /// Who it is, if it is only one.
+    pub device: Option<DeviceId>,
+}
+
+/// What a map shows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceMap {
+    /// By row and column of the grid.
+    pub clusters: BTreeMap<(u32, u32), Cluster>,
+    /// Devices that are nowhere: neither they nor their site have a position.
+    pub unplaced: u32,
+}
+
+impl MapView {
+    /// The finest grid: its squares are about two metres high.
+    pub const LEVEL_MAX: u8 = 24;
+    /// Most squares in a view. It bounds an answer, however many devices there are.
+    pub const SQUARES_MAX: i64 = 16_384;
+
+    /// A box, and a grid whose squares are 360° / 2^`level` wide, or as much wider as [`Self::SQUARES_MAX`] needs.
+    pub fn new(south_west: Position, north_east: Position, level: u8) -> Self {
+        let ((south, west), (north, east)) = (south_west.parts(), north_east.parts());
+        let height = (i64::from(north) - i64::from(south)).abs();
+        let width = i64::from(east) - i64::from(west);
+        let width = if width < 0 { width + AROUND } else { width };
+        // A box begins and ends within a square, twice if it crosses the antimeridian.
+        let squares =
+            |level: u8| ((height << level) / AROUND + 2) * ((width << level) / AROUND + 3);
+        let mut levels = (0..=level.min(Self::LEVEL_MAX)).rev();
+        let level = levels.find(|level| squares(*level) <= Self::SQUARES_MAX);
+        Self {
+            corners: (south_west, north_east),
+            level: level.unwrap_or_default(),
+            sites: BTreeMap::new(),
+            earlier: BTreeMap::new(),
+        }
+    }
+
+    /// How fine its grid is.
+    pub const fn level(&self) -> u8 {
+        self.level
+    }
+
+    fn square(&self, at: Position) -> Option<(u32, u32)> {
+        let (south_west, north_east) = self.corners;
+        if !Geofence::BoundingBox(south_west, north_east).contains(at) {
+            return None;
+        }
+        let level = self.level.min(Self::LEVEL_MAX);
+        let step = |parts: i32| {
+            u32::try_from(((i64::from(parts) + AROUND / 2) << level) / AROUND).unwrap_or_default()
+        };
+        let (lat, lng) = at.parts();
+        Some((step(lat), step(lng)))
+    }
+}
+
+impl Cluster {
+    fn of(at: Position, presence: Presence, device: Option<DeviceId>) -> Self {
+        let (lat, lng) = at.parts();
+        Self {
+            counts: Presence::ALL.map(|one| u32::from(one == presence)),
+            sums: [lat.into(), lng.into()],
+            bounds: [lat, lng, lat, lng],
+            device,
+        }
+    }
+
+    /// The mean of its latitudes and longitudes, in ten-millionths of a degree.
+    pub fn centre(&self) -> [i32; 2] {
+        let count = i64::from(self.counts.iter().sum::<u32>()).max(1);
+        self.sums
+            .map(|sum| i32::try_from(sum / count).unwrap_or_default())
+    }
+
+    /// South, west, north and east of its devices, likewise.
+    pub const fn bounds(&self) -> [i32; 4] {
+        self.bounds
+    }
+
+    fn merge(&mut self, other: &Self) {
+        for (count, more) in self.counts.iter_mut().zip(other.counts) {
+            *count += more;
+        }
+        for (sum, more) in self.sums.iter_mut().zip(other.sums) {
+            *sum += more;
+        }
+        let ([south, west, north, east], [s, w, n, e]) = (self.bounds, other.bounds);
+        self.bounds = [south.min(s), west.min(w), north.max(n), east.max(e)];
+        self.device = None;
+    }
+}
+
+impl DeviceMap {
+    /// Adds a device by its record.
+    pub fn add(&mut self, view: &MapView, device: &DeviceId, known: &Known<'_>) {
+        let said = &known.record.attributes;
+        let at_site = || view.sites.get(said.site.as_deref()?).copied();
+        self.place(
+            view,
+            device,
+            said.position().or_else(at_site),
+            known.record.presence,
+        );
+    }
+
+    fn place(&mut self, view: &MapView, device: &DeviceId, at: Option<Position>, now: Presence) {
+        let Some(at) = at else {
+            self.unplaced += 1;
+            return;
+        };
+        let Some(square) = view.square(at) else {
+            return;
+        };
+        let Some(presence) = view.earlier.get(device).copied().unwrap_or(Some(now)) else {
+            return;
+        };
+        self.clusters
+            .entry(square)
+            .and_modify(|cluster| cluster.merge(&Cluster::of(at, presence, None)))
+            .or_insert_with(|| Cluster::of(at, presence, Some(device.clone())));
+    }
+}
+
+impl AddAssign for DeviceMap {
+    fn add_assign(&mut self, other: Self) {
+        self.unplaced += other.unplaced;
+        for (square, cluster) in other.clusters {
+            self.clusters
+                .entry(square)
+                .and_modify(|known| known.merge(&cluster))
+                .or_insert(cluster);
+        }
+    }
+}
+
+impl Index {
+    /// Adds some devices to a map.
+    pub(super) fn draw(&self, among: &super::Bits, view: &MapView, map: &mut DeviceMap) {
+        let mut positions = self.positions.clone();
+        positions.resize(self.devices.len(), None);
+        for (site, holders) in self.values.of(&Field::Site, "") {
+            let Some(Value::Text(site)) = site else {
+                continue;
+            };
+            let Some(at) = view.sites.get(site) else {
+                continue;
+            };
+            holders.for_each(|number| {
+                if let Some(position) = positions.get_mut(number as usize) {
+                    position.get_or_insert(*at);
+                }
+            });
+        }
+        for (condition, devices) in &self.conditions {
+            for number in devices.iter().filter(|number| among.contains(*number)) {
+                if let Some(device) = self.device(number) {
+                    let at = positions.get(number as usize).copied().flatten();
+                    map.place(view, device, at, condition.presence());
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        device::{DeviceRecord, Kind},
+        query::Query,
+        time::Timestamp,
+    };
+
+    fn at(text: &str) -> Position {
+        text.parse().unwrap()
+    }
+
+    fn fleet() -> Vec<(DeviceId, DeviceRecord)> {
+        let devices = [
+            ("a", Some("52.5,13.4"), "hq", Presence::Online),
+            ("b", Some("52.7,13.6"), "hq", Presence::Offline),
+            ("c", None, "hq", Presence::Offline),
+            ("d", None, "attic", Presence::Never),
+            ("e", Some("-18,179.5"), "isle", Presence::Stale),
+        ];
+        let made = devices.map(|(id, gps, site, presence)| {
+            let mut record = DeviceRecord::new(Kind::Device, Timestamp::default());
+            record.presence = presence;
+            record.attributes.site = Some(site.to_owned());
+            record.attributes.location.gps = gps.map(at);
+            (DeviceId::parse(id).unwrap(), record)
+        });
+        made.into()
+    }
+
+    /// By the index, which has to say the same as the records.
+    fn drawn(view: &MapView, query: &str) -> DeviceMap {
+        let query = Query::parse(query).unwrap();
+        let (mut index, mut by_records) = (Index::default(), DeviceMap::default());
+        for (id, record) in &fleet() {
+            let known = Known {
+                id: id.as_str(),
+                record,
+                flapping: false,
+            };
+            index.put(id, &known);
+            if query.matches(&known) {
+                let mut alone = DeviceMap::default();
+                alone.add(view, id, &known);
+                by_records += alone;
+            }
+        }
+        let mut map = DeviceMap::default();
+        assert!(index.find(&query).draw(view, &mut map).is_empty());
+        assert_eq!(map, by_records);
+        map
+    }
+
+    fn view(south_west: &str, north_east: &str, level: u8) -> MapView {
+        let mut view = MapView::new(at(south_west), at(north_east), level);
+        view.sites.insert("hq".to_owned(), at("52.6,13.5"));
+        view
+    }
+
+    #[test]
+    fn neighbours_are_one_cluster_from_afar_and_devices_from_near() {
+        let world = drawn(&view("-90,-180", "90,180", 5), "*");
+        let clusters: Vec<_> = world.clusters.values().collect();
+        assert_eq!((clusters.len(), world.unplaced), (2, 1));
+        assert_eq!(clusters[0].device.as_ref().unwrap().as_str(), "e");
+        assert_eq!(
+            (clusters[1].counts, &clusters[1].device),
+            ([0, 1, 0, 2], &None)
+        );
+        assert_eq!(clusters[1].centre(), [526_000_000, 135_000_000]);
+
+        let town = drawn(&view("52,13", "53,14", 14), "state:offline");
+        let ids = town.clusters.values().filter_map(|one| one.device.as_ref());
+        assert_eq!(ids.map(DeviceId::as_str).collect::<Vec<_>>(), ["c", "b"]);
+    }
+
+    #[test]
+    fn a_view_may_cross_the_antimeridian_and_show_an_earlier_time() {
+        let mut view = view("-20,170", "0,-170", 8);
+        let isle = DeviceId::parse("e").unwrap();
+        view.earlier.insert(isle, Some(Presence::Online));
+        let counts = drawn(&view, "*").clusters.into_values();
+        assert_eq!(
+            counts.map(|one| one.counts).collect::<Vec<_>>(),
+            [[0, 1, 0, 0]]
+        );
+    }
+
+    #[test]
+    fn a_grid_that_is_too_fine_for_its_box_is_made_coarser() {
+        assert_eq!(view("-90,-180", "90,180", u8::MAX).level(), 7);
+        assert_eq!(view("52,13", "52.001,13.001", u8::MAX).level(), 24);
+    }
+}

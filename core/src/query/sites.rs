@@ -1,0 +1,95 @@
+//! A polygon that is drawn on a map means what the map shows in it, and there a device without a position stands at its site.
+//! Records know nothing of where sites are, so their names join the term before a record is asked.
+
+use super::{
+    COMPOSED, Query, QueryError,
+    groups::written,
+    token::{Token, tokens},
+};
+use crate::{
+    catalog::Name,
+    geo::{Polygon, Position},
+};
+
+impl Query {
+    /// The same question, where each `polygon:` also wants the devices without a position whose site lies in it. `sites` are
+    /// only looked for if there is such a term.
+    pub fn with_sites(
+        &self,
+        sites: impl FnOnce() -> Vec<(Name, Position)>,
+    ) -> Result<Self, QueryError> {
+        let tokens = tokens(&self.text)?;
+        let tokens: Vec<_> = tokens.into_iter().map(|(_, token)| token).collect();
+        if !tokens.windows(3).any(|term| polygon(term).is_some()) {
+            return Ok(self.clone());
+        }
+        let sites = sites();
+        let (mut texts, mut rest) = (Vec::new(), tokens.as_slice());
+        while let Some((first, others)) = rest.split_first() {
+            let Some((corners, polygon)) = polygon(rest) else {
+                texts.push(written(*first));
+                rest = others;
+                continue;
+            };
+            let inside = sites.iter().filter(|(_, at)| polygon.contains(*at));
+            let names: Vec<_> = inside.map(|(name, _)| format!("\"{name}\"")).collect();
+            let term = format!("polygon:\"{corners}\"");
+            texts.push(if names.is_empty() {
+                term
+            } else {
+                format!("({term} OR (NOT near:* AND site:({})))", names.join(" OR "))
+            });
+            rest = rest.get(3..).unwrap_or_default();
+        }
+        Self::read(&texts.join(" "), &COMPOSED)
+    }
+}
+
+/// The polygon of the term that these tokens begin with.
+fn polygon<'a>(tokens: &[Token<'a>]) -> Option<(&'a str, Polygon)> {
+    if let [
+        Token::Word("polygon"),
+        Token::Sign(":"),
+        Token::Word(corners) | Token::Phrase(corners),
+        ..,
+    ] = *tokens
+    {
+        Some((corners, corners.parse().ok()?))
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        device::{DeviceRecord, Kind, Known},
+        time::Timestamp,
+    };
+
+    #[test]
+    fn a_polygon_takes_devices_by_their_position_or_else_by_that_of_their_site() {
+        let sites = || vec![(Name::parse("hq").unwrap(), "1,-1".parse().unwrap())];
+        let around_hq = "polygon:-2,0,0,0,0,2,-2,2";
+        for (query, site, gps, is_wanted) in [
+            (around_hq, "hq", None, true),
+            (around_hq, "lab", None, false),
+            (around_hq, "lab", Some("1,-1"), true),
+            (around_hq, "hq", Some("5,5"), false),
+            ("-polygon:-2,0,0,0,0,2,-2,2 site:hq", "hq", None, false),
+            ("NOT polygon:4,4,6,4,5,6 id:x", "hq", None, true),
+        ] {
+            let mut record = DeviceRecord::new(Kind::Device, Timestamp::default());
+            record.attributes.site = Some(site.to_owned());
+            record.attributes.location.gps = gps.map(|gps: &str| gps.parse().unwrap());
+            let known = Known {
+                id: "x",
+                record: &record,
+                flapping: false,
+            };
+            let asked = Query::parse(query).unwrap().with_sites(sites).unwrap();
+            assert_eq!(asked.matches(&known), is_wanted, "{asked} {site} {gps:?}");
+        }
+    }
+}

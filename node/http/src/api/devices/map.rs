@@ -1,0 +1,109 @@
+//! The map of devices, as bytes: a million of them are at most some hundred kilobytes, and nothing has to be parsed.
+
+use axum::{
+    extract::State,
+    http::header,
+    response::{IntoResponse, Response},
+};
+use bytes::BufMut as _;
+use umbel_core::{
+    geo::{Geofence, Position},
+    index::{DeviceMap, MapView},
+};
+
+use super::{
+    super::{Context, docs::Always, input::Parameters},
+    filter::{Wanted, Which, filter},
+};
+use crate::{guard::Scope, problem::Problem};
+
+/// The first byte of an answer.
+const FORMAT: u8 = 1;
+/// Squares of about 600 km.
+const USUAL_LEVEL: u8 = 6;
+
+/// What is to be seen.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `view` reads")]
+struct Viewport {
+    /// The part of the earth, `WEST,SOUTH,EAST,NORTH`; all of it otherwise.
+    #[param(required = false, example = "13.0,52.3,13.8,52.7")]
+    view: String,
+    /// Devices in a square of 360° / 2^`level` are one cluster. It is lowered until the view has at most 16,384 squares.
+    #[param(required = false, maximum = 24, default = 6)]
+    level: u8,
+}
+
+/// Where devices are, in clusters with their numbers by state. A device without a position stands at that of its site.
+///
+/// Numbers are little-endian. First `u8` format (1), `u8` level, `u16` shards or nodes whose part is missing, `u32` devices that
+/// are nowhere. Then for each cluster: `i32` latitude and longitude of its centre and south, west, north, east of its devices,
+/// in ten-millionths of a degree; `u32` devices that are never seen, online, stale, offline; `u8` length of the id that follows,
+/// which only a cluster of one device has.
+#[utoipa::path(
+    get,
+    path = "/api/v1/map",
+    operation_id = "mapDevices",
+    tag = "devices",
+    params(Viewport, Wanted, Which),
+    responses(
+        (status = 200, description = "The clusters", body = String, content_type = "application/octet-stream"),
+        Always
+    )
+)]
+pub(in crate::api) async fn get(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let catalog = context.backend.catalog();
+    let filter = scope.narrow(filter(&parameters, &["view", "level"], catalog)?);
+    let mut view = view(&parameters)?;
+    catalog.read(&mut |catalog| {
+        let sites = catalog.site_positions().into_iter();
+        view.sites = sites.map(|(name, at)| (name.to_string(), at)).collect();
+    });
+    let level = view.level();
+    let (map, missing) = context.backend.map(filter, view).await?;
+    let bytes = encoded(&map, level, missing.len());
+    Ok(([(header::CONTENT_TYPE, "application/octet-stream")], bytes).into_response())
+}
+
+fn view(parameters: &Parameters) -> Result<MapView, Problem> {
+    let level = parameters
+        .one("level")
+        .map_or(Some(USUAL_LEVEL), |text| text.parse().ok());
+    let level = level
+        .filter(|level| *level <= MapView::LEVEL_MAX)
+        .ok_or_else(|| {
+            Problem::invalid(
+                "query:level",
+                "malformed",
+                format!("a level is from 0 to {}", MapView::LEVEL_MAX),
+            )
+        })?;
+    let (south_west, north_east): (Position, Position) =
+        Geofence::corners(parameters.one("view").unwrap_or("-180,-90,180,90")).map_err(
+            |cause| Problem::invalid("query:view", "malformed", cause.replace("`bbox`", "`view`")),
+        )?;
+    Ok(MapView::new(south_west, north_east, level))
+}
+
+fn encoded(map: &DeviceMap, level: u8, missing: usize) -> Vec<u8> {
+    let mut bytes = vec![FORMAT, level];
+    bytes.put_u16_le(u16::try_from(missing).unwrap_or(u16::MAX));
+    bytes.put_u32_le(map.unplaced);
+    for cluster in map.clusters.values() {
+        for degrees in cluster.centre().into_iter().chain(cluster.bounds()) {
+            bytes.put_i32_le(degrees);
+        }
+        for count in cluster.counts {
+            bytes.put_u32_le(count);
+        }
+        let id = cluster.device.as_ref().map_or("", |id| id.as_str());
+        bytes.put_u8(u8::try_from(id.len()).expect("an id has at most 128 bytes"));
+        bytes.put_slice(id.as_bytes());
+    }
+    bytes
+}

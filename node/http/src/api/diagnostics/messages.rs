@@ -1,0 +1,384 @@
+//! An MQTT test client over HTTP: publish, watch a topic filter, list what is retained.
+//!
+//! All three need the right to write `clients`, which is as much as being one. Who has it for some devices only is confined to
+//! their topics. Topics of `$aws` lead to shadows and jobs, so they need the rights to those, too.
+
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use axum::{
+    Extension,
+    extract::State,
+    http::StatusCode,
+    response::{
+        IntoResponse, Response,
+        sse::{self, KeepAlive, Sse},
+    },
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout_at};
+use umbel_actors::Refused;
+use umbel_core::{
+    access::{Area, Verb},
+    json::Json as Value,
+    message::{Message, Qos},
+    policy::client_may_publish,
+    topic::{Filter, Limits, device_scope},
+};
+use umbel_mqtt::broker::{
+    PublishRefused,
+    diagnostics::{Watch, holds_credentials},
+};
+use utoipa::ToSchema;
+
+use super::{
+    super::{
+        Context,
+        body::Shape,
+        docs::{Always, OnChange},
+        events::until_stop,
+        input::{Paging, Parameters},
+    },
+    Payload,
+};
+use crate::{
+    audit::Change,
+    guard::{Principal, Proof, Scope},
+    metrics as names,
+    port::Backend,
+    problem::{Kind, Problem},
+    time::Moment,
+};
+
+/// Bytes of a payload that are shown.
+const SHOWN_BYTES_MAX: usize = 4 << 10;
+/// Messages that a watcher is sent in a second: nobody reads more, and `#` may be a million.
+const PER_SECOND_MAX: u32 = 200;
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A message to publish.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewMessage {
+    /// Where to.
+    #[schema(min_length = 1, example = "umbel/devices/lamp/telemetry")]
+    topic: String,
+    /// The payload as text. An empty one that is retained takes the retained message away.
+    payload: Option<String>,
+    /// Or in Base64.
+    payload_base64: Option<String>,
+    /// Quality of service.
+    #[serde(default)]
+    #[schema(maximum = 2)]
+    qos: u8,
+    /// Keep it for later subscribers.
+    #[serde(default)]
+    retain: bool,
+}
+
+/// A message of MQTT.
+#[derive(Serialize, ToSchema)]
+struct MqttMessage {
+    /// Its topic.
+    topic: String,
+    /// When it was seen; in the list of retained ones, when it was published.
+    at: Moment,
+    /// Whether it was kept from before.
+    retained: bool,
+    /// Bytes of its payload.
+    size: usize,
+    /// The first 4 KiB of them.
+    payload: Payload,
+}
+
+/// A page of retained messages.
+#[derive(Serialize, ToSchema)]
+struct RetainedMessages {
+    /// In the order of their topics. Those that the caller has no right to are left out, so a page may be empty and not the last.
+    items: Vec<MqttMessage>,
+    /// The cursor of the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+impl MqttMessage {
+    fn new(topic: String, at: Moment, retained: bool, payload: &[u8]) -> Self {
+        let shown = payload.get(..SHOWN_BYTES_MAX).unwrap_or(payload);
+        Self {
+            topic,
+            at,
+            retained,
+            size: payload.len(),
+            payload: Payload::of(shown, shown.len() < payload.len()),
+        }
+    }
+}
+
+/// Whether somebody may read or write all topics of a filter.
+pub(super) async fn check_rights(
+    backend: &dyn Backend,
+    who: &Principal,
+    topics: &str,
+    verb: Verb,
+) -> Result<(), Problem> {
+    let mut needs = vec![(Area::Clients, Verb::Write)];
+    if topics.starts_with("$aws") {
+        needs.extend([(Area::Shadows, verb), (Area::Devices, verb)]);
+        if verb == Verb::Write && topics.ends_with("/delete") {
+            needs.push((Area::Shadows, Verb::Delete));
+        }
+    }
+    for (area, verb) in needs {
+        let scope = Scope(who.rights.reach(area, verb));
+        let device = match device_scope(topics).filter(|_| scope.is_partial()) {
+            Some(id) => backend.device(&id).await?,
+            None => None,
+        };
+        if scope.is_whole() || device.is_some_and(|device| scope.has(&device)) {
+            continue;
+        }
+        let detail = if scope.is_partial() {
+            "your rights are for some devices: they reach below `umbel/devices/ID` and `$aws/things/ID` of one of these".to_owned()
+        } else {
+            format!(
+                "{} has no right to {} {}",
+                who.name,
+                verb.word(),
+                area.word()
+            )
+        };
+        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
+    }
+    Ok(())
+}
+
+/// Publishes a message as an MQTT client would.
+#[utoipa::path(
+    post,
+    path = "/api/v1/messages",
+    operation_id = "publishMessage",
+    tag = "clients",
+    request_body = NewMessage,
+    responses((status = 204, description = "It is published"), OnChange)
+)]
+pub(super) async fn publish(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    Shape(said): Shape<NewMessage>,
+) -> Result<Response, Problem> {
+    let wrong =
+        |member: &str, detail: &str| Problem::invalid(format!("#/{member}"), "invalid", detail);
+    if !client_may_publish(&said.topic) || holds_credentials(&said.topic) {
+        return Err(wrong(
+            "topic",
+            "this topic is the server's own, or for devices that enrol",
+        ));
+    }
+    let payload = match (said.payload, said.payload_base64) {
+        (Some(_), Some(_)) => return Err(wrong("payload_base64", "a message has one payload")),
+        (None, Some(coded)) => STANDARD
+            .decode(coded.trim())
+            .map_err(|_wrong| wrong("payload_base64", "this is not Base64"))?,
+        (text, None) => text.unwrap_or_default().into_bytes(),
+    };
+    let levels = [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce];
+    let qos = *levels
+        .get(usize::from(said.qos))
+        .ok_or_else(|| wrong("qos", "QoS is 0, 1 or 2"))?;
+    check_rights(
+        context.backend.as_ref(),
+        &principal,
+        &said.topic,
+        Verb::Write,
+    )
+    .await?;
+    // The payload may hold a secret, and stays out of the audit log.
+    let change = Extension(Change::of("topic", Value::Text(said.topic.as_str().into())));
+    let message = Message {
+        retain: said.retain,
+        ..Message::from_cluster(
+            said.topic,
+            payload.into(),
+            qos,
+            context.backend.shared_now(),
+        )
+    };
+    let published = context.backend.publish(message).await;
+    published.map_err(|refused| match refused {
+        PublishRefused::Topic(_) => wrong("topic", &refused.to_string()),
+        PublishRefused::Retain => wrong("retain", &refused.to_string()),
+        PublishRefused::QuotaExceeded => {
+            Problem::new(Kind::Overloaded).with_detail(refused.to_string())
+        },
+        PublishRefused::TooLarge => Problem::new(Kind::TooLarge).with_detail(refused.to_string()),
+        PublishRefused::Unavailable => Refused::Unknown.into(),
+    })?;
+    Ok((StatusCode::NO_CONTENT, change).into_response())
+}
+
+/// Messages of a topic filter as they are published, at QoS 0, beginning with those that are retained. Beyond 200 in a second
+/// they are only counted, in an event `skipped`. The stream ends when whoever reads it has no right to it any more.
+#[utoipa::path(
+    get,
+    path = "/api/v1/messages",
+    operation_id = "watchMessages",
+    tag = "clients",
+    params(("filter" = String, Query, description = "An MQTT topic filter", min_length = 1, example = "umbel/devices/+/telemetry")),
+    responses(
+        (status = 200, description = "A stream without end; `data` of an event `message` is an MqttMessage",
+            body = String, content_type = "text/event-stream"),
+        Always
+    )
+)]
+pub(super) async fn watch(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["filter"], &[])?;
+    let wrong = |detail: String| Problem::invalid("query:filter", "malformed", detail);
+    let text = parameters.one("filter").unwrap_or_default().to_owned();
+    let filter =
+        Filter::parse(&text, &Limits::default()).map_err(|error| wrong(error.to_string()))?;
+    if filter.group().is_some() {
+        return Err(wrong(
+            "a shared subscription would take messages away from its members".to_owned(),
+        ));
+    }
+    check_rights(context.backend.as_ref(), &principal, &text, Verb::Read).await?;
+    let permit = Arc::clone(&context.streams)
+        .try_acquire_owned()
+        .map_err(|_full| Problem::new(Kind::Overloaded).with_detail("too many event streams"))?;
+    let watch = context.backend.watch(&text, &principal.name).await;
+    let watch = watch.map_err(|reason| {
+        Problem::new(Kind::Overloaded).with_detail(format!(
+            "the broker refused to subscribe: {}",
+            reason.label()
+        ))
+    })?;
+    let paced = Paced {
+        watch,
+        backend: Arc::clone(&context.backend),
+        second_ends: Instant::now() + SECOND,
+        seen: 0,
+    };
+    let held = (permit, names::Open::new(names::STREAMS, "api"));
+    let frames = stream::unfold((paced, held), |(mut paced, held)| async move {
+        Some((paced.next().await?, (paced, held)))
+    });
+    let events = stream::iter([sse::Event::default().comment("subscribed")]).chain(frames);
+    let events = events.take_until(Box::pin(until_shut_out(context.clone(), principal, text)));
+    let events = until_stop(events.map(Ok::<_, Infallible>), context.stop.clone());
+    let heartbeat = KeepAlive::new()
+        .interval(context.limits.heartbeat)
+        .text("heartbeat");
+    Ok(Sse::new(events).keep_alive(heartbeat).into_response())
+}
+
+/// Rights may be taken away, and a device may leave them.
+async fn until_shut_out(context: Context, mut who: Principal, filter: String) {
+    if matches!(who.by, Proof::Local | Proof::Nothing) {
+        return std::future::pending().await;
+    }
+    while check_rights(context.backend.as_ref(), &who, &filter, Verb::Read)
+        .await
+        .is_ok()
+    {
+        sleep(SECOND).await;
+        let Ok(now) = context.gatekeeper.again(&who) else {
+            return;
+        };
+        who = now;
+    }
+}
+
+/// A subscription that is read to the end, and told in part.
+struct Paced {
+    watch: Watch,
+    backend: Arc<dyn Backend>,
+    second_ends: Instant,
+    /// Messages in this second.
+    seen: u32,
+}
+
+impl Paced {
+    async fn next(&mut self) -> Option<sse::Event> {
+        loop {
+            if Instant::now() >= self.second_ends {
+                self.second_ends = Instant::now() + SECOND;
+                let skipped = std::mem::take(&mut self.seen).saturating_sub(PER_SECOND_MAX);
+                if skipped > 0 {
+                    return Some(
+                        sse::Event::default()
+                            .event("skipped")
+                            .data(skipped.to_string()),
+                    );
+                }
+            }
+            // A busy topic is always ready.
+            tokio::task::consume_budget().await;
+            let Ok(message) = timeout_at(self.second_ends, self.watch.next()).await else {
+                continue;
+            };
+            let message = message?;
+            self.seen = self.seen.saturating_add(1);
+            if self.seen <= PER_SECOND_MAX && !holds_credentials(&message.topic) {
+                let shown = MqttMessage::new(
+                    message.topic,
+                    self.backend.now().into(),
+                    message.retain,
+                    &message.payload,
+                );
+                return sse::Event::default().event("message").json_data(shown).ok();
+            }
+        }
+    }
+}
+
+/// Retained messages.
+#[utoipa::path(
+    get,
+    path = "/api/v1/retained",
+    operation_id = "listRetainedMessages",
+    tag = "clients",
+    params(Paging),
+    responses((status = 200, description = "A page", body = RetainedMessages), Always)
+)]
+pub(super) async fn retained(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["limit", "cursor"], &[])?;
+    let after = parameters.after(|topic| Some(topic.to_owned()))?;
+    let page = context
+        .backend
+        .retained_list(after, parameters.limit()?)
+        .await;
+    let page = page.map_err(|why| Problem::new(Kind::NotOwner).with_detail(why.to_string()))?;
+    let owned = page
+        .messages
+        .into_iter()
+        .map(|message| (device_scope(&message.topic), message));
+    let seen = scope
+        .only(context.backend.as_ref(), owned.collect(), |(device, _)| {
+            device.as_ref().map_or("", |id| id.as_str())
+        })
+        .await;
+    let items = seen.into_iter().map(|(_, message)| {
+        MqttMessage::new(
+            message.topic,
+            message.received_at.into(),
+            true,
+            &message.payload,
+        )
+    });
+    let items = items.collect();
+    Ok(
+        parameters.page(page.next.as_deref(), |next| RetainedMessages {
+            items,
+            next,
+        }),
+    )
+}

@@ -1,0 +1,114 @@
+//! The live tools: traces of devices, an MQTT test client, retained messages and slow consumers.
+
+mod messages;
+mod trace;
+
+use std::cmp::Reverse;
+
+use axum::{Json, extract::State};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde::Serialize;
+use umbel_mqtt::broker::diagnostics::{Answer, Ask, BACKLOGS_MAX};
+use utoipa::ToSchema;
+use utoipa_axum::{router::OpenApiRouter, routes};
+
+use super::{Context, docs::Always, input::Parameters};
+use crate::{guard::Scope, problem::Problem};
+
+pub(super) fn routes() -> OpenApiRouter<Context> {
+    OpenApiRouter::new()
+        .routes(routes!(trace::read, trace::start, trace::stop))
+        .routes(routes!(messages::watch, messages::publish))
+        .routes(routes!(messages::retained))
+        .routes(routes!(slow_consumers))
+}
+
+/// Bytes of a message, or their beginning.
+#[derive(Serialize, ToSchema)]
+struct Payload {
+    /// As text, if they are UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<String>,
+    /// Else in Base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    base64: Option<String>,
+}
+
+impl Payload {
+    /// `is_cut`: the bytes may end in the middle of a character.
+    fn of(bytes: &[u8], is_cut: bool) -> Self {
+        let text = match std::str::from_utf8(bytes) {
+            Ok(text) => Some(text),
+            Err(error) if is_cut && error.error_len().is_none() => {
+                bytes.utf8_chunks().next().map(|chunk| chunk.valid())
+            },
+            Err(_binary) => None,
+        };
+        Self {
+            base64: text.is_none().then(|| STANDARD.encode(bytes)),
+            text: text.map(str::to_owned),
+        }
+    }
+}
+
+/// Sessions for which messages wait.
+#[derive(Serialize, ToSchema)]
+struct SlowConsumers {
+    /// At most 100, the longest queue first.
+    items: Vec<SlowConsumer>,
+    /// Nodes that did not answer.
+    missing_nodes: Vec<u64>,
+}
+
+/// A session for which messages wait.
+#[derive(Serialize, ToSchema)]
+struct SlowConsumer {
+    /// Its client.
+    client: String,
+    /// The node that has its queue.
+    node: u64,
+    /// Whether the client has a connection.
+    connected: bool,
+    /// Messages that were sent and not acknowledged.
+    inflight: u64,
+    /// Messages that were not sent yet.
+    queued: u64,
+}
+
+/// The sessions for which most messages wait.
+#[utoipa::path(
+    get,
+    path = "/api/v1/slow-consumers",
+    operation_id = "listSlowConsumers",
+    tag = "clients",
+    responses((status = 200, description = "The sessions", body = SlowConsumers), Always)
+)]
+async fn slow_consumers(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Json<SlowConsumers>, Problem> {
+    parameters.only(&[], &[])?;
+    let diagnosis = context.backend.diagnose(Ask::Backlogs).await?;
+    let mut all = Vec::new();
+    for (node, answer) in diagnosis.answers {
+        if let Answer::Backlogs(backlogs) = answer {
+            all.extend(backlogs.into_iter().map(|backlog| SlowConsumer {
+                client: backlog.client.to_string(),
+                node: node.0,
+                connected: backlog.is_connected,
+                inflight: backlog.inflight,
+                queued: backlog.queued,
+            }));
+        }
+    }
+    let mut items = scope
+        .only(context.backend.as_ref(), all, |one| &one.client)
+        .await;
+    items.sort_by_key(|one| Reverse(one.queued));
+    items.truncate(BACKLOGS_MAX);
+    Ok(Json(SlowConsumers {
+        items,
+        missing_nodes: diagnosis.missing.iter().map(|node| node.0).collect(),
+    }))
+}

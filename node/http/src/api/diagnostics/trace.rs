@@ -1,0 +1,312 @@
+//! Packet traces of one device. Every node records, because the device may come to any; a reader gets the parts of all.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use axum::{Extension, Json, extract::State};
+use serde::{Deserialize, Serialize};
+use umbel_core::{
+    access::Verb,
+    ids::{ClientId, NodeId},
+    json::Json as Value,
+    time::{Timestamp, parse_span},
+};
+use umbel_mqtt::broker::diagnostics::{self as broker, Answer, Ask, Recording, TRACES_MAX};
+use utoipa::ToSchema;
+
+use super::{
+    super::{
+        Context,
+        body::Shape,
+        docs::{OnChange, OnOne},
+        input::{DevicePath, Parameters, Segments},
+    },
+    Payload,
+    messages::check_rights,
+};
+use crate::{
+    audit::Change,
+    backend::Diagnosis,
+    cursor,
+    guard::Principal,
+    problem::{Kind, Problem},
+    time::Moment,
+};
+
+const USUAL: Duration = Duration::from_mins(5);
+const LONGEST: Duration = Duration::from_hours(1);
+
+/// How a device is to be traced.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewTrace {
+    /// For how long; an hour at most.
+    #[schema(default = "5m", example = "5m")]
+    duration: Option<String>,
+    /// Keep the first 256 bytes of each payload, too. Those of fleet provisioning never are.
+    #[serde(default)]
+    payloads: bool,
+}
+
+/// What a device did on MQTT, and what was done to it.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Trace {
+    /// Whether it is being recorded.
+    running: bool,
+    /// When the trace began; absent if there is none. One can be read for an hour after its end.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    started_at: Option<Moment>,
+    /// When it ends, or did.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    until: Option<Moment>,
+    /// The oldest first.
+    items: Vec<TraceEntry>,
+    /// Entries that gave way to later ones: a node keeps 1,000.
+    overwritten: u64,
+    /// With this as `cursor` only later entries come.
+    cursor: String,
+    /// Nodes that did not answer, or do not record.
+    missing_nodes: Vec<u64>,
+}
+
+/// One line of a trace.
+#[derive(Serialize, ToSchema)]
+struct TraceEntry {
+    /// When.
+    at: Moment,
+    /// On which node.
+    node: u64,
+    /// What.
+    event: TraceEvent,
+    /// The topic or filter; may be empty.
+    topic: String,
+    /// For people: sizes, reasons.
+    detail: String,
+    /// The beginning of the payload, if that was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload: Option<Payload>,
+}
+
+/// What happened.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum TraceEvent {
+    Connect,
+    Connected,
+    Subscribe,
+    Unsubscribe,
+    Publish,
+    Deliver,
+    Acknowledge,
+    Ping,
+    Refused,
+    Dropped,
+    Disconnected,
+}
+
+/// Starts a trace in place of the one before. The device need not be known: it may be one that is never let in.
+#[utoipa::path(
+    post,
+    path = "/api/v1/devices/{id}/trace",
+    operation_id = "startTrace",
+    tag = "clients",
+    params(DevicePath),
+    request_body = NewTrace,
+    responses((status = 200, description = "It runs", body = Trace), OnChange)
+)]
+pub(super) async fn start(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    Shape(said): Shape<NewTrace>,
+) -> Result<(Extension<Change>, Json<Trace>), Problem> {
+    let span = said.duration.as_deref().map_or(Some(USUAL), parse_span);
+    let span = span
+        .filter(|span| !span.is_zero() && *span <= LONGEST)
+        .ok_or_else(|| {
+            Problem::invalid(
+                "#/duration",
+                "malformed",
+                "a trace runs for a time like `30s` or `5m`, an hour at most",
+            )
+        })?;
+    let client = ClientId::from(id);
+    if said.payloads {
+        may_see_payloads(&context, &principal, &client).await?;
+    }
+    let now = context.backend.shared_now();
+    let recording = Recording {
+        started_at: now,
+        until: now + span,
+        has_payloads: said.payloads,
+    };
+    let diagnosis = context
+        .backend
+        .diagnose(Ask::StartTrace(client.clone(), recording))
+        .await?;
+    if diagnosis
+        .answers
+        .values()
+        .any(|answer| *answer == Answer::Full)
+    {
+        context.backend.diagnose(Ask::StopTrace(client)).await?;
+        let detail = format!("{TRACES_MAX} traces run already: stop one, or wait until one ends");
+        return Err(Problem::new(Kind::Conflict).with_detail(detail));
+    }
+    let change = Extension(Change::of("payloads", Value::Bool(said.payloads)));
+    Ok((change, Json(Trace::of(diagnosis, &[], now))))
+}
+
+/// What was recorded of a device.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/trace",
+    operation_id = "readTrace",
+    tag = "clients",
+    params(DevicePath, ("cursor" = Option<String>, Query, description = "The `cursor` of the answer before")),
+    responses((status = 200, description = "The trace", body = Trace), OnOne)
+)]
+pub(super) async fn read(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    parameters: Parameters,
+) -> Result<Json<Trace>, Problem> {
+    parameters.only(&["cursor"], &[])?;
+    let after: Vec<(NodeId, u64)> = parameters
+        .after(|key| serde_json::from_str(key).ok())?
+        .unwrap_or_default();
+    let (client, now) = (ClientId::from(id), context.backend.shared_now());
+    let mut diagnosis = context
+        .backend
+        .diagnose(Ask::ReadTrace(client.clone(), after.clone()))
+        .await?;
+    if let Some(recording) = latest(&diagnosis) {
+        if recording.has_payloads {
+            may_see_payloads(&context, &principal, &client).await?;
+        }
+        let lacks_it = |answer: &Answer| part(answer, recording).is_none();
+        // A node that started or joined meanwhile.
+        if now < recording.until && diagnosis.answers.values().any(lacks_it) {
+            let again = context
+                .backend
+                .diagnose(Ask::StartTrace(client, recording))
+                .await?;
+            let refusing = again.answers.iter().filter(|(_, answer)| lacks_it(answer));
+            diagnosis.missing.extend(refusing.map(|(node, _)| *node));
+        }
+    }
+    Ok(Json(Trace::of(diagnosis, &after, now)))
+}
+
+/// Ends a trace before its time. What was recorded can still be read.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/devices/{id}/trace",
+    operation_id = "stopTrace",
+    tag = "clients",
+    params(DevicePath),
+    responses((status = 200, description = "None runs", body = Trace), OnOne)
+)]
+pub(super) async fn stop(
+    State(context): State<Context>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+) -> Result<Json<Trace>, Problem> {
+    let diagnosis = context.backend.diagnose(Ask::StopTrace(id.into())).await?;
+    Ok(Json(Trace::of(
+        diagnosis,
+        &[],
+        context.backend.shared_now(),
+    )))
+}
+
+/// Payloads show the device's shadows.
+async fn may_see_payloads(
+    context: &Context,
+    who: &Principal,
+    client: &ClientId,
+) -> Result<(), Problem> {
+    let topics = format!("$aws/things/{client}/#");
+    check_rights(context.backend.as_ref(), who, &topics, Verb::Read).await
+}
+
+/// The trace that began last. If any node heard that it was stopped, it was.
+fn latest(diagnosis: &Diagnosis) -> Option<Recording> {
+    let recordings = diagnosis
+        .answers
+        .values()
+        .filter_map(|answer| match answer {
+            Answer::Trace(part) => part.as_ref().map(|part| part.recording),
+            Answer::Full | Answer::Backlogs(_) => None,
+        });
+    recordings.max_by_key(|one| (one.started_at, std::cmp::Reverse(one.until)))
+}
+
+fn part(answer: &Answer, of: Recording) -> Option<&broker::Recorded> {
+    match answer {
+        Answer::Trace(part) => part
+            .as_ref()
+            .filter(|part| part.recording.started_at == of.started_at),
+        Answer::Full | Answer::Backlogs(_) => None,
+    }
+}
+
+impl Trace {
+    fn of(diagnosis: Diagnosis, after: &[(NodeId, u64)], now: Timestamp) -> Self {
+        let recording = latest(&diagnosis);
+        let mut read: BTreeMap<_, _> = after.iter().copied().collect();
+        let (mut items, mut overwritten) = (Vec::new(), 0);
+        for (node, answer) in &diagnosis.answers {
+            let Some(part) = recording.and_then(|recording| part(answer, recording)) else {
+                continue;
+            };
+            overwritten += part.overwritten;
+            read.extend(part.entries.last().map(|last| (*node, last.number)));
+            items.extend(
+                part.entries
+                    .iter()
+                    .map(|entry| TraceEntry::of(*node, entry)),
+            );
+        }
+        // Stable: entries of one node and millisecond keep their order.
+        items.sort_by_key(|entry| entry.at);
+        let read: Vec<_> = read.into_iter().collect();
+        Self {
+            running: recording.is_some_and(|recording| now < recording.until),
+            started_at: recording.map(|recording| recording.started_at.into()),
+            until: recording.map(|recording| recording.until.into()),
+            items,
+            overwritten,
+            cursor: cursor::encode(&serde_json::json!(read).to_string()),
+            missing_nodes: diagnosis.missing.into_iter().map(|node| node.0).collect(),
+        }
+    }
+}
+
+impl TraceEntry {
+    fn of(node: NodeId, entry: &broker::TraceEntry) -> Self {
+        let event = match entry.event {
+            broker::TraceEvent::Connect => TraceEvent::Connect,
+            broker::TraceEvent::Connected => TraceEvent::Connected,
+            broker::TraceEvent::Subscribe => TraceEvent::Subscribe,
+            broker::TraceEvent::Unsubscribe => TraceEvent::Unsubscribe,
+            broker::TraceEvent::Publish => TraceEvent::Publish,
+            broker::TraceEvent::Deliver => TraceEvent::Deliver,
+            broker::TraceEvent::Acknowledge => TraceEvent::Acknowledge,
+            broker::TraceEvent::Ping => TraceEvent::Ping,
+            broker::TraceEvent::Refused => TraceEvent::Refused,
+            broker::TraceEvent::Dropped => TraceEvent::Dropped,
+            broker::TraceEvent::Disconnected => TraceEvent::Disconnected,
+        };
+        Self {
+            at: entry.at.into(),
+            node: node.0,
+            event,
+            topic: entry.topic.clone(),
+            detail: entry.detail.clone(),
+            payload: entry
+                .payload
+                .as_deref()
+                .map(|bytes| Payload::of(bytes, true)),
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! Who is in the demo fleet, and where. It depends on a device's number alone, so every run has the same.
+
+use serde_json::{Value, json};
+
+/// A place with devices.
+#[derive(Debug, PartialEq)]
+pub(super) struct Site {
+    pub(super) name: &'static str,
+    region: &'static str,
+    time_zone: &'static str,
+    lat: f64,
+    lng: f64,
+}
+
+const fn site(
+    name: &'static str,
+    region: &'static str,
+    time_zone: &'static str,
+    at: (f64, f64),
+) -> Site {
+    Site {
+        name,
+        region,
+        time_zone,
+        lat: at.0,
+        lng: at.1,
+    }
+}
+
+/// The site whose uplink fails.
+pub(super) const DARK_SITE: Site = site(
+    "cape-town-port",
+    "mea",
+    "Africa/Johannesburg",
+    (-33.93, 18.52),
+);
+
+pub(super) static SITES: [Site; 12] = [
+    site("berlin-plant", "europe", "Europe/Berlin", (52.52, 13.40)),
+    site(
+        "chicago-depot",
+        "americas",
+        "America/Chicago",
+        (41.85, -87.75),
+    ),
+    site(
+        "singapore-hub",
+        "asia-pacific",
+        "Asia/Singapore",
+        (1.35, 103.82),
+    ),
+    site("dubai-mall", "mea", "Asia/Dubai", (25.15, 55.32)),
+    site(
+        "rotterdam-port",
+        "europe",
+        "Europe/Amsterdam",
+        (51.92, 4.48),
+    ),
+    site("austin-lab", "americas", "America/Chicago", (30.27, -97.74)),
+    site(
+        "osaka-factory",
+        "asia-pacific",
+        "Asia/Tokyo",
+        (34.72, 135.55),
+    ),
+    site("nairobi-farm", "mea", "Africa/Nairobi", (-1.29, 36.82)),
+    site("madrid-store", "europe", "Europe/Madrid", (40.42, -3.70)),
+    site(
+        "toronto-office",
+        "americas",
+        "America/Toronto",
+        (43.72, -79.42),
+    ),
+    site(
+        "sydney-depot",
+        "asia-pacific",
+        "Australia/Sydney",
+        (-33.85, 151.05),
+    ),
+    DARK_SITE,
+];
+const ZONES: [&str; 3] = ["hall", "office", "yard"];
+/// Devices with a number up to this never fail: the examples of the manual use them.
+const ALWAYS_WELL: usize = 20;
+/// How far from its site a device stands, in degrees.
+const SPREAD: f64 = 0.04;
+
+/// What a device is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Model {
+    Thermostat,
+    Meter,
+    Camera,
+    /// It has no position of its own.
+    Door,
+    /// It moves, and says itself where it is.
+    Tracker,
+}
+
+impl Model {
+    const fn word(self) -> &'static str {
+        match self {
+            Self::Thermostat => "thermostat",
+            Self::Meter => "meter",
+            Self::Camera => "camera",
+            Self::Door => "door",
+            Self::Tracker => "tracker",
+        }
+    }
+}
+
+/// What is wrong with a device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// Its connection breaks again and again.
+    Flaps,
+    /// It is registered and still in its box.
+    NeverConnects,
+    /// Somebody switched it off to work on it.
+    InMaintenance,
+    /// It goes with the uplink of its site.
+    Outage,
+}
+
+/// One device of the fleet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Profile {
+    pub(super) number: usize,
+    pub(super) model: Model,
+    pub(super) fault: Option<Fault>,
+    site: &'static Site,
+}
+
+impl Site {
+    /// As the catalog has it.
+    pub(super) fn spec(&self) -> Value {
+        json!({
+            "description": "Simulated by `umbel dev --demo`",
+            "time_zone": self.time_zone,
+            "gps": { "lat": self.lat, "lng": self.lng },
+            "zones": ZONES.map(|name| json!({ "name": name })),
+        })
+    }
+}
+
+impl Profile {
+    /// Of the device with this number, from 1.
+    pub(super) fn of(number: usize) -> Self {
+        let sites = SITES.len() - usize::from(number <= ALWAYS_WELL);
+        let site = SITES.get((number - 1) % sites).unwrap_or(&DARK_SITE);
+        let fault = match number % 120 {
+            _ if *site == DARK_SITE => Some(Fault::Outage),
+            21 => Some(Fault::Flaps),
+            22 => Some(Fault::NeverConnects),
+            23 => Some(Fault::InMaintenance),
+            _ => None,
+        };
+        let model = match number % 5 {
+            1 => Model::Thermostat,
+            2 => Model::Meter,
+            3 => Model::Camera,
+            4 => Model::Door,
+            _ => Model::Tracker,
+        };
+        Self {
+            number,
+            model,
+            fault,
+            site,
+        }
+    }
+
+    /// What people say of it.
+    pub(super) fn record(&self) -> Value {
+        let stands = !matches!(self.model, Model::Door | Model::Tracker);
+        let mut location = json!({ "zone": ZONES.get(self.number / 7 % ZONES.len()) });
+        if let Some(location) = location.as_object_mut().filter(|_| stands) {
+            location.insert("gps".to_owned(), self.position(0.0));
+        }
+        json!({
+            "type": self.model.word(),
+            "site": self.site.name,
+            "region": self.site.region,
+            "location": location,
+            "maintenance": self.fault == Some(Fault::InMaintenance),
+            "tags": { "ring": if self.number.is_multiple_of(9) { "beta" } else { "stable" } },
+        })
+    }
+
+    pub(super) const fn firmware(&self) -> &'static str {
+        match self.number % 7 {
+            0 => "1.9.2",
+            2 | 3 => "2.0.4",
+            _ => "2.1.0",
+        }
+    }
+
+    /// A number from 0 to 1 that is its own. Multiples of an irrational number lie evenly.
+    pub(super) fn fraction(&self, irrational: f64) -> f64 {
+        (f64::from(u32::try_from(self.number).unwrap_or_default()) * irrational).fract()
+    }
+
+    /// Where it is after going so many radians around its site.
+    pub(super) fn position(&self, travelled: f64) -> Value {
+        let angle = self.fraction(std::f64::consts::SQRT_2) * std::f64::consts::TAU + travelled;
+        let radius = SPREAD * self.fraction(std::f64::consts::E).sqrt();
+        let rounded = |degrees: f64| (degrees * 1e5).round() / 1e5;
+        json!({
+            "lat": rounded(self.site.lat + radius * angle.sin()),
+            "lng": rounded(self.site.lng + radius * angle.cos() / self.site.lat.to_radians().cos()),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The default of `--devices` with `--demo`.
+    const DEVICES: usize = 240;
+
+    #[test]
+    fn one_region_loses_more_than_a_tenth_and_the_first_twenty_stay_well() {
+        let fleet: Vec<_> = (1..=DEVICES).map(Profile::of).collect();
+        assert!(fleet[..ALWAYS_WELL].iter().all(|one| one.fault.is_none()));
+        for site in &SITES {
+            let there = || fleet.iter().filter(|one| one.site.region == site.region);
+            let (all, failing) = (
+                there().count(),
+                there().filter(|one| one.fault.is_some()).count(),
+            );
+            assert!(all >= 20);
+            assert_eq!(failing * 10 > all, site.region == DARK_SITE.region);
+        }
+    }
+}

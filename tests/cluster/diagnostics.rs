@@ -1,0 +1,289 @@
+//! The map and the live tools answer for the whole cluster at any node, within the rights of who asks.
+
+use std::{
+    fs,
+    io::{BufRead as _, BufReader, Write as _},
+    net::TcpStream,
+};
+
+use serde_json::{Value, json};
+use umbel_tests::{Answer, Cluster, Member, PATIENCE, Session, eventually};
+
+fn ask(node: &Member, token: &str, request: &str, body: &Value) -> Answer {
+    let (method, path) = request.split_once(' ').unwrap();
+    let bearer = format!("Bearer {token}");
+    let headers = [
+        ("authorization", bearer.as_str()),
+        ("content-type", "application/json"),
+    ];
+    let body = if body.is_null() {
+        String::new()
+    } else {
+        body.to_string()
+    };
+    node.http(
+        method,
+        &format!("/api/v1/{path}"),
+        &headers,
+        body.as_bytes(),
+    )
+    .unwrap()
+}
+
+fn key(node: &Member) -> String {
+    let me = node.get("/api/v1/me").unwrap();
+    fs::read_to_string(me["key_file"].as_str().unwrap())
+        .unwrap()
+        .trim()
+        .to_owned()
+}
+
+/// As the administrator of the node's machine; it has to succeed.
+fn done(node: &Member, request: &str, body: &Value) -> Answer {
+    eventually(request, || {
+        Some(ask(node, &key(node), request, body)).filter(|answer| answer.status < 300)
+    })
+}
+
+/// A token of a user with this role, for these devices.
+fn token(node: &Member, role: &str, devices: &str) -> String {
+    let user =
+        json!({ "name": role, "spec": { "password": "correct horse battery", "roles": [role] } });
+    done(node, "POST users", &user);
+    let token = json!({ "name": role, "spec": { "user": role, "devices": devices } });
+    done(node, "POST tokens", &token).json()["token"]
+        .as_str()
+        .unwrap()
+        .to_owned()
+}
+
+/// Devices that are nowhere, and of each cluster its counts and its id.
+fn clusters(bytes: &[u8]) -> (u32, Vec<([u32; 4], String)>) {
+    let number =
+        |bytes: &[u8], at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap());
+    assert_eq!(
+        (bytes[0], &bytes[2..4]),
+        (1, &[0, 0][..]),
+        "format, and nothing missing"
+    );
+    let (mut rest, mut all) = (&bytes[8..], Vec::new());
+    while !rest.is_empty() {
+        let (cluster, after) = rest.split_at(41 + usize::from(rest[40]));
+        let id = String::from_utf8(cluster[41..].to_vec()).unwrap();
+        all.push(([24, 28, 32, 36].map(|at| number(cluster, at)), id));
+        rest = after;
+    }
+    (number(bytes, 4), all)
+}
+
+/// The messages of a filter, once it is subscribed to.
+fn watch(node: &Member, token: &str, filter: &str) -> impl Iterator<Item = Value> + use<> {
+    let mut stream = node.inside(|| TcpStream::connect(node.at("http"))).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let head = format!("GET /api/v1/messages?filter={filter} HTTP/1.0\r\nHost: localhost");
+    write!(stream, "{head}\r\nAuthorization: Bearer {token}\r\n\r\n").unwrap();
+    let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line == ": subscribed"));
+    lines.filter_map(|line| serde_json::from_str(line.strip_prefix("data: ")?).ok())
+}
+
+#[test]
+fn the_map_traces_and_the_test_client_span_the_cluster_and_keep_to_rights() {
+    let mut cluster = Cluster::start();
+    let one = cluster.node(0);
+    done(
+        one,
+        "PUT sites/hq",
+        &json!({ "spec": { "gps": { "lat": 52.5, "lng": 13.4 } } }),
+    );
+    let far = json!({ "site": "yard", "location": { "gps": { "lat": -33.9, "lng": 18.4 } } });
+    done(one, "PUT devices/crane", &far);
+    done(one, "PUT devices/lost", &json!({ "site": "yard" }));
+    let doors: Vec<_> = cluster
+        .indices()
+        .map(|n| cluster.name_at(n, "door"))
+        .collect();
+    for door in &doors {
+        done(
+            one,
+            &format!("PUT devices/{door}"),
+            &json!({ "site": "hq" }),
+        );
+    }
+    let (operator, viewer) = (token(one, "operator", "site:hq"), token(one, "viewer", "*"));
+    the_map_has_all_owners(&cluster, &doors[0], &operator);
+    the_test_client_keeps_to_rights(&cluster, &doors[0], &operator, &viewer);
+    a_trace_follows_its_device(&mut cluster, &doors[1], &operator, &viewer);
+}
+
+fn the_map_has_all_owners(cluster: &Cluster, door: &str, operator: &str) {
+    let node = cluster.node(0);
+    let _door = cluster.node(1).connect(Session::new(door));
+    let (crane, hq) = (
+        ([1, 0, 0, 0], "crane".to_owned()),
+        ([2, 1, 0, 0], String::new()),
+    );
+    assert_eq!(
+        clusters(&done(node, "GET map", &Value::Null).body),
+        (1, vec![crane, hq.clone()])
+    );
+    assert_eq!(
+        clusters(&ask(node, operator, "GET map", &Value::Null).body),
+        (0, vec![hq])
+    );
+    let online = done(
+        node,
+        "GET map?q=state:online&view=13,52,14,53&level=20",
+        &Value::Null,
+    );
+    assert_eq!(clusters(&online.body).1, [([0, 1, 0, 0], door.to_owned())]);
+    let lasso = node.get("/api/v1/devices/count?q=polygon:13,52,14,52,13.4,53");
+    assert_eq!(lasso.unwrap()["count"], 3);
+}
+
+fn the_test_client_keeps_to_rights(cluster: &Cluster, door: &str, operator: &str, viewer: &str) {
+    let (one, other) = (cluster.node(0), cluster.node(2));
+    let own = format!("umbel/devices/{door}/note");
+    let publish = |token: &str, topic: &str| {
+        let message = json!({ "topic": topic, "payload": "héllo", "qos": 1, "retain": true });
+        ask(one, token, "POST messages", &message).status
+    };
+    let statuses = [
+        publish(operator, &own),
+        publish(operator, "umbel/devices/crane/note"),
+        publish(viewer, &own),
+        publish(&key(one), "$aws/events/presence/connected/crane"),
+        publish(&key(one), "umbel/devices/crane/note"),
+    ];
+    assert_eq!(statuses, [204, 403, 403, 400, 204]);
+    for (filter, status) in [
+        ("%23", 403),
+        ("umbel/devices/%2B/note", 403),
+        ("$share/g/a", 400),
+    ] {
+        let refused = ask(
+            one,
+            operator,
+            &format!("GET messages?filter={filter}"),
+            &Value::Null,
+        );
+        assert_eq!(refused.status, status, "{filter}");
+    }
+    let retained = ask(one, operator, "GET retained", &Value::Null).json();
+    assert_eq!(retained["items"].as_array().unwrap().len(), 1, "{retained}");
+
+    let mut messages = watch(other, operator, &own);
+    let kept = messages.next().unwrap();
+    assert_eq!(
+        (&kept["payload"]["text"], &kept["retained"]),
+        (&json!("héllo"), &json!(true))
+    );
+    done(
+        one,
+        "POST messages",
+        &json!({ "topic": own, "payload_base64": "/wA=" }),
+    );
+    assert_eq!(messages.next().unwrap()["payload"]["base64"], "/wA=");
+    done(
+        one,
+        &format!("PATCH devices/{door}"),
+        &json!({ "site": "yard" }),
+    );
+    assert_eq!(messages.next(), None, "the device has left their rights");
+
+    let mut sleeper = other.connect(Session::new("sleeper").durable(600));
+    sleeper.subscribe("news", 1);
+    sleeper.disconnect();
+    eventually("a queue grows", || {
+        done(one, "POST messages", &json!({ "topic": "news", "qos": 1 }));
+        (one.get("/api/v1/slow-consumers")?["items"][0]["client"] == "sleeper").then_some(())
+    });
+    assert_eq!(
+        ask(one, operator, "GET slow-consumers", &Value::Null).json()["items"],
+        json!([])
+    );
+}
+
+fn a_trace_follows_its_device(cluster: &mut Cluster, door: &str, operator: &str, viewer: &str) {
+    let path = format!("devices/{door}/trace");
+    let start = |token| {
+        ask(
+            cluster.node(0),
+            token,
+            &format!("POST {path}"),
+            &json!({ "payloads": true }),
+        )
+        .status
+    };
+    assert_eq!([start(viewer), start(operator)], [403, 200]);
+    let mut session = cluster.node(1).connect(Session::new(door));
+    session.subscribe("echo", 0);
+    session.publish("echo", "ping");
+    session.message(PATIENCE).unwrap();
+    session.publish("$aws/certificates/create-from-csr/json", "a secret");
+    session.publish("$SYS/forged", "");
+    session.reset();
+    let trace = eventually("the end is recorded", || {
+        let trace = cluster.node(2).get(&format!("/api/v1/{path}"))?;
+        (trace["items"].as_array()?.last()?["event"] == "disconnected").then_some(trace)
+    });
+    let items = trace["items"].as_array().unwrap();
+    let events: Vec<_> = items
+        .iter()
+        .map(|entry| entry["event"].as_str().unwrap())
+        .collect();
+    assert_eq!(
+        events[..5],
+        ["connect", "connected", "subscribe", "publish", "deliver"]
+    );
+    assert_eq!(
+        (&items[4]["payload"]["text"], &items[4]["node"]),
+        (&json!("ping"), &json!(cluster.id(1)))
+    );
+    assert!(
+        items
+            .iter()
+            .any(|entry| entry["event"] == "refused" && entry["topic"] == "$SYS/forged")
+    );
+    assert!(!trace.to_string().contains("a secret"));
+
+    // A node that knows nothing of the trace is told when somebody reads it.
+    cluster.node_mut(2).kill();
+    cluster.node_mut(2).start();
+    cluster.settled();
+    let later = format!(
+        "/api/v1/{path}?cursor={}",
+        trace["cursor"].as_str().unwrap()
+    );
+    eventually("all nodes record", || {
+        (cluster.node(0).get(&later)?["missing_nodes"] == json!([])).then_some(())
+    });
+    let _session = cluster.node(2).connect(Session::new(door));
+    let later = cluster.node(0).get(&later).unwrap();
+    assert_eq!(later["items"][0]["node"], cluster.id(2), "{later}");
+    assert_eq!(
+        done(cluster.node(1), &format!("DELETE {path}"), &Value::Null).json()["running"],
+        false
+    );
+
+    let node = cluster.node(0);
+    let shown = node.umbel(&["ctl", "--server", &node.server(), "trace", door, "--read"]);
+    assert!(
+        shown
+            .out
+            .contains("deliver       echo  QoS 0, 4 bytes  ping"),
+        "{}{}",
+        shown.out,
+        shown.error
+    );
+    let starts = (0..17).map(|n| {
+        ask(
+            node,
+            &key(node),
+            &format!("POST devices/new-{n}/trace"),
+            &json!({}),
+        )
+        .status
+    });
+    assert_eq!(starts.skip(15).collect::<Vec<_>>(), [200, 409]);
+}
