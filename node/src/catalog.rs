@@ -46,6 +46,10 @@ impl Definitions for Defined {
         self.store.read(read);
     }
 
+    fn revision(&self) -> u64 {
+        *self.store.watch().borrow()
+    }
+
     fn older(&self, kind: Kind, name: &Name) -> Result<Option<Vec<Resource>>, Refused> {
         self.store.older(kind, name).map_err(|error| {
             tracing::warn!(%error, "older revisions cannot be read");

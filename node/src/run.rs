@@ -273,6 +273,9 @@ async fn dev_node(args: DevArgs) -> ExitCode {
             let fleet = dev::Fleet::of(&args);
             let greet = |at: &Endpoints| {
                 drop(say(dev::welcome(&files, at, args.devices)));
+                if let Some(http) = at.http {
+                    drop(say(dev::console::invitation(&files, &files.config, http)));
+                }
                 at.listeners
                     .get("mqtt")
                     .map(|broker| fleet.start(at.http, vec![*broker], |line| drop(say(line))))

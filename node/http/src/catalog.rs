@@ -64,6 +64,10 @@ pub trait Definitions: Send + Sync + 'static {
     }
     /// Shows all resources. Nothing changes meanwhile, so it has to be short.
     fn read(&self, read: &mut dyn FnMut(&Catalog));
+    /// The number of the last change that this node knows.
+    fn revision(&self) -> u64 {
+        0
+    }
     /// The fields of shadows that devices can be asked for.
     fn shadow_fields(&self) -> ShadowFields {
         ShadowFields::default()

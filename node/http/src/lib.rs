@@ -11,6 +11,7 @@ mod aws;
 mod backend;
 pub mod catalog;
 pub mod certificates;
+mod console;
 mod cursor;
 mod edge;
 pub mod enrolment;

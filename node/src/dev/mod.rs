@@ -4,6 +4,7 @@
 //! will run.
 
 mod agent;
+pub mod console;
 mod demo;
 mod many;
 pub mod simulate;
@@ -227,6 +228,9 @@ pub async fn cluster(
         crate::run::write_json(path, &many::ports_json(&members, &files.ca))?;
     }
     tell(&many_welcome(&members, args.devices));
+    if let Some(first) = members.first() {
+        tell(&console::invitation(files, &first.config, first.at.http));
+    }
     let brokers: Vec<_> = members.iter().map(|member| member.at.mqtt).collect();
     let api = members.first().map(|member| member.at.http);
     let devices = Fleet::of(args).start(api, brokers, &mut tell);

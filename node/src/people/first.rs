@@ -22,7 +22,7 @@ use super::{LOCAL, People, new_secret, prepared, with_signing_key};
 /// The file with the machine's own key, in the data folder.
 pub(crate) const KEY_FILE: &str = "local-admin-token";
 /// The first user.
-const ADMIN: &str = "admin";
+pub(super) const ADMIN: &str = "admin";
 /// The token that signs for tools of AWS.
 const AWS_TOKEN: &str = "aws";
 /// Letters and digits that nobody takes for another.

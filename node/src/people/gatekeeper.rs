@@ -18,8 +18,8 @@ use umbel_core::{
 use umbel_http::{
     catalog::Refused,
     guard::{
-        Authorization, Callback, Denied, Gatekeeper, Login, NewSession, PasswordChange, Principal,
-        Proof, Secret, Session, SessionView,
+        Authorization, Callback, Denied, Gatekeeper, LinkLogin, Login, NewSession, PasswordChange,
+        Principal, Proof, Secret, Session, SessionView,
     },
     port::BoxFuture,
 };
@@ -132,6 +132,14 @@ impl Gatekeeper for People {
             }
             Ok(new)
         })
+    }
+
+    fn login_by_link(&self, login: LinkLogin) -> BoxFuture<'_, Result<NewSession, Denied>> {
+        Box::pin(self.follow_link(login))
+    }
+
+    fn has_provider(&self) -> bool {
+        self.oidc.is_some()
     }
 
     fn authorize(&self, origin: String) -> BoxFuture<'_, Result<Authorization, Denied>> {

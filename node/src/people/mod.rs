@@ -11,6 +11,7 @@ mod directory;
 mod first;
 mod gatekeeper;
 mod hashes;
+mod link;
 mod oidc;
 mod prepare;
 mod signed_on;
@@ -42,6 +43,7 @@ pub use self::{
 };
 pub(crate) use self::{
     first::{FirstUser, new_key},
+    link::login_code,
     oidc::Oidc,
     prepare::{check, prepared},
     signing::with_signing_key,
@@ -79,6 +81,7 @@ pub struct People {
     owner: Principal,
     key: Digest,
     key_file: PathBuf,
+    used_links: link::UsedLinks,
     /// Who else says who people are.
     oidc: Option<Oidc>,
     /// What opens secrets that are sealed.
@@ -127,6 +130,7 @@ impl People {
             owner: of_here(Rights::everything()),
             key: hashed(key),
             key_file,
+            used_links: link::UsedLinks::default(),
             oidc: None,
             vault: None,
             following,

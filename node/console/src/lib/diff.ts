@@ -1,12 +1,10 @@
+import { isObject } from './json';
+
 export interface Difference {
   /** The names that lead to the member, with dots. */
   path: string;
   before: unknown;
   after: unknown;
-}
-
-export function isObject(value: unknown): value is Record<string, unknown> {
-  return typeof value === 'object' && value !== null && !Array.isArray(value);
 }
 
 /** Where two JSON values differ, member by member. Lists are compared whole, as a merge patch replaces them whole. */

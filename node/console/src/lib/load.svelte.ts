@@ -15,17 +15,20 @@ export interface Refresh {
   on?: Topic[];
   /** And after so many seconds, for what no event tells of. */
   every?: number;
+  /** However much changes, seconds between two readings. */
+  pace?: number;
 }
 
-/** However much happens, nothing is read more often. */
-const PACE_MS = 2000;
 const RETRY_MS = 5000;
 
 /**
  * Keeps something of the API at hand for as long as the calling component lives. `read` runs again when state changes that
  * it looked at before its first `await`.
  */
-export function load<T>(read: (signal: AbortSignal) => Promise<T>, { on = [], every }: Refresh = {}): Load<T> {
+export function load<T>(
+  read: (signal: AbortSignal) => Promise<T>,
+  { on = [], every, pace = 2 }: Refresh = {},
+): Load<T> {
   let value = $state.raw<T>();
   let error = $state.raw<Error>();
   let loading = $state(true);
@@ -42,7 +45,7 @@ export function load<T>(read: (signal: AbortSignal) => Promise<T>, { on = [], ev
       if (isRunning || dueAt === Infinity) return;
       timer = setTimeout(() => {
         dueAt = Infinity;
-        if (document.hidden) schedule(performance.now() + PACE_MS);
+        if (document.hidden) schedule(performance.now() + pace * 1000);
         else void run();
       }, dueAt - performance.now());
     };
@@ -71,7 +74,7 @@ export function load<T>(read: (signal: AbortSignal) => Promise<T>, { on = [], ev
     reload = () => void untrack(run);
     void run();
     const unlisten = live.listen((changed) => {
-      if (!changed || changed.some((topic) => on.includes(topic))) schedule(startedAt + PACE_MS);
+      if (!changed || changed.some((topic) => on.includes(topic))) schedule(startedAt + pace * 1000);
     });
     return () => {
       unlisten();

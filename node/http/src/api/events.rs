@@ -28,6 +28,7 @@ use crate::{
     problem::{Kind, Problem},
 };
 
+pub(super) mod digest;
 mod sight;
 
 const LAST_EVENT_ID: &str = "last-event-id";

@@ -41,11 +41,13 @@ mod docs;
 mod enrolment;
 mod events;
 mod executions;
+mod fleet;
 mod health;
 mod heartbeat;
 mod input;
 mod list_sync;
 mod login;
+mod login_link;
 mod operations;
 mod provider;
 mod quarantine;
@@ -80,6 +82,10 @@ struct Context {
     is_secure: bool,
     /// How often certificates were refused at the doors for new devices.
     refusals: Arc<Rates>,
+    /// Counts of devices, for all who look at the same time.
+    summaries: Arc<fleet::Summaries>,
+    /// Rollouts as they were when somebody listed them last.
+    rollouts: Arc<rollouts::all::Parsed>,
     /// One permit per event stream.
     streams: Arc<Semaphore>,
     /// Becomes true when the server stops: streams end, for nothing else would end them.
@@ -95,7 +101,7 @@ struct Context {
         license(name = "Apache-2.0", identifier = "Apache-2.0"),
         contact(name = "Umbel")
     ),
-    components(schemas(ProblemBody, crate::model::Event)),
+    components(schemas(ProblemBody, crate::model::Event, crate::model::Digest)),
     modifiers(&Proofs),
     // On the machine of a node nothing has to be shown.
     security((), ("token" = []), ("session" = [], "csrf" = [])),
@@ -128,6 +134,8 @@ pub fn router(
         gatekeeper: Arc::clone(guard.gatekeeper()),
         is_secure: guard.role() == Role::SecureApi,
         refusals: Arc::new(Rates::new(enrolment::visit::REFUSALS_PER_MINUTE)),
+        summaries: Arc::default(),
+        rollouts: Arc::default(),
         streams: Arc::new(Semaphore::new(limits.streams_max)),
         limits: Arc::new(limits.clone()),
         stop,
@@ -162,6 +170,7 @@ pub fn router(
         )
         .route("/api/problems/{slug}", get(docs::explain))
         .merge(est)
+        .merge(crate::console::routes(role))
         .with_state(context);
     let router = edge::around(router, role, limits);
     // Before the routes are looked at.
@@ -242,6 +251,8 @@ fn described() -> OpenApiRouter<Context> {
         .routes(routes!(clients::get, clients::kick))
         .merge(of_new_and_broken_devices())
         .routes(routes!(events::stream))
+        .routes(routes!(events::digest::stream))
+        .routes(routes!(fleet::get))
         .merge(catalog::routes())
         .merge(sinks::routes())
         .merge(streams::routes())
@@ -298,7 +309,8 @@ fn of_new_and_broken_devices() -> OpenApiRouter<Context> {
 
 fn of_people() -> OpenApiRouter<Context> {
     OpenApiRouter::new()
-        .routes(routes!(login::login))
+        .routes(routes!(login::login, login_link::methods))
+        .routes(routes!(login_link::login))
         .routes(routes!(provider::authorize))
         .routes(routes!(provider::callback))
         .routes(routes!(login::logout))

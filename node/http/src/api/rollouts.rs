@@ -25,12 +25,15 @@ use crate::{
     problem::Problem,
 };
 
+pub(super) mod all;
+
 /// Records that are asked for at once; some are on other nodes.
 const AT_ONCE: usize = 64;
 
 pub(super) fn routes() -> OpenApiRouter<Context> {
     OpenApiRouter::new()
         .routes(routes!(status))
+        .routes(routes!(all::statuses))
         .routes(routes!(list))
         .routes(routes!(start))
         .routes(routes!(pause))

@@ -117,6 +117,7 @@ const SPECIAL: &[(&str, &str, &str)] = &[
     ),
     ("POST /api/v1/enrollments/publish", "enrollment", "publish"),
     ("POST /api/v1/login", "session", "create"),
+    ("POST /api/v1/login/link", "session", "create"),
     ("GET /api/v1/login/oidc/callback", "session", "create"),
     ("DELETE /api/v1/user-sessions/{id}", "session", "delete"),
     ("POST /api/v1/logout", "session", "delete"),

@@ -45,6 +45,14 @@ pub trait Gatekeeper: Send + Sync + 'static {
 
     /// Begins a session. Somebody who does not exist costs the same time as a wrong password, and gets the same answer.
     fn login(&self, login: Login) -> BoxFuture<'_, Result<NewSession, Denied>>;
+    /// Begins a session for somebody who has a login link.
+    fn login_by_link(&self, _login: LinkLogin) -> BoxFuture<'_, Result<NewSession, Denied>> {
+        Box::pin(async { Err(Denied::Unproven("this node knows nobody".into())) })
+    }
+    /// Whether there is an identity provider.
+    fn has_provider(&self) -> bool {
+        false
+    }
     /// Sends somebody to the identity provider. `origin` is how their browser calls this server.
     fn authorize(&self, _origin: String) -> BoxFuture<'_, Result<Authorization, Denied>> {
         Box::pin(async { Err(Denied::NoProvider) })
@@ -95,6 +103,17 @@ pub struct Login {
     /// Where the request comes from.
     pub address: IpAddr,
     /// What the client calls itself: a browser and its system.
+    pub agent: Option<String>,
+}
+
+/// What somebody shows who has a login link.
+#[derive(Debug)]
+pub struct LinkLogin {
+    /// The code in the link.
+    pub code: Secret,
+    /// Where the request comes from.
+    pub address: IpAddr,
+    /// What the client calls itself.
     pub agent: Option<String>,
 }
 

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use axum::{Router, middleware};
 
 pub use gatekeeper::{
-    Denied, Gatekeeper, Login, NewSession, PasswordChange, Secret, Session, SessionView,
+    Denied, Gatekeeper, LinkLogin, Login, NewSession, PasswordChange, Secret, Session, SessionView,
 };
 pub use principal::{Principal, Proof};
 pub use provider::{Authorization, Callback};

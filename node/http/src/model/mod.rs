@@ -8,6 +8,7 @@ mod client;
 mod count;
 mod device;
 mod event;
+mod fleet;
 mod inventory;
 mod people;
 mod provisioning;
@@ -39,6 +40,7 @@ pub use device::{
     State, StuckDevice,
 };
 pub use event::{CHANGES, Change, Event};
+pub(crate) use fleet::{Digest, FleetSummary, PlaceCounts, StateCounts};
 pub use inventory::Inventory;
 pub(crate) use people::{LoginSession, LoginSessions, Me, UserSessions};
 pub(crate) use provisioning::{ProvisioningEntry, ProvisioningLog};

@@ -76,10 +76,13 @@ async fn the_api_describes_itself_in_openapi_3_1() {
             "/api/v1/enrollments/publish",
             "/api/v1/enrollments/sync",
             "/api/v1/events",
+            "/api/v1/events/digest",
+            "/api/v1/fleet",
             "/api/v1/groups",
             "/api/v1/groups/{name}",
             "/api/v1/groups/{name}/revisions",
             "/api/v1/login",
+            "/api/v1/login/link",
             "/api/v1/login/oidc",
             "/api/v1/login/oidc/callback",
             "/api/v1/logout",
@@ -94,6 +97,7 @@ async fn the_api_describes_itself_in_openapi_3_1() {
             "/api/v1/roles",
             "/api/v1/roles/{name}",
             "/api/v1/roles/{name}/revisions",
+            "/api/v1/rollout-status",
             "/api/v1/rollouts",
             "/api/v1/rollouts/{name}",
             "/api/v1/rollouts/{name}/abort",
@@ -147,10 +151,13 @@ async fn the_api_describes_itself_in_openapi_3_1() {
 #[tokio::test]
 async fn every_operation_has_a_name_and_declares_its_failures() {
     let document = document().await;
+    let mut names = std::collections::BTreeSet::new();
     for (path, operations) in document["paths"].as_object().expect("paths") {
         for (method, operation) in operations.as_object().expect("operations") {
             let responses = operation["responses"].as_object().expect("responses");
-            assert!(operation["operationId"].is_string(), "{method} {path}");
+            let name = operation["operationId"].as_str();
+            let is_its_own = name.is_some_and(|name| names.insert(name));
+            assert!(is_its_own, "{method} {path}: {name:?}");
             for status in ["400", "408", "413", "431", "500", "503"] {
                 assert!(responses.contains_key(status), "{method} {path}: {status}");
             }

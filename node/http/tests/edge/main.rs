@@ -20,6 +20,7 @@ mod api_heartbeats;
 mod api_shadows;
 mod aws;
 mod bounds;
+mod console;
 mod described;
 mod guard;
 mod memory;

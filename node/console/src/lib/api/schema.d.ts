@@ -852,6 +852,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/devices/{id}/metrics": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** The latest value of each metric of a device. It need not be registered if it has any. */
+        get: operations["getLatestValues"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/devices/{id}/shadows": {
         parameters: {
             query?: never;
@@ -887,6 +904,25 @@ export interface paths {
         head?: never;
         /** Merges into one or both sections, and creates the shadow if there is none. */
         patch: operations["patchShadow"];
+        trace?: never;
+    };
+    "/api/v1/devices/{id}/trace": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** What was recorded of a device. */
+        get: operations["readTrace"];
+        put?: never;
+        /** Starts a trace in place of the one before. The device need not be known: it may be one that is never let in. */
+        post: operations["startTrace"];
+        /** Ends a trace before its time. What was recorded can still be read. */
+        delete: operations["stopTrace"];
+        options?: never;
+        head?: never;
+        patch?: never;
         trace?: never;
     };
     "/api/v1/enrollments/publish": {
@@ -935,6 +971,43 @@ export interface paths {
          *     it has no right to it any more.
          */
         get: operations["streamEvents"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/events/digest": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Says at most once a second what changed, and every five seconds that nothing did. It costs the same however much happens.
+         *     After a break, read again what you show. The stream ends when whoever reads it has no right to it any more.
+         */
+        get: operations["streamDigests"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/fleet": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** How many devices are in which state: all, by site and by region. The numbers are up to two seconds old. */
+        get: operations["getFleet"];
         put?: never;
         post?: never;
         delete?: never;
@@ -1005,13 +1078,31 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        get?: never;
+        /** How people can log in here. */
+        get: operations["getLoginMethods"];
         put?: never;
         /**
          * Begins a session. Its cookie says from now on who asks; a request that changes something brings `csrf` in the header
          *     `X-CSRF-Token`. After wrong tries an account and an address have to wait, longer each time.
          */
         post: operations["login"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/login/link": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Begins a session with the link that `umbel dev` prints. A link works once, within an hour, on the node that it names. */
+        post: operations["loginByLink"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1069,6 +1160,29 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/map": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Where devices are, in clusters with their numbers by state. A device without a position stands at that of its site.
+         * @description Numbers are little-endian. First `u8` format (1), `u8` level, `u16` shards or nodes whose part is missing, `u32` devices that
+         *     are nowhere. Then for each cluster: `i32` latitude and longitude of its centre and south, west, north, east of its devices,
+         *     in ten-millionths of a degree; `u32` devices that are never seen, online, stale, offline; `u8` length of the id that follows,
+         *     which only a cluster of one device has.
+         */
+        get: operations["mapDevices"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/me": {
         parameters: {
             query?: never;
@@ -1097,6 +1211,27 @@ export interface paths {
         /** Gives whoever asks another password. Their other sessions end. */
         put: operations["changePassword"];
         post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/messages": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Messages of a topic filter as they are published, at QoS 0, beginning with those that are retained. Beyond 200 in a second
+         *     they are only counted, in an event `skipped`. The stream ends when whoever reads it has no right to it any more.
+         */
+        get: operations["watchMessages"];
+        put?: never;
+        /** Publishes a message as an MQTT client would. */
+        post: operations["publishMessage"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1212,6 +1347,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/retained": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Retained messages. */
+        get: operations["listRetainedMessages"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/roles": {
         parameters: {
             query?: never;
@@ -1259,6 +1411,23 @@ export interface paths {
         };
         /** What it was before, as far as that is kept. */
         get: operations["listRoleRevisions"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/rollout-status": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** How far the rollouts are that have not ended; or all. */
+        get: operations["listRolloutStatuses"];
         put?: never;
         post?: never;
         delete?: never;
@@ -1547,6 +1716,96 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/sinks": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** The resources of this kind, in the order of their names. */
+        get: operations["listSinks"];
+        put?: never;
+        /** Makes one that must not be there yet. */
+        post: operations["createSink"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/sinks/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** One of them. */
+        get: operations["getSink"];
+        /** Makes it so, whether it was there or not. */
+        put: operations["putSink"];
+        post?: never;
+        /** Takes it away, unless another resource needs it. */
+        delete: operations["deleteSink"];
+        options?: never;
+        head?: never;
+        /** Merges into what it says. */
+        patch: operations["patchSink"];
+        trace?: never;
+    };
+    "/api/v1/sinks/{name}/dead-letters": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** The oldest records that the server of a sink did not take. */
+        get: operations["listDeadLetters"];
+        put?: never;
+        post?: never;
+        /** Deletes all dead letters of a sink. */
+        delete: operations["deleteDeadLetters"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/sinks/{name}/dead-letters/retry": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Sends all dead letters of a sink again, behind what waits. */
+        post: operations["retryDeadLetters"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/sinks/{name}/revisions": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** What it was before, as far as that is kept. */
+        get: operations["listSinkRevisions"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/sites": {
         parameters: {
             query?: never;
@@ -1667,6 +1926,112 @@ export interface paths {
         get: operations["listZones"];
         put?: never;
         post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/slow-consumers": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** The sessions for which most messages wait. */
+        get: operations["listSlowConsumers"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/stream-status": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** How each stream is doing, summed over all nodes, with a sample of what went wrong last. */
+        get: operations["listStreamStatuses"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/streams": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** The resources of this kind, in the order of their names. */
+        get: operations["listStreams"];
+        put?: never;
+        /** Makes one that must not be there yet. */
+        post: operations["createStream"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/streams/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** One of them. */
+        get: operations["getStream"];
+        /** Makes it so, whether it was there or not. */
+        put: operations["putStream"];
+        post?: never;
+        /** Takes it away, unless another resource needs it. */
+        delete: operations["deleteStream"];
+        options?: never;
+        head?: never;
+        /** Merges into what it says. */
+        patch: operations["patchStream"];
+        trace?: never;
+    };
+    "/api/v1/streams/{name}/revisions": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** What it was before, as far as that is kept. */
+        get: operations["listStreamRevisions"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/streams/{name}/test": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Says what a stream makes of a message, also if it is disabled. Nothing is published or kept. */
+        post: operations["testStream"];
         delete?: never;
         options?: never;
         head?: never;
@@ -2127,6 +2492,7 @@ export interface components {
             revision: number;
             /** @description What it says. */
             spec: components["schemas"]["AuthoritySpec"];
+            status?: null | components["schemas"]["SinkStatus"];
             /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
             token?: string | null;
         };
@@ -2469,6 +2835,7 @@ export interface components {
             revision: number;
             /** @description What it says. */
             spec: components["schemas"]["CommandSpec"];
+            status?: null | components["schemas"]["SinkStatus"];
             /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
             token?: string | null;
         };
@@ -2538,6 +2905,7 @@ export interface components {
             revision: number;
             /** @description What it says. */
             spec: components["schemas"]["ConfigurationSpec"];
+            status?: null | components["schemas"]["SinkStatus"];
             /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
             token?: string | null;
         };
@@ -2616,6 +2984,64 @@ export interface components {
              */
             password: string;
         };
+        /** @description A record that the server of a sink did not take. */
+        DeadLetter: {
+            /** @description When it was given up. */
+            at: components["schemas"]["Moment"];
+            /** @description Whom it is about. */
+            device?: string | null;
+            /** @description The id that it has in every delivery. */
+            id: string;
+            /**
+             * Format: int64
+             * @description The node that keeps it.
+             */
+            node: number;
+            /** @description The first 2 KiB of the record in the format `umbel`. */
+            payload: string;
+            /** @description Why. */
+            reason: string;
+            /** @description The stream of a report. */
+            stream?: string | null;
+            /** @description Where it was published. */
+            topic: string;
+        };
+        /** @description How many dead letters something was done to. */
+        DeadLetterCount: {
+            /**
+             * Format: int64
+             * @description Of the nodes that answered.
+             */
+            count: number;
+            /** @description Nodes that did not. */
+            missing_nodes: number[];
+        };
+        /** @description The oldest dead letters of a sink. */
+        DeadLetters: {
+            /** @description Oldest first. */
+            items: components["schemas"]["DeadLetter"][];
+            /** @description Nodes that did not answer. */
+            missing_nodes: number[];
+        };
+        /** @description Something that happened at a device. */
+        DecodedEvent: {
+            /** @description What is kept of it. */
+            data: unknown;
+            /** @description What it is called. */
+            kind: string;
+        };
+        /** @description What one device measured at one time. */
+        DecodedReport: {
+            /** @description When. */
+            at: components["schemas"]["Moment"];
+            /** @description Which. */
+            device: string;
+            event?: null | components["schemas"]["DecodedEvent"];
+            /** @description The numbers, by name. */
+            metrics: {
+                [key: string]: number;
+            };
+        };
         /** @description A device and what is known about its presence. */
         Device: components["schemas"]["Inventory"] & {
             /** @description Anything else that people say about it. */
@@ -2657,6 +3083,10 @@ export interface components {
             location?: components["schemas"]["DeviceLocation"];
             /** @description Whether somebody has taken it out of service. */
             maintenance: boolean;
+            /** @description The latest value of each of its metrics, if its owner has heard any. Not in lists. */
+            metrics?: {
+                [key: string]: components["schemas"]["LatestValue"];
+            };
             /** @description Why it is in this state, for example `KEEP_ALIVE_TIMEOUT`. */
             reason?: string | null;
             /** @description Where the site is. */
@@ -2769,6 +3199,18 @@ export interface components {
             items: components["schemas"]["Device"][];
             /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
             next?: string | null;
+        };
+        /** @description What changed since the digest before. */
+        Digest: {
+            /** @description The time of the node. */
+            at: components["schemas"]["Moment"];
+            /**
+             * @description `catalog`; and `presence` if the numbers of devices in each state changed. With `client`: `catalog`, and the kinds of
+             *     its events, or all kinds if some may have been lost.
+             */
+            changed: string[];
+            /** @description With `client`: its latest events, at most 100. */
+            events: components["schemas"]["Event"][];
         };
         /** @description Numbers as float32, little-endian, in base64; or as a list, which is stored like that. */
         Embedding: string | number[];
@@ -2939,6 +3381,23 @@ export interface components {
             /** @description Where: a JSON pointer into the body (`#/attributes/type`), or `query:limit`, `path:id`, `header:If-Match`. */
             pointer: string;
         };
+        /** @description How devices are: all, by site and by region. */
+        FleetSummary: {
+            /** @description When they were counted. */
+            at: components["schemas"]["Moment"];
+            /** @description All of them. */
+            devices: components["schemas"]["StateCounts"];
+            /** @description Shards that nobody could read: their devices are not counted. */
+            missing_shards: number[];
+            /** @description Why devices in service are offline or stale, the most frequent reason first. */
+            reasons: components["schemas"]["ValueCount"][];
+            /** @description The same for regions. */
+            regions: components["schemas"]["PlaceCounts"][];
+            /** @description How many sites there are. */
+            site_count: number;
+            /** @description The sites that devices name, those first that have the largest share offline or stale; at most 1,000. */
+            sites: components["schemas"]["PlaceCounts"][];
+        };
         /** @description How far devices are with their configurations. */
         Following: {
             /** @description Whether all devices were looked at since the last change. Until then numbers are from before it. */
@@ -3019,6 +3478,7 @@ export interface components {
             revision: number;
             /** @description What it says. */
             spec: components["schemas"]["GroupSpec"];
+            status?: null | components["schemas"]["SinkStatus"];
             /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
             token?: string | null;
         };
@@ -3105,6 +3565,36 @@ export interface components {
             /** @description Its words, with every digit. */
             said: Record<string, unknown>;
         };
+        /** @description The latest value of a metric. */
+        LatestValue: {
+            /** @description When it was measured: by the device's clock if its message said so. */
+            at: components["schemas"]["Moment"];
+            /**
+             * Format: double
+             * @description The value.
+             */
+            value: number;
+        };
+        /** @description What a device measured last. */
+        LatestValues: {
+            /** @description By name. Kept in the memory of the device's owner: empty after its shard moved, until it reports again. */
+            metrics: {
+                [key: string]: components["schemas"]["LatestValue"];
+            };
+        };
+        /** @description Somebody who has a login link. */
+        LoginCode: {
+            /**
+             * Format: password
+             * @description What stands behind `#code=` in it.
+             */
+            code: string;
+        };
+        /** @description The ways in beside a password. */
+        LoginMethods: {
+            /** @description Whether `/api/v1/login/oidc` leads to an identity provider. */
+            oidc: boolean;
+        };
         /** @description Where somebody is logged in. */
         LoginSession: {
             /** @description Where its login came from. */
@@ -3165,6 +3655,19 @@ export interface components {
          * @example 2026-11-20T17:14:33.042Z
          */
         Moment: string;
+        /** @description A message of MQTT. */
+        MqttMessage: {
+            /** @description When it was seen; in the list of retained ones, when it was published. */
+            at: components["schemas"]["Moment"];
+            /** @description The first 4 KiB of them. */
+            payload: components["schemas"]["Payload"];
+            /** @description Whether it was kept from before. */
+            retained: boolean;
+            /** @description Bytes of its payload. */
+            size: number;
+            /** @description Its topic. */
+            topic: string;
+        };
         /** @description A certificate that is to be known. */
         NewCertificate: {
             /** @description The device it is for, if its common name does not say so. */
@@ -3202,6 +3705,36 @@ export interface components {
              * @default 1h
              */
             timeout?: string | null;
+        };
+        /** @description A message to publish. */
+        NewMessage: {
+            /** @description The payload as text. An empty one that is retained takes the retained message away. */
+            payload?: string | null;
+            /** @description Or in Base64. */
+            payload_base64?: string | null;
+            /**
+             * Format: int32
+             * @description Quality of service.
+             */
+            qos?: number;
+            /** @description Keep it for later subscribers. */
+            retain?: boolean;
+            /**
+             * @description Where to.
+             * @example umbel/devices/lamp/telemetry
+             */
+            topic: string;
+        };
+        /** @description How a device is to be traced. */
+        NewTrace: {
+            /**
+             * @description For how long; an hour at most.
+             * @default 5m
+             * @example 5m
+             */
+            duration?: string | null;
+            /** @description Keep the first 256 bytes of each payload, too. Those of fleet provisioning never are. */
+            payloads?: boolean;
         };
         /** @description A device that wants its certificate. Whatever else it says is kept in its shadow `registration`, as what it reports. */
         Newcomer: {
@@ -3336,6 +3869,13 @@ export interface components {
              */
             present: string;
         };
+        /** @description Bytes of a message, or their beginning. */
+        Payload: {
+            /** @description Else in Base64. */
+            base64?: string | null;
+            /** @description As text, if they are UTF-8. */
+            text?: string | null;
+        };
         /** @description Where a device says that it is. */
         Place: {
             /**
@@ -3348,6 +3888,13 @@ export interface components {
              * @example entrance_main
              */
             zone?: string | null;
+        };
+        /** @description The devices of a site or a region. */
+        PlaceCounts: {
+            /** @description How they are. */
+            devices: components["schemas"]["StateCounts"];
+            /** @description Its name. */
+            name: string;
         };
         /** @description Nothing to say; the object is there to be sent as `application/json`. */
         Plain: Record<string, unknown>;
@@ -3385,6 +3932,7 @@ export interface components {
             revision: number;
             /** @description What it says. */
             spec: components["schemas"]["PolicySpec"];
+            status?: null | components["schemas"]["SinkStatus"];
             /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
             token?: string | null;
         };
@@ -3538,6 +4086,13 @@ export interface components {
              */
             seconds: number | null;
         };
+        /** @description A page of retained messages. */
+        RetainedMessages: {
+            /** @description In the order of their topics. Those that the caller has no right to are left out, so a page may be empty and not the last. */
+            items: components["schemas"]["MqttMessage"][];
+            /** @description The cursor of the next page. */
+            next?: string | null;
+        };
         /** @description Some verbs for some kinds of things. */
         Right: {
             /** @description `devices`, `shadows`, `clients`, `cluster`, a kind of the catalog, or `*` for all. */
@@ -3579,6 +4134,7 @@ export interface components {
             revision: number;
             /** @description What it says. */
             spec: components["schemas"]["RoleSpec"];
+            status?: null | components["schemas"]["SinkStatus"];
             /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
             token?: string | null;
         };
@@ -3651,6 +4207,7 @@ export interface components {
             revision: number;
             /** @description What it says. */
             spec: components["schemas"]["RolloutSpec"];
+            status?: null | components["schemas"]["SinkStatus"];
             /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
             token?: string | null;
         };
@@ -3740,6 +4297,13 @@ export interface components {
             /** @description What it waits for. */
             waits_for?: string | null;
         };
+        /** @description How far rollouts are. */
+        RolloutStatuses: {
+            /** @description How many there are, those beyond the limit included. */
+            count: number;
+            /** @description Those that have not ended first, and among them those that changed last. */
+            items: components["schemas"]["RolloutStatus"][];
+        };
         /** @description A change of state or stage. */
         RolloutTransition: {
             /** @description When. */
@@ -3811,6 +4375,7 @@ export interface components {
             revision: number;
             /** @description What it says. */
             spec: components["schemas"]["SettingSpec"];
+            status?: null | components["schemas"]["SinkStatus"];
             /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
             token?: string | null;
         };
@@ -3962,6 +4527,260 @@ export interface components {
             items: components["schemas"]["Shard"][];
         };
         /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        SinkDefinition: {
+            /** @description Its kind, if it is named: that of the path. */
+            kind?: string;
+            /** @description Its name: needed with POST, and otherwise that of the path. */
+            name?: string;
+            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            spec: components["schemas"]["SinkSpec"];
+        };
+        /** @description What went wrong. */
+        SinkError: {
+            at: components["schemas"]["Moment"];
+            detail: string;
+            /** Format: int64 */
+            node: number;
+        };
+        /** @description Numbers of the pipeline of F2 controllers. A name that is a whole number needs no entry. */
+        SinkIds: {
+            /** @description By metric, or by `stream/metric`. */
+            datapoints?: {
+                [key: string]: number;
+            };
+            /** @description By device, or by `device/connector/component`. */
+            devices?: {
+                [key: string]: number;
+            };
+        };
+        /** @description A resource. */
+        SinkResource: {
+            /** @description When that was. */
+            changed_at: components["schemas"]["Moment"];
+            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            changed_by: string;
+            /**
+             * Format: int64
+             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
+             *     while not all owners of devices answer.
+             */
+            device_count?: number | null;
+            hidden_by?: null | components["schemas"]["Place"];
+            /** @description What it is. */
+            kind: string;
+            last_used_at?: null | components["schemas"]["Moment"];
+            /** @description Its name. */
+            name: string;
+            /**
+             * Format: int64
+             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             */
+            revision: number;
+            /** @description What it says. */
+            spec: components["schemas"]["SinkSpec"];
+            status?: null | components["schemas"]["SinkStatus"];
+            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            token?: string | null;
+        };
+        /** @description A page of resources. */
+        SinkResources: {
+            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            configured?: components["schemas"]["FromFile"][];
+            /** @description The resources, in the order of their names. */
+            items: components["schemas"]["SinkResource"][];
+            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            next?: string | null;
+        };
+        /** @description The revisions of a resource that are kept. */
+        SinkRevisions: {
+            /** @description The present one first, then up to ten older ones, newest first. */
+            items: components["schemas"]["SinkResource"][];
+        };
+        /** @description Where reports and messages go outside the cluster. A member that names types is for these only. */
+        SinkSpec: {
+            /**
+             * Format: int32
+             * @description webhook: how often a record is tried that the server fails on, before it is a dead letter.
+             * @default 10
+             */
+            attempts?: number;
+            /**
+             * Format: password
+             * @description webhook: the value of the header `Authorization`. Sealed, and shown as `set`.
+             */
+            authorization?: string;
+            /**
+             * @description kafka: where to ask for the cluster.
+             * @example [
+             *       "kafka-1:9092"
+             *     ]
+             */
+            brokers?: string[];
+            /** @description Who signed the server's certificate, as PEM; without it the system's authorities. */
+            ca?: string;
+            /** @description A client certificate, as PEM. */
+            certificate?: string;
+            /** @description mqtt: how the ids of the connections begin. */
+            client_id?: string;
+            /**
+             * @description postgres: when `TimescaleDB` compresses rows.
+             * @default 7d
+             */
+            compress_after?: string;
+            /** @description For people. */
+            description?: string;
+            /**
+             * @description kafka: `umbel`, `cloudevents`, `f2-raw` or `f2-processed`; postgres: `umbel` or `f2-processed`.
+             * @default umbel
+             */
+            format?: string;
+            /** @description With `f2-processed`: the numbers of devices and data points. */
+            ids?: components["schemas"]["SinkIds"];
+            /** @description mqtt: topics that come from there. */
+            in?: components["schemas"]["TopicMapping"][];
+            /**
+             * Format: password
+             * @description Its private key, as PEM. Sealed, and shown as `set`.
+             */
+            key?: string;
+            /** @description mqtt: topics that go from here to there. */
+            out?: components["schemas"]["TopicMapping"][];
+            /**
+             * Format: int32
+             * @description kafka: partitions of a topic that is made.
+             * @default 6
+             */
+            partitions?: number;
+            /**
+             * Format: password
+             * @description kafka, postgres, mqtt: sealed, and shown as `set`.
+             */
+            password?: string;
+            /**
+             * @description Whether it only fills its spool.
+             * @default false
+             */
+            paused?: boolean;
+            /**
+             * Format: int32
+             * @description kafka: its copies; without a number the broker chooses.
+             */
+            replicas?: number;
+            /**
+             * @description postgres: how long rows stay; without it for ever.
+             * @example 90d
+             */
+            retention?: string;
+            /** @description kafka: `PLAIN`, `SCRAM-SHA-256` or `SCRAM-SHA-512`. */
+            sasl?: string;
+            /**
+             * @description postgres: where the tables are.
+             * @default umbel
+             */
+            schema?: string;
+            /**
+             * Format: password
+             * @description webhook: signs requests (Standard Webhooks). Sealed, and shown as `set`.
+             */
+            secret?: string;
+            /** @description What each node keeps on its disk while the server is away. */
+            spool?: components["schemas"]["SinkSpool"];
+            /**
+             * @description kafka, postgres, webhook: the streams whose reports it gets; `*` for all. A stream may also name the sink.
+             * @example [
+             *       "telemetry"
+             *     ]
+             */
+            streams?: string[];
+            /** @description Whether the connection has TLS; it has, unless the server is on the same machine. */
+            tls?: boolean;
+            /** @description kafka: the topic. It is made if it is not there. */
+            topic?: string;
+            /** @description kafka, webhook: filters of the messages that it gets as they were published. */
+            topics?: string[];
+            /** @description `kafka`, `postgres`, `webhook` or `mqtt`. */
+            type: string;
+            /** @description postgres: `postgres://host:port/database`; webhook: `https://…`; mqtt: `mqtts://host:port`. */
+            url?: string;
+            /** @description kafka, postgres, mqtt: who logs in. */
+            username?: string;
+        };
+        /** @description The bound of a spool. */
+        SinkSpool: {
+            /**
+             * @description From `1MiB` to `1TiB`.
+             * @default 1GiB
+             */
+            size?: string;
+            /**
+             * @description `drop_oldest` or `drop_newest`.
+             * @default drop_oldest
+             */
+            when_full?: string;
+        };
+        /**
+         * @description Whether a sink delivers: the worst that a node says.
+         * @enum {string}
+         */
+        SinkState: "ok" | "starting" | "paused" | "failing";
+        /** @description How a sink is doing, summed over the nodes. Counts of what happened begin at the start of each node. */
+        SinkStatus: {
+            /**
+             * Format: int64
+             * @description Records that the server refused, and that are kept.
+             */
+            dead_letters: number;
+            /**
+             * Format: int64
+             * @description Records that the server took.
+             */
+            delivered: number;
+            /**
+             * Format: int64
+             * @description Records that were lost: no room, or damage.
+             */
+            dropped: number;
+            /**
+             * Format: double
+             * @description How long the oldest of them has waited.
+             */
+            lag_seconds: number;
+            last_error?: null | components["schemas"]["SinkError"];
+            /** @description Nodes that did not answer, and are not counted. */
+            missing_nodes: number[];
+            /**
+             * Format: int64
+             * @description Messages that came in over a bridge.
+             */
+            received: number;
+            /**
+             * Format: int64
+             * @description Tries that failed.
+             */
+            retries: number;
+            /**
+             * Format: int64
+             * @description Records that were left out by rule: expired, or nothing in the sink's format.
+             */
+            skipped: number;
+            /**
+             * Format: int64
+             * @description What the spools may hold.
+             */
+            spool_bytes_max: number;
+            state: components["schemas"]["SinkState"];
+            /**
+             * Format: int64
+             * @description Records in the spools.
+             */
+            waiting: number;
+            /**
+             * Format: int64
+             * @description Their bytes.
+             */
+            waiting_bytes: number;
+        };
+        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
         SiteDefinition: {
             /** @description Its kind, if it is named: that of the path. */
             kind?: string;
@@ -3995,6 +4814,7 @@ export interface components {
             revision: number;
             /** @description What it says. */
             spec: components["schemas"]["SiteSpec"];
+            status?: null | components["schemas"]["SinkStatus"];
             /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
             token?: string | null;
         };
@@ -4023,6 +4843,8 @@ export interface components {
             broker?: string;
             /** @description For people. */
             description?: string;
+            /** @description Where on the earth. On the map its devices stand here, unless they have a position. */
+            gps?: components["schemas"]["Gps"];
             /**
              * @description Its time zone, by its name in the database of the IANA.
              * @example Europe/Berlin
@@ -4031,11 +4853,330 @@ export interface components {
             /** @description Its parts. */
             zones?: components["schemas"]["Zone"][];
         };
+        /** @description A session for which messages wait. */
+        SlowConsumer: {
+            /** @description Its client. */
+            client: string;
+            /** @description Whether the client has a connection. */
+            connected: boolean;
+            /**
+             * Format: int64
+             * @description Messages that were sent and not acknowledged.
+             */
+            inflight: number;
+            /**
+             * Format: int64
+             * @description The node that has its queue.
+             */
+            node: number;
+            /**
+             * Format: int64
+             * @description Messages that were not sent yet.
+             */
+            queued: number;
+        };
+        /** @description Sessions for which messages wait. */
+        SlowConsumers: {
+            /** @description At most 100, the longest queue first. */
+            items: components["schemas"]["SlowConsumer"][];
+            /** @description Nodes that did not answer. */
+            missing_nodes: number[];
+        };
         /**
          * @description Whether a device is there, as its owner knows it.
          * @enum {string}
          */
         State: "never" | "online" | "stale" | "offline";
+        /** @description Numbers of devices. Each is in one of them. */
+        StateCounts: {
+            /**
+             * Format: int64
+             * @description Taken out of service, whatever their state.
+             */
+            maintenance: number;
+            /**
+             * Format: int64
+             * @description Listed, never connected.
+             */
+            never: number;
+            /**
+             * Format: int64
+             * @description Gone.
+             */
+            offline: number;
+            /**
+             * Format: int64
+             * @description There.
+             */
+            online: number;
+            /**
+             * Format: int64
+             * @description In their grace period.
+             */
+            stale: number;
+        };
+        /**
+         * @description It begins the names of metrics, is left out, or names the device.
+         * @enum {string}
+         */
+        StreamBaseName: "keep" | "drop" | "device";
+        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        StreamDefinition: {
+            /** @description Its kind, if it is named: that of the path. */
+            kind?: string;
+            /** @description Its name: needed with POST, and otherwise that of the path. */
+            name?: string;
+            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            spec: components["schemas"]["StreamSpec"];
+        };
+        /**
+         * @description The order of a number's bytes. `word-swapped` is CDAB.
+         * @enum {string}
+         */
+        StreamEndianness: "big" | "little" | "word-swapped";
+        /** @description What is an event: with `kind` every message, with `kind_pointer` those that have that member. */
+        StreamEvent: {
+            /** @description A JSON pointer to what is kept of it; the whole payload if nothing is said. */
+            data_pointer?: string;
+            /** @description What it is called. */
+            kind?: string;
+            /**
+             * @description A JSON pointer to what it is called.
+             * @example /event
+             */
+            kind_pointer?: string;
+        };
+        /** @description A sample of what went wrong. */
+        StreamFailure: {
+            /** @description When. */
+            at: components["schemas"]["Moment"];
+            /** @description Who published it. */
+            client?: string | null;
+            /** @description The first 256 bytes of its payload, if they are text. */
+            payload?: string | null;
+            /** @description The same in hex, if they are not. */
+            payload_hex?: string | null;
+            /** @description What. */
+            reason: string;
+            /** @description The topic of the message. */
+            topic?: string | null;
+        };
+        /**
+         * @description What payloads are. `raw` ones are not decoded, and only sinks get them.
+         * @enum {string}
+         */
+        StreamFormat: "json" | "number" | "bytes" | "hex" | "base64" | "senml-json" | "senml-cbor" | "raw";
+        /** @description A metric: in JSON at a `pointer`, in a frame at an `offset`. */
+        StreamMetric: {
+            /**
+             * Format: double
+             * @description What is added then.
+             */
+            add?: number;
+            /** @description `big` if nothing is said. */
+            endianness?: components["schemas"]["StreamEndianness"];
+            /**
+             * Format: int32
+             * @description The bytes of an integer, if they are not those of its type.
+             */
+            length?: number;
+            /** @description Its name. In JSON it is the member's if nothing is said. */
+            name?: string;
+            /**
+             * Format: int32
+             * @description Its first byte in the frame, from 0.
+             */
+            offset?: number;
+            /**
+             * @description A JSON pointer to a number, or to an object or array of which every number is a metric.
+             * @example /air/temperature
+             */
+            pointer?: string;
+            /**
+             * Format: double
+             * @description What the number is multiplied by.
+             * @example 0.01
+             */
+            scale?: number;
+            /**
+             * @description `int8` to `int64`, `uint8` to `uint64`, `float32` or `float64`.
+             * @example int16
+             */
+            type?: string;
+        };
+        /** @description A resource. */
+        StreamResource: {
+            /** @description When that was. */
+            changed_at: components["schemas"]["Moment"];
+            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            changed_by: string;
+            /**
+             * Format: int64
+             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
+             *     while not all owners of devices answer.
+             */
+            device_count?: number | null;
+            hidden_by?: null | components["schemas"]["Place"];
+            /** @description What it is. */
+            kind: string;
+            last_used_at?: null | components["schemas"]["Moment"];
+            /** @description Its name. */
+            name: string;
+            /**
+             * Format: int64
+             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             */
+            revision: number;
+            /** @description What it says. */
+            spec: components["schemas"]["StreamSpec"];
+            status?: null | components["schemas"]["SinkStatus"];
+            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            token?: string | null;
+        };
+        /** @description A page of resources. */
+        StreamResources: {
+            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            configured?: components["schemas"]["FromFile"][];
+            /** @description The resources, in the order of their names. */
+            items: components["schemas"]["StreamResource"][];
+            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            next?: string | null;
+        };
+        /** @description The revisions of a resource that are kept. */
+        StreamRevisions: {
+            /** @description The present one first, then up to ten older ones, newest first. */
+            items: components["schemas"]["StreamResource"][];
+        };
+        /**
+         * @description Which messages become metrics and events. `telemetry` and `heartbeats` are there without a resource; one of their name
+         *     changes what it says.
+         */
+        StreamSpec: {
+            /** @description What the base name of a `SenML` pack is good for; `keep` if nothing is said. */
+            base_name?: components["schemas"]["StreamBaseName"];
+            /**
+             * @description Whether it takes `$aws/rules/{its name}/…`, where what follows has to match `topics` if there are any.
+             * @default false
+             */
+            basic_ingest?: boolean;
+            /** @description For people. */
+            description?: string;
+            /**
+             * @description A JSON pointer to the name of the device. The publisher has to be allowed to publish that device's telemetry.
+             * @example /serial
+             */
+            device_pointer?: string;
+            /**
+             * @description Whether it takes no message at all.
+             * @default false
+             */
+            disabled?: boolean;
+            /** @description Makes events of JSON payloads. */
+            event?: components["schemas"]["StreamEvent"];
+            /** @description What payloads are; `json` if nothing is said. */
+            format?: components["schemas"]["StreamFormat"];
+            /**
+             * @description With `hex` and `base64`: the payload is JSON, and the frame stands here.
+             * @example /data
+             */
+            frame_pointer?: string;
+            /**
+             * @description Whether it takes what devices say with their heartbeats over HTTP.
+             * @default false
+             */
+            heartbeats?: boolean;
+            /**
+             * @description Whether its reports go to history.
+             * @default true
+             */
+            history?: boolean;
+            /** @description Which values are metrics. Without it: every number of a JSON payload. */
+            metrics?: components["schemas"]["StreamMetric"][];
+            /** @description Sinks that get its messages, beside those that ask for them. */
+            sinks?: string[];
+            /**
+             * @description A JSON pointer to the time of the measurement: RFC 3339, or seconds to nanoseconds since 1970.
+             * @example /timestamp
+             */
+            time_pointer?: string;
+            /**
+             * @description Topic filters. A level `{device}` names the device, else it is the client; `{metric}` names a plain number.
+             * @example [
+             *       "plant/{device}/climate"
+             *     ]
+             */
+            topics?: string[];
+        };
+        /** @description What a stream did. Each node counts from its start. */
+        StreamStatus: {
+            /** @description Whether it is there also without a resource. */
+            built_in: boolean;
+            /** @description Whether it takes no message at all. */
+            disabled: boolean;
+            /**
+             * Format: int64
+             * @description Reports that reached neither latest values nor history.
+             */
+            dropped: number;
+            /**
+             * Format: int64
+             * @description Messages that did not decode, or not wholly.
+             */
+            failures: number;
+            last_failure?: null | components["schemas"]["StreamFailure"];
+            last_message_at?: null | components["schemas"]["Moment"];
+            /**
+             * Format: int64
+             * @description Messages that it took.
+             */
+            messages: number;
+            /** @description Its name. */
+            name: string;
+            /**
+             * Format: int64
+             * @description Reports that came of them.
+             */
+            reports: number;
+        };
+        /** @description All streams. */
+        StreamStatuses: {
+            /** @description In the order of their names. */
+            items: components["schemas"]["StreamStatus"][];
+            /** @description Nodes that did not answer: what they counted is missing. */
+            missing_nodes: number[];
+        };
+        /** @description A message. */
+        StreamTrial: {
+            /** @description Who publishes it; `test-client` if nothing is said. No policy is asked. */
+            client?: string | null;
+            /**
+             * @description Its payload, if that is text.
+             * @example {"watts": 7.5}
+             */
+            payload?: string | null;
+            /** @description Its payload, in place of `payload`. */
+            payload_base64?: string | null;
+            /**
+             * @description Its topic; for a heartbeat `umbel/devices/{id}/heartbeat`. Without one, the client publishes to the first of the
+             *     stream's.
+             * @example umbel/devices/lamp/telemetry
+             */
+            topic?: string | null;
+        };
+        /** @description What came of it. `device`, `metrics` and `event` are those of the last report, and mostly there is one. */
+        StreamTried: {
+            /** @description Whose values these are. */
+            device?: string | null;
+            /** @description The first thing that was wrong. There may be reports all the same. */
+            error?: string | null;
+            event?: null | components["schemas"]["DecodedEvent"];
+            /** @description The numbers, by name. */
+            metrics: {
+                [key: string]: number;
+            };
+            /** @description All that came of it. */
+            reports: components["schemas"]["DecodedReport"][];
+        };
         /** @description A device that does not get its configuration. */
         StuckDevice: {
             /** @description Its name. */
@@ -4100,6 +5241,7 @@ export interface components {
             revision: number;
             /** @description What it says. */
             spec: components["schemas"]["TemplateSpec"];
+            status?: null | components["schemas"]["SinkStatus"];
             /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
             token?: string | null;
         };
@@ -4217,6 +5359,7 @@ export interface components {
             revision: number;
             /** @description What it says. */
             spec: components["schemas"]["TokenSpec"];
+            status?: null | components["schemas"]["SinkStatus"];
             /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
             token?: string | null;
         };
@@ -4272,6 +5415,55 @@ export interface components {
              */
             ttl_seconds?: number;
         };
+        /** @description Topics of one broker, and what they are called at the other. */
+        TopicMapping: {
+            /** @description Which topics, as their own broker calls them. */
+            filter: string;
+            /** @description Put in its place. */
+            prefix?: string;
+            /** @description Taken off their beginning. */
+            strip?: string;
+        };
+        /** @description What a device did on MQTT, and what was done to it. */
+        Trace: {
+            /** @description With this as `cursor` only later entries come. */
+            cursor: string;
+            /** @description The oldest first. */
+            items: components["schemas"]["TraceEntry"][];
+            /** @description Nodes that did not answer, or do not record. */
+            missing_nodes: number[];
+            /**
+             * Format: int64
+             * @description Entries that gave way to later ones: a node keeps 1,000.
+             */
+            overwritten: number;
+            /** @description Whether it is being recorded. */
+            running: boolean;
+            started_at?: null | components["schemas"]["Moment"];
+            until?: null | components["schemas"]["Moment"];
+        };
+        /** @description One line of a trace. */
+        TraceEntry: {
+            /** @description When. */
+            at: components["schemas"]["Moment"];
+            /** @description For people: sizes, reasons. */
+            detail: string;
+            /** @description What. */
+            event: components["schemas"]["TraceEvent"];
+            /**
+             * Format: int64
+             * @description On which node.
+             */
+            node: number;
+            payload?: null | components["schemas"]["Payload"];
+            /** @description The topic or filter; may be empty. */
+            topic: string;
+        };
+        /**
+         * @description What happened.
+         * @enum {string}
+         */
+        TraceEvent: "connect" | "connected" | "subscribe" | "unsubscribe" | "publish" | "deliver" | "acknowledge" | "ping" | "refused" | "dropped" | "disconnected";
         /** @description Where a shard goes. */
         Transfer: {
             /**
@@ -4327,6 +5519,7 @@ export interface components {
             revision: number;
             /** @description What it says. */
             spec: components["schemas"]["TypeSpec"];
+            status?: null | components["schemas"]["SinkStatus"];
             /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
             token?: string | null;
         };
@@ -4399,6 +5592,7 @@ export interface components {
             revision: number;
             /** @description What it says. */
             spec: components["schemas"]["UserSpec"];
+            status?: null | components["schemas"]["SinkStatus"];
             /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
             token?: string | null;
         };
@@ -6730,6 +7924,32 @@ export interface operations {
             };
         };
     };
+    getLatestValues: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The device.
+                 * @example camera-1
+                 */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Its latest values */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["LatestValues"];
+                };
+            };
+        };
+    };
     listShadows: {
         parameters: {
             query?: {
@@ -6952,6 +8172,91 @@ export interface operations {
             };
         };
     };
+    readTrace: {
+        parameters: {
+            query?: {
+                /** @description The `cursor` of the answer before */
+                cursor?: string;
+            };
+            header?: never;
+            path: {
+                /**
+                 * @description The device.
+                 * @example camera-1
+                 */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The trace */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Trace"];
+                };
+            };
+        };
+    };
+    startTrace: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The device.
+                 * @example camera-1
+                 */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewTrace"];
+            };
+        };
+        responses: {
+            /** @description It runs */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Trace"];
+                };
+            };
+        };
+    };
+    stopTrace: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The device.
+                 * @example camera-1
+                 */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description None runs */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Trace"];
+                };
+            };
+        };
+    };
     publishEnrollment: {
         parameters: {
             query?: {
@@ -7037,6 +8342,49 @@ export interface operations {
                 };
                 content: {
                     "text/event-stream": string;
+                };
+            };
+        };
+    };
+    streamDigests: {
+        parameters: {
+            query?: {
+                /** @description Of this device or application, in the place of the fleet. */
+                client?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A stream without end; each event is called `digest`, and its `data` is a Digest */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "text/event-stream": string;
+                };
+            };
+        };
+    };
+    getFleet: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The numbers */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FleetSummary"];
                 };
             };
         };
@@ -7297,6 +8645,26 @@ export interface operations {
             };
         };
     };
+    getLoginMethods: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The ways in */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["LoginMethods"];
+                };
+            };
+        };
+    };
     login: {
         parameters: {
             query?: never;
@@ -7314,6 +8682,32 @@ export interface operations {
             200: {
                 headers: {
                     /** @description `__Host-umbel`, for browsers */
+                    "Set-Cookie"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Me"];
+                };
+            };
+        };
+    };
+    loginByLink: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["LoginCode"];
+            };
+        };
+        responses: {
+            /** @description Come in */
+            200: {
+                headers: {
+                    /** @description `__Host-umbel`, as after a login with a password */
                     "Set-Cookie"?: string;
                     [name: string]: unknown;
                 };
@@ -7395,6 +8789,58 @@ export interface operations {
             };
         };
     };
+    mapDevices: {
+        parameters: {
+            query?: {
+                /**
+                 * @description The part of the earth, `WEST,SOUTH,EAST,NORTH`; all of it otherwise.
+                 * @example 13.0,52.3,13.8,52.7
+                 */
+                view?: string;
+                /** @description Devices in a square of 360° / 2^`level` are one cluster. It is lowered until the view has at most 16,384 squares. */
+                level?: number;
+                /**
+                 * @description Those that a query wants, in the language of AWS fleet indexing.
+                 * @example state:offline AND group:floor-3
+                 */
+                q?: string;
+                /** @description Any of these states. */
+                state?: components["schemas"]["State"][];
+                /** @description Attribute `type`. */
+                type?: string;
+                /** @description Attribute `site`. */
+                site?: string;
+                /** @description Attribute `region`. */
+                region?: string;
+                tag?: string[];
+                /**
+                 * @description Within so many kilometres of a position: `LAT,LNG,KM`.
+                 * @example 52.52,13.405,2.5
+                 */
+                near?: string;
+                /**
+                 * @description Within a bounding box: `WEST,SOUTH,EAST,NORTH`.
+                 * @example 13.0,52.3,13.8,52.7
+                 */
+                bbox?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The clusters */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/octet-stream": string;
+                };
+            };
+        };
+    };
     getMe: {
         parameters: {
             query?: never;
@@ -7429,6 +8875,54 @@ export interface operations {
         };
         responses: {
             /** @description The next password is the present one now */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    watchMessages: {
+        parameters: {
+            query: {
+                /**
+                 * @description An MQTT topic filter
+                 * @example umbel/devices/+/telemetry
+                 */
+                filter: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A stream without end; `data` of an event `message` is an MqttMessage */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "text/event-stream": string;
+                };
+            };
+        };
+    };
+    publishMessage: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewMessage"];
+            };
+        };
+        responses: {
+            /** @description It is published */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -7776,6 +9270,31 @@ export interface operations {
             };
         };
     };
+    listRetainedMessages: {
+        parameters: {
+            query?: {
+                /** @description Most entries to answer. */
+                limit?: number;
+                /** @description The `next` of the page before, unchanged. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A page */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RetainedMessages"];
+                };
+            };
+        };
+    };
     listRoles: {
         parameters: {
             query?: {
@@ -8028,6 +9547,31 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["RoleRevisions"];
+                };
+            };
+        };
+    };
+    listRolloutStatuses: {
+        parameters: {
+            query?: {
+                /** @description Whether those that are done, aborted or rolled back are among them. */
+                ended?: boolean;
+                /** @description Most rollouts to answer. */
+                limit?: number;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Their statuses */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RolloutStatuses"];
                 };
             };
         };
@@ -8829,6 +10373,343 @@ export interface operations {
             };
         };
     };
+    listSinks: {
+        parameters: {
+            query?: {
+                /** @description Most entries to answer. */
+                limit?: number;
+                /** @description The `next` of the page before, unchanged. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A page of them */
+            200: {
+                headers: {
+                    /** @description The next page, `rel="next"` */
+                    Link?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SinkResources"];
+                };
+            };
+        };
+    };
+    createSink: {
+        parameters: {
+            query?: {
+                /** @description Answer as if it were done, and change nothing. */
+                dry_run?: boolean;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["SinkDefinition"];
+            };
+        };
+        responses: {
+            /** @description Made */
+            201: {
+                headers: {
+                    /** @description Its revision */
+                    ETag?: string;
+                    /** @description Its path */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SinkResource"];
+                };
+            };
+        };
+    };
+    getSink: {
+        parameters: {
+            query?: never;
+            header?: {
+                /**
+                 * @description Only if the entity tag is another one.
+                 * @example "1"
+                 */
+                "If-None-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description Its name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The resource */
+            200: {
+                headers: {
+                    /** @description Its revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SinkResource"];
+                };
+            };
+            /** @description It has not changed */
+            304: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    putSink: {
+        parameters: {
+            query?: {
+                /** @description Answer as if it were done, and change nothing. */
+                dry_run?: boolean;
+            };
+            header?: {
+                /**
+                 * @description Only if the entity tag is one of these.
+                 * @example "1"
+                 */
+                "If-Match"?: string;
+                /**
+                 * @description Only if the entity tag is another one.
+                 * @example "1"
+                 */
+                "If-None-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description Its name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["SinkDefinition"];
+            };
+        };
+        responses: {
+            /** @description It is so now, or was already */
+            200: {
+                headers: {
+                    /** @description Its revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SinkResource"];
+                };
+            };
+            /** @description Made */
+            201: {
+                headers: {
+                    /** @description Its revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SinkResource"];
+                };
+            };
+        };
+    };
+    deleteSink: {
+        parameters: {
+            query?: {
+                /** @description Answer as if it were done, and change nothing. */
+                dry_run?: boolean;
+            };
+            header?: {
+                /**
+                 * @description Only if the entity tag is one of these.
+                 * @example "1"
+                 */
+                "If-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description Its name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description It is gone */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    patchSink: {
+        parameters: {
+            query?: {
+                /** @description Answer as if it were done, and change nothing. */
+                dry_run?: boolean;
+            };
+            header?: {
+                /**
+                 * @description Only if the entity tag is one of these.
+                 * @example "1"
+                 */
+                "If-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description Its name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/merge-patch+json": components["schemas"]["SinkDefinition"];
+            };
+        };
+        responses: {
+            /** @description Merged */
+            200: {
+                headers: {
+                    /** @description Its revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SinkResource"];
+                };
+            };
+        };
+    };
+    listDeadLetters: {
+        parameters: {
+            query?: {
+                /** @description Most dead letters. */
+                limit?: number;
+            };
+            header?: never;
+            path: {
+                /**
+                 * @description Its name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The dead letters */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeadLetters"];
+                };
+            };
+        };
+    };
+    deleteDeadLetters: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description Its name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description How many are gone */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeadLetterCount"];
+                };
+            };
+        };
+    };
+    retryDeadLetters: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description Its name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description How many wait again */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeadLetterCount"];
+                };
+            };
+        };
+    };
+    listSinkRevisions: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description Its name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Its revisions */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SinkRevisions"];
+                };
+            };
+        };
+    };
     listSites: {
         parameters: {
             query?: {
@@ -9319,6 +11200,332 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["ZoneCounts"];
+                };
+            };
+        };
+    };
+    listSlowConsumers: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The sessions */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SlowConsumers"];
+                };
+            };
+        };
+    };
+    listStreamStatuses: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description All streams */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StreamStatuses"];
+                };
+            };
+        };
+    };
+    listStreams: {
+        parameters: {
+            query?: {
+                /** @description Most entries to answer. */
+                limit?: number;
+                /** @description The `next` of the page before, unchanged. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A page of them */
+            200: {
+                headers: {
+                    /** @description The next page, `rel="next"` */
+                    Link?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StreamResources"];
+                };
+            };
+        };
+    };
+    createStream: {
+        parameters: {
+            query?: {
+                /** @description Answer as if it were done, and change nothing. */
+                dry_run?: boolean;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["StreamDefinition"];
+            };
+        };
+        responses: {
+            /** @description Made */
+            201: {
+                headers: {
+                    /** @description Its revision */
+                    ETag?: string;
+                    /** @description Its path */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StreamResource"];
+                };
+            };
+        };
+    };
+    getStream: {
+        parameters: {
+            query?: never;
+            header?: {
+                /**
+                 * @description Only if the entity tag is another one.
+                 * @example "1"
+                 */
+                "If-None-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description Its name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The resource */
+            200: {
+                headers: {
+                    /** @description Its revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StreamResource"];
+                };
+            };
+            /** @description It has not changed */
+            304: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    putStream: {
+        parameters: {
+            query?: {
+                /** @description Answer as if it were done, and change nothing. */
+                dry_run?: boolean;
+            };
+            header?: {
+                /**
+                 * @description Only if the entity tag is one of these.
+                 * @example "1"
+                 */
+                "If-Match"?: string;
+                /**
+                 * @description Only if the entity tag is another one.
+                 * @example "1"
+                 */
+                "If-None-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description Its name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["StreamDefinition"];
+            };
+        };
+        responses: {
+            /** @description It is so now, or was already */
+            200: {
+                headers: {
+                    /** @description Its revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StreamResource"];
+                };
+            };
+            /** @description Made */
+            201: {
+                headers: {
+                    /** @description Its revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StreamResource"];
+                };
+            };
+        };
+    };
+    deleteStream: {
+        parameters: {
+            query?: {
+                /** @description Answer as if it were done, and change nothing. */
+                dry_run?: boolean;
+            };
+            header?: {
+                /**
+                 * @description Only if the entity tag is one of these.
+                 * @example "1"
+                 */
+                "If-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description Its name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description It is gone */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    patchStream: {
+        parameters: {
+            query?: {
+                /** @description Answer as if it were done, and change nothing. */
+                dry_run?: boolean;
+            };
+            header?: {
+                /**
+                 * @description Only if the entity tag is one of these.
+                 * @example "1"
+                 */
+                "If-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description Its name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/merge-patch+json": components["schemas"]["StreamDefinition"];
+            };
+        };
+        responses: {
+            /** @description Merged */
+            200: {
+                headers: {
+                    /** @description Its revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StreamResource"];
+                };
+            };
+        };
+    };
+    listStreamRevisions: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description Its name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Its revisions */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StreamRevisions"];
+                };
+            };
+        };
+    };
+    testStream: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description Its name.
+                 * @example telemetry
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["StreamTrial"];
+            };
+        };
+        responses: {
+            /** @description What came of it */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StreamTried"];
                 };
             };
         };

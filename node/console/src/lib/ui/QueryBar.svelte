@@ -104,7 +104,7 @@
     aria-activedescendant={isShown && active >= 0 ? `${id}-${active}` : undefined}
     aria-invalid={Boolean(wrong)}
     aria-describedby={wrong ? `${id}-wrong` : undefined}
-    placeholder="state:offline site:hq firmware:<2.1"
+    placeholder="A query, like state:offline site:hq firmware:<2.1"
     autocomplete="off"
     autocapitalize="off"
     spellcheck="false"

@@ -48,6 +48,7 @@ pub(crate) struct Newcomer {
 
 /// Where a device says that it is.
 #[derive(Debug, Default, Deserialize, ToSchema)]
+#[schema(as = RegisteredLocation)]
 pub(crate) struct Place {
     /// The site.
     #[schema(required = false, example = "site-hq-001")]

@@ -1,5 +1,6 @@
 //! Who is let in, and how far.
 
+mod console;
 mod heartbeats;
 mod people;
 

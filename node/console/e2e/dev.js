@@ -1,0 +1,97 @@
+// Runs `umbel dev` in a folder of its own, for the stories and for scripts.
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { setTimeout as pause } from 'node:timers/promises';
+import { fileURLToPath } from 'node:url';
+
+/**
+ * @typedef {{ http: string, api: string, mqtt: string, mqtts: string, pid: number }} Ports
+ * @typedef {object} Cluster
+ * @property {Ports[]} nodes
+ * @property {string} data The data folder.
+ * @property {string} link The login link that was printed.
+ * @property {string} password That of `admin`.
+ */
+
+const UMBEL = process.env.UMBEL ?? fileURLToPath(new URL('../../../target/debug/umbel', import.meta.url));
+const PATIENCE_MS = 180_000;
+
+/**
+ * Waits until `look` gives something; what it throws meanwhile counts as "not yet".
+ * @template T
+ * @param {string} what
+ * @param {() => T | Promise<T>} look
+ * @returns {Promise<NonNullable<T>>}
+ */
+export async function until(what, look, patienceMs = PATIENCE_MS) {
+  const end = Date.now() + patienceMs;
+  for (;;) {
+    /** @type {unknown} */
+    let cause;
+    try {
+      const found = await look();
+      if (found) return found;
+    } catch (error) {
+      cause = error;
+    }
+    if (Date.now() > end) throw new Error(`waited in vain until ${what}`, { cause });
+    await pause(200);
+  }
+}
+
+/**
+ * @param {string[]} options Those of `umbel dev`.
+ * @param {Record<string, string>} settings Variables of the environment.
+ * @returns {Promise<{ cluster: Cluster, stop: () => Promise<void> }>}
+ */
+export async function startDev(options, settings = {}) {
+  const folder = mkdtempSync(join(tmpdir(), 'umbel-console-'));
+  const [data, portsFile] = [join(folder, 'data'), join(folder, 'ports.json')];
+  const child = spawn(UMBEL, ['dev', '--any-port', '--data', data, '--ports-file', portsFile, ...options], {
+    env: { ...process.env, ...settings },
+    stdio: ['ignore', 'pipe', 'pipe'],
+  });
+  await once(child, 'spawn');
+  const ended = once(child, 'exit');
+  process.once('exit', () => child.kill());
+  let told = '';
+  for (const output of [child.stdout, child.stderr])
+    output.on('data', (text) => (told = (told + String(text)).slice(-50_000)));
+  const stop = async () => {
+    child.kill();
+    await ended;
+    rmSync(folder, { recursive: true, force: true });
+  };
+  try {
+    const link = await until(
+      'it prints its link',
+      () => child.exitCode !== null || /http:\S+#code=\S+/.exec(told)?.[0],
+    );
+    if (link === true) throw new Error('it ended');
+    const password = await until('there is a first user', () =>
+      readFileSync(join(data, 'admin-password'), 'utf8').trim(),
+    );
+    /** @type {unknown} */
+    const written = JSON.parse(readFileSync(portsFile, 'utf8'));
+    const ports = /** @type {Ports & { nodes?: Ports[] }} */ (written);
+    return { cluster: { nodes: ports.nodes ?? [{ ...ports, pid: child.pid ?? 0 }], data, link, password }, stop };
+  } catch (cause) {
+    await stop();
+    throw new Error(`umbel dev did not start:\n${told}`, { cause });
+  }
+}
+
+/**
+ * Asks a node over its loopback port.
+ * @param {Ports | undefined} node
+ * @param {string} path Below `/api/v1/`.
+ * @returns {Promise<unknown>}
+ */
+export async function read(node, path) {
+  const answer = await fetch(`http://${node?.http ?? ''}/api/v1/${path}`);
+  if (!answer.ok) throw new Error(`${path}: ${await answer.text()}`);
+  return answer.json();
+}

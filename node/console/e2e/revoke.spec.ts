@@ -1,0 +1,36 @@
+import { spawn, spawnSync } from 'node:child_process';
+import { join } from 'node:path';
+import { cluster, expect, expectAccessible, test } from './fixtures';
+
+test('a stolen device is revoked, goes, stays out, and the audit log says who did it', async ({ page, api }) => {
+  // A real client with the certificate that `umbel dev` makes, at another node than the console's.
+  const file = (name: string) => join(cluster.data, name);
+  const port = cluster.nodes[1]?.mqtts.split(':').at(-1) ?? '';
+  const client = ['-h', 'localhost', '-p', port, '-i', 'lamp', '-t', '$aws/things/lamp/shadow/get/accepted'];
+  client.push('--cafile', file('ca/ca.pem'), '--cert', file('devices/lamp.pem'), '--key', file('devices/lamp.key'));
+  const online = async () => (await api.get<{ count: number }>('devices/count?q=id:lamp state:online')).count;
+  const lamp = spawn('mosquitto_sub', client, { stdio: 'ignore' });
+  try {
+    await expect.poll(online).toBe(1);
+    await page.goto('/');
+    await expect(page.getByRole('heading', { name: 'Overview' })).toBeVisible();
+    await page.keyboard.type('/lamp\n');
+    await page.getByRole('button', { name: 'Revoke…' }).click();
+    const dialog = page.getByRole('dialog');
+    await expect(dialog.getByRole('button', { name: 'Revoke' })).toBeDisabled();
+    await dialog.getByLabel('Type lamp to confirm').fill('lamp');
+    await dialog.getByRole('button', { name: 'Revoke' }).click();
+    await expect(page.getByText('lamp is out: 1 certificate revoked')).toBeVisible();
+    await expect.poll(online).toBe(0);
+  } finally {
+    lamp.kill();
+  }
+  expect(spawnSync('mosquitto_sub', [...client, '-E'], { timeout: 30_000 }).status).toBeGreaterThan(0);
+
+  await page.goto('/provisioning/certificates?device=lamp');
+  await expect(page.getByRole('row', { name: 'lamp' })).toContainText('revoked');
+  await expectAccessible(page);
+  await page.goto('/admin/audit?device=lamp');
+  await expect(page.getByRole('row', { name: 'revoke device lamp' })).toContainText('admin');
+  await expectAccessible(page);
+});

@@ -1,0 +1,19 @@
+/** Starts the one cluster of all stories: three processes, with the fleet of `umbel dev --demo`. */
+import type { Schemas } from '../src/lib/api';
+import { read, startDev, until } from './dev.js';
+
+export default async function setup(): Promise<() => Promise<void>> {
+  const { cluster, stop } = await startDev(['--nodes', '3', '--demo'], { UMBEL__CLUSTER__SHARDS: '6' });
+  try {
+    await until('every shard has its copies, and devices are there', async () => {
+      const whole = (await read(cluster.nodes[0], 'cluster')) as Schemas['Cluster'];
+      const fleet = (await read(cluster.nodes[0], 'fleet')) as Schemas['FleetSummary'];
+      return whole.nodes_up === 3 && whole.shards_ok === whole.shards && fleet.devices.online >= 200;
+    });
+  } catch (error) {
+    await stop();
+    throw error;
+  }
+  process.env.UMBEL_CLUSTER = JSON.stringify(cluster);
+  return stop;
+}

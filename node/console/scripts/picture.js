@@ -1,0 +1,37 @@
+// Takes the picture of the README: the overview of `umbel dev --demo` while a site is dark and a rollout is stopped.
+// `node scripts/picture.js [FILE]`, with the program in $UMBEL.
+import { chromium } from '@playwright/test';
+import { BROWSER } from '../e2e/browser.js';
+import { startDev, until } from '../e2e/dev.js';
+
+const ROLLOUT = {
+  targets: { query: 'type:thermostat state:online' },
+  action: { configuration: { name: 'thermostats', version: 'v1.1' } },
+  stages: [{ size: 5 }, { size: '50%' }, { size: '100%', gate: { approval: true } }],
+};
+
+const { cluster, stop } = await startDev(['--nodes', '3', '--demo'], { UMBEL__CLUSTER__SHARDS: '12' });
+const browser = await chromium.launch(BROWSER);
+try {
+  const page = await browser.newPage({
+    viewport: { width: 1280, height: 800 },
+    deviceScaleFactor: 1.5,
+    colorScheme: 'dark',
+  });
+  page.setDefaultTimeout(300_000);
+  await page.goto(cluster.link);
+  await page.getByText('Their side').first().waitFor();
+  const url = `http://${cluster.nodes[0]?.http ?? ''}/api/v1/rollouts/thermostats-v1.1`;
+  const put = {
+    method: 'PUT',
+    headers: { 'Content-Type': 'application/json' },
+    body: JSON.stringify({ spec: ROLLOUT }),
+  };
+  await until('the rollout is made', async () => (await fetch(url, put)).ok);
+  await page.getByRole('link', { name: 'Open alert' }).first().waitFor();
+  await page.getByText('paused', { exact: true }).waitFor();
+  await page.screenshot({ path: process.argv[2] ?? '../../docs/console.png' });
+} finally {
+  await browser.close();
+  await stop();
+}

@@ -1,0 +1,63 @@
+/** Resources of the catalog, of any kind. `kinds` is the plural that paths and rights have. */
+import { raw, request, type Schemas } from './api';
+import { parseExact } from './json';
+
+export type Spec = Record<string, unknown>;
+export type Resource<S = Spec> = Omit<Schemas['SiteResource'], 'spec'> & { spec: S };
+
+export interface Listing<S = Spec> {
+  items: Resource<S>[];
+  next?: string | null;
+  configured?: Schemas['FromFile'][];
+}
+
+export interface Conditions {
+  /** The revision that was edited: somebody else's change since then is not overwritten. */
+  revision?: number;
+  dryRun?: boolean;
+  signal?: AbortSignal;
+}
+
+const path = (kinds: string, name: string) => `/api/v1/${kinds}/${encodeURIComponent(name)}`;
+
+function options({ revision, dryRun, signal }: Conditions) {
+  // What is built in has no revision to match.
+  return { query: { dry_run: dryRun }, headers: revision ? { 'If-Match': `"${revision}"` } : undefined, signal };
+}
+
+async function exactly<T>(answer: Promise<Response>): Promise<T> {
+  return parseExact(await (await answer).text()) as T;
+}
+
+export const catalog = {
+  page: <S = Spec>(kinds: string, cursor: string, signal?: AbortSignal) =>
+    request<Listing<S>>('GET', `/api/v1/${kinds}`, { query: { cursor }, signal }),
+  async all<S = Spec>(kinds: string, signal?: AbortSignal): Promise<Resource<S>[]> {
+    const items: Resource<S>[] = [];
+    let cursor: string | null | undefined;
+    do {
+      const page: Listing<S> = await request('GET', `/api/v1/${kinds}`, { query: { cursor, limit: 1000 }, signal });
+      items.push(...page.items);
+      cursor = page.next;
+    } while (cursor);
+    return items;
+  },
+  get: <S = Spec>(kinds: string, name: string, signal?: AbortSignal) =>
+    exactly<Resource<S>>(raw('GET', path(kinds, name), { signal })),
+  revisions: (kinds: string, name: string, signal?: AbortSignal) =>
+    exactly<Listing>(raw('GET', `${path(kinds, name)}/revisions`, { signal })),
+  create: (kinds: string, name: string, spec: object, conditions: Conditions = {}) =>
+    exactly<Resource>(raw('POST', `/api/v1/${kinds}`, { body: { name, spec }, ...options(conditions) })),
+  replace: (kinds: string, name: string, spec: object, conditions: Conditions = {}) =>
+    exactly<Resource>(raw('PUT', path(kinds, name), { body: { spec }, ...options(conditions) })),
+  merge: (kinds: string, name: string, spec: object, conditions: Conditions = {}) =>
+    exactly<Resource>(raw('PATCH', path(kinds, name), { body: { spec }, ...options(conditions) })),
+  async remove(kinds: string, name: string): Promise<void> {
+    await raw('DELETE', path(kinds, name));
+  },
+};
+
+/** Who changed something; the cluster signs as `$umbel`. */
+export function author(by: string): string {
+  return by === '$umbel' ? 'Umbel' : by;
+}

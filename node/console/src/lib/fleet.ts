@@ -1,0 +1,65 @@
+/** The fleet in numbers, and what a group of silent devices has in common. */
+import { api, ok, type Schemas } from './api';
+import { load, type Load } from './load.svelte';
+import { STATES, blameOf, type Blame } from './presence';
+import { both } from './query';
+import { session } from './session.svelte';
+import type { Tone } from './ui';
+
+export type Counts = Schemas['StateCounts'];
+export type Place = Schemas['PlaceCounts'];
+
+/** Devices to worry about. */
+export const DOWN = 'state:(offline OR stale) maintenance:false';
+const SAMPLE = 50;
+
+export function loadFleet(): Load<Schemas['FleetSummary'] | undefined> {
+  return load(async (signal) => (session.may('devices') ? ok(api.GET('/api/v1/fleet', { signal })) : undefined), {
+    on: ['presence'],
+    every: 15,
+    pace: 3,
+  });
+}
+
+export const down = (counts: Counts) => counts.offline + counts.stale;
+/** Those that should be there. */
+export const expected = (counts: Counts) => counts.online + down(counts);
+export const total = (counts: Counts) => expected(counts) + counts.never + counts.maintenance;
+
+export function parts(counts: Counts): { value: number; tone: Tone; label: string }[] {
+  return [
+    { value: counts.offline, ...STATES.offline },
+    { value: counts.stale, ...STATES.stale },
+    { value: counts.online, ...STATES.online },
+    { value: counts.never + counts.maintenance, tone: 'idle', label: 'never seen or in maintenance' },
+  ];
+}
+
+/** A place in one word. It is dark when half of it or more is gone, and that is more than one device. */
+export function health(counts: Counts): { tone: Tone; label: string } {
+  if (expected(counts) === 0) return { tone: 'idle', label: 'no devices up yet' };
+  if (down(counts) > 1 && down(counts) * 2 >= expected(counts)) return { tone: 'bad', label: 'dark' };
+  return down(counts) * 10 >= expected(counts) ? { tone: 'warn', label: 'degraded' } : { tone: 'ok', label: 'well' };
+}
+
+export interface Outage {
+  /** The most frequent reason. */
+  reason: string;
+  blame: Blame | undefined;
+  /** When half of those with that reason were gone: one that broke last year does not date the outage. */
+  since: string | undefined;
+}
+
+/** Judged by a sample of the devices of a query that are down. */
+export async function outage(query: string, signal: AbortSignal): Promise<Outage | null> {
+  const q = both(query, DOWN);
+  const counted = await ok(
+    api.GET('/api/v1/devices/counts', { params: { query: { q, by: 'reason', limit: 1 } }, signal }),
+  );
+  const reason = counted.items[0]?.value.toUpperCase();
+  if (!reason) return null;
+  const sample = { q: both(q, `reason:${reason}`), limit: SAMPLE };
+  const { items } = await ok(api.GET('/api/v1/devices', { params: { query: sample }, signal }));
+  const times = items.flatMap((device) => device.since ?? []).sort();
+  return { reason, blame: blameOf(reason), since: times[Math.floor((times.length - 1) / 2)] };
+}

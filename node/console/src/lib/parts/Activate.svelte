@@ -1,0 +1,51 @@
+<!-- @component Gives a version to all devices of a configuration at once. -->
+<script lang="ts">
+  import { api, ok } from '$lib/api';
+  import { catalog, type Resource } from '$lib/catalog';
+  import { load } from '$lib/load.svelte';
+  import { session } from '$lib/session.svelte';
+  import { toast } from '$lib/toast.svelte';
+  import { Dialog, Diff } from '$lib/ui';
+  import { activeVersion, audience, type ConfigurationSpec } from '$lib/versions';
+  import Reach from './Reach.svelte';
+  import { confirmation } from '../trial';
+
+  interface Props {
+    resource: Resource<ConfigurationSpec>;
+    version: string;
+    ondone: () => void;
+    onclose: () => void;
+  }
+
+  let { resource, version, ondone, onclose }: Props = $props();
+
+  const q = $derived(audience(resource.spec));
+  const trial = load(async (signal) => {
+    // Whoever sees some devices only would be told too few.
+    if (session.reach('devices') !== '*') return null;
+    const counted = await ok(api.GET('/api/v1/devices/count', { params: { query: { q } }, signal }));
+    return counted.missing_shards?.length ? null : counted.count;
+  });
+
+  async function activate() {
+    await catalog.merge('configurations', resource.name, { active: version }, { revision: resource.revision });
+    toast(`${version} is active`);
+    ondone();
+  }
+</script>
+
+<Dialog
+  title="Activate {version} of {resource.name}"
+  submit="Activate"
+  disabled={trial.loading}
+  confirm={confirmation(trial.value)}
+  onsubmit={activate}
+  {onclose}
+>
+  <p>
+    All its devices get it, without stages or gates. If it is kept in a file, write <code>active: {version}</code> there,
+    too.
+  </p>
+  <Diff before={resource.spec.versions[activeVersion(resource.spec)]} after={resource.spec.versions[version]} />
+  <Reach {trial} />
+</Dialog>

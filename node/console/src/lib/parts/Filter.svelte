@@ -1,0 +1,23 @@
+<!-- @component A field that narrows a list, and stands in the address under `name`. -->
+<script lang="ts">
+  import { router } from '../router.svelte';
+
+  interface Props {
+    name: string;
+    label: string;
+    /** Makes it a choice: what each value is called. */
+    options?: Record<string, string>;
+  }
+
+  let { name, label, options }: Props = $props();
+  const onchange = (event: { currentTarget: { value: string } }) =>
+    router.set({ [name]: event.currentTarget.value.trim(), cursor: null });
+</script>
+
+{#if options}
+  <select aria-label={label} value={router.param(name)} {onchange}>
+    {#each Object.entries(options) as [value, text] (value)}<option {value}>{text}</option>{/each}
+  </select>
+{:else}
+  <input aria-label={label} placeholder={label} value={router.param(name)} size="16" spellcheck="false" {onchange} />
+{/if}

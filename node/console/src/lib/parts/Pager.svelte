@@ -1,0 +1,23 @@
+<!-- @component The way through a list that comes in pages. The cursor stands in the address, so Back leads to the page before. -->
+<script lang="ts">
+  import { router } from '../router.svelte';
+  import { Button } from '../ui';
+
+  let { next }: { next: string | null | undefined } = $props();
+  const go = (cursor: string | null | undefined) => router.set({ cursor }, { push: true });
+</script>
+
+{#if next || router.param('cursor')}
+  <div class="row">
+    <Button small disabled={!router.param('cursor')} onclick={() => go(null)}>First page</Button>
+    <Button small disabled={!next} onclick={() => go(next)}>Next page</Button>
+  </div>
+{/if}
+
+<style>
+  div {
+    justify-content: end;
+    padding: 8px 14px;
+    border-top: 1px solid var(--border);
+  }
+</style>

@@ -1,0 +1,58 @@
+<!-- @component Sites or regions with their share of devices that are down. -->
+<script lang="ts">
+  import { down, expected, health, parts, total, type Place } from '../fleet';
+  import { count, percent } from '../format';
+  import { Bar, Status } from '../ui';
+
+  let { places, heading, href }: { places: Place[]; heading: string; href: (name: string) => string } = $props();
+</script>
+
+<table class="table">
+  <thead>
+    <tr>
+      <th>{heading}</th>
+      <th class="bar"><span class="sr-only">By state</span></th>
+      <th class="num" colspan="2">Down</th>
+      <th class="num">Devices</th>
+    </tr>
+  </thead>
+  <tbody>
+    {#each places as { name, devices } (name)}
+      <tr>
+        <th scope="row">
+          <span class="name">
+            <Status bare {...health(devices)} /><a href={href(name)} class="truncate" title={name}><bdi>{name}</bdi></a>
+          </span>
+        </th>
+        <td><Bar parts={parts(devices)} /></td>
+        <td class={['num', health(devices).tone === 'bad' ? 'bad toned' : 'muted']}>
+          {down(devices) > 0 ? percent(down(devices), expected(devices)) : ''}
+        </td>
+        <td class={['num', { muted: down(devices) === 0 }]}>{count(down(devices))}</td>
+        <td class="num muted">{count(total(devices))}</td>
+      </tr>
+    {/each}
+  </tbody>
+</table>
+
+<style>
+  .bar {
+    width: 28%;
+  }
+
+  tbody th {
+    width: 44%;
+    max-width: 0;
+  }
+
+  .name {
+    display: flex;
+    align-items: baseline;
+    gap: 8px;
+  }
+
+  .table a {
+    max-width: none;
+    color: inherit;
+  }
+</style>

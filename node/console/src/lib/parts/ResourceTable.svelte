@@ -1,0 +1,64 @@
+<!-- @component The resources of any kind, and the way to a new one. -->
+<script lang="ts">
+  import { author, catalog } from '../catalog';
+  import { capital, words } from '../format';
+  import { cell, firstCommand, kindOf, pageOf } from '../kinds';
+  import { load } from '../load.svelte';
+  import { router } from '../router.svelte';
+  import { Card, Empty, Loaded, Time } from '../ui';
+  import NewButton from './NewButton.svelte';
+  import Pager from './Pager.svelte';
+
+  let { kinds }: { kinds: string } = $props();
+
+  const kind = $derived(kindOf(kinds));
+  const listing = load((signal) => catalog.page(kinds, router.param('cursor'), signal), { on: ['catalog'] });
+</script>
+
+<Card flush title={kind.label}>
+  {#snippet actions()}<NewButton {kinds} />{/snippet}
+  <Loaded of={listing}>
+    {#snippet children({ items, next, configured = [] })}
+      {const columns = $derived(kind.columns.filter((member) => items.some((one) => cell(one, member))))}
+      {#if items.length + configured.length === 0}
+        <Empty title="No {kind.label.toLowerCase()} yet" command={firstCommand(kinds)}>{kind.about}</Empty>
+      {:else}
+        <table class="table">
+          <thead>
+            <tr>
+              <th>Name</th>
+              {#each columns as member, at (member)}<th class={{ 'wide-only': at > 0 }}>
+                  {capital(words(member))}
+                </th>{/each}
+              <th class="wide-only">Changed</th>
+            </tr>
+          </thead>
+          <tbody>
+            {#each items as resource (resource.name)}
+              <tr>
+                <th scope="row">
+                  <a class="truncate" title={resource.name} href={pageOf(kinds, resource.name)}>{resource.name}</a>
+                </th>
+                {#each columns as member, at (member)}
+                  <td class={{ 'wide-only': at > 0 }}>
+                    <bdi class="truncate" title={cell(resource, member)}>{cell(resource, member)}</bdi>
+                  </td>
+                {/each}
+                <td class="muted nowrap wide-only">
+                  {#if resource.revision}<Time at={resource.changed_at} /> by {author(resource.changed_by)}{:else}built
+                    in{/if}
+                </td>
+              </tr>
+            {/each}
+            {#each configured as { name, file, node } (name)}
+              <tr>
+                <th scope="row">{name}</th><td class="muted" colspan={columns.length + 1}>in {file} of node {node}</td>
+              </tr>
+            {/each}
+          </tbody>
+        </table>
+        <Pager {next} />
+      {/if}
+    {/snippet}
+  </Loaded>
+</Card>

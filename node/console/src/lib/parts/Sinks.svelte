@@ -1,0 +1,67 @@
+<!-- @component Whether telemetry arrives where it should. -->
+<script lang="ts">
+  import { api, ok } from '../api';
+  import { count, duration } from '../format';
+  import { firstCommand, kindOf } from '../kinds';
+  import { load } from '../load.svelte';
+  import { link } from '../router.svelte';
+  import { SINK_TONES } from '../sinks';
+  import { Card, Empty, Loaded, Status } from '../ui';
+  import NewButton from './NewButton.svelte';
+
+  const sinks = load((signal) => ok(api.GET('/api/v1/sinks', { params: { query: { limit: 1000 } }, signal })), {
+    on: ['catalog'],
+    every: 5,
+  });
+</script>
+
+<Card flush title="Sinks">
+  {#snippet actions()}<NewButton kinds="sinks" />{/snippet}
+  <Loaded of={sinks}>
+    {#snippet children({ items })}
+      {#if items.length === 0}
+        <Empty title="No sinks yet" command={firstCommand('sinks')}>{kindOf('sinks').about}</Empty>
+      {:else}
+        <table class="table">
+          <thead>
+            <tr>
+              <th>Sink</th><th>State</th><th class="wide-only">Type</th><th class="num">Waiting</th><th
+                class="num wide-only"
+              >
+                Lag
+              </th>
+              <th class="num wide-only">Delivered</th><th class="num wide-only">Retries</th><th class="num wide-only">
+                Dropped
+              </th>
+              <th class="num wide-only">Dead letters</th>
+            </tr>
+          </thead>
+          <tbody>
+            {#each items as { name, spec, status } (name)}
+              <tr>
+                <th scope="row"><a class="truncate" href={link.resource('sinks', name)}>{name}</a></th>
+                {#if status}
+                  <td>
+                    <Status tone={SINK_TONES[status.state] ?? 'idle'} label={status.state} />
+                    {#if status.state === 'failing'}<p class="muted">{status.last_error?.detail}</p>{/if}
+                  </td>
+                  <td class="muted wide-only">{spec.type}</td>
+                  <td class="num">{count(status.waiting)}</td>
+                  <td class="num wide-only">{duration(status.lag_seconds * 1000)}</td>
+                  <td class="num wide-only">{count(status.delivered)}</td>
+                  <td class="num wide-only">{count(status.retries)}</td>
+                  <td class={['num wide-only', { 'bad toned': status.dropped > 0 }]}>{count(status.dropped)}</td>
+                  <td class={['num wide-only', { 'warn toned': status.dead_letters > 0 }]}>
+                    {count(status.dead_letters)}
+                  </td>
+                {:else}
+                  <td class="muted" colspan="8">not known now</td>
+                {/if}
+              </tr>
+            {/each}
+          </tbody>
+        </table>
+      {/if}
+    {/snippet}
+  </Loaded>
+</Card>

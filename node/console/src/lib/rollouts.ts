@@ -1,0 +1,106 @@
+/** Rollouts: the shape of their specs, which the API leaves open, and their states in words. */
+import type { Schemas } from './api';
+import { words } from './format';
+import type { Tone } from './ui';
+
+export type RolloutStatus = Schemas['RolloutStatus'];
+
+export interface Gate {
+  max_failed?: string;
+  min_succeeded?: string;
+  wait?: string;
+  not_before?: string;
+  offline?: { query: string; max: string };
+  webhook?: string;
+  approval?: boolean;
+}
+
+export interface Stage {
+  size: number | string;
+  gate?: Gate;
+}
+
+export interface RolloutSpec {
+  description?: string;
+  targets: { query?: string; groups?: string[]; devices?: string[]; continuous?: boolean };
+  action: { configuration?: { name: string; version: string }; command?: { name: string } } & Record<string, unknown>;
+  stages?: Stage[];
+  timeout?: string;
+  draft?: boolean;
+}
+
+export const FAILURES = ['failed', 'rejected', 'timed_out', 'expired'];
+const UNDER_WAY = ['queued', 'sent', 'in_progress', 'reverting'];
+const LEFT_OUT = ['canceled', 'skipped'];
+
+type Counts = Record<string, number>;
+
+export function sum(counts: Counts, statuses = Object.keys(counts)): number {
+  return statuses.reduce((all, status) => all + (counts[status] ?? 0), 0);
+}
+
+export function state({ state, counts }: RolloutStatus): { tone: Tone; label: string } {
+  if (state === 'done' && counts && sum(counts, FAILURES) > 0) return { tone: 'warn', label: 'done, with failures' };
+  const tones: Record<string, Tone> = {
+    done: 'ok',
+    paused: 'warn',
+    running: 'info',
+    rolling_back: 'info',
+    aborting: 'info',
+  };
+  return { tone: tones[state] ?? 'idle', label: words(state) };
+}
+
+export function executionTone(status: string): Tone {
+  if (FAILURES.includes(status)) return 'bad';
+  if (UNDER_WAY.includes(status)) return 'info';
+  return status === 'succeeded' ? 'ok' : 'idle';
+}
+
+export function parts(counts: Counts): { value: number; tone: Tone; label: string }[] {
+  return [
+    { value: sum(counts, ['succeeded']), tone: 'ok', label: 'succeeded' },
+    { value: sum(counts, FAILURES), tone: 'bad', label: 'failed' },
+    { value: sum(counts, UNDER_WAY), tone: 'info', label: 'under way' },
+    { value: sum(counts, ['waiting', 'reverted', ...LEFT_OUT]), tone: 'idle', label: 'waiting or unchanged' },
+  ];
+}
+
+/** How many devices each stage adds, and how many of these were released. The arithmetic is that of the node. */
+export function stageSizes(stages: Stage[], counts: Counts): { size: number; released: number }[] {
+  const targets = sum(counts) - sum(counts, ['skipped']);
+  const released = targets - sum(counts, ['waiting', 'canceled']);
+  let before = 0;
+  return stages.map(({ size }) => {
+    const share = String(size).endsWith('%') ? Math.round(parseFloat(String(size)) * 1e4) : undefined;
+    const wanted = share === undefined ? Math.min(Number(size), targets) : Math.ceil((targets * share) / 1e6);
+    const own = Math.max(0, wanted - before);
+    const stage = { size: own, released: Math.max(0, Math.min(own, released - before)) };
+    before += own;
+    return stage;
+  });
+}
+
+export function gateWords(gate: Gate = {}): string[] {
+  const said = [
+    gate.max_failed && `at most ${gate.max_failed} failed`,
+    gate.min_succeeded && `at least ${gate.min_succeeded} succeeded`,
+    gate.wait && `wait ${gate.wait}`,
+    gate.not_before && `not before ${gate.not_before}`,
+    gate.offline && `at most ${gate.offline.max} of ${gate.offline.query} offline`,
+    gate.webhook && 'a webhook agrees',
+    gate.approval && 'somebody approves',
+  ].filter((one) => typeof one === 'string');
+  return said.length > 0 ? said : ['all succeeded'];
+}
+
+/** A name that says what and when, like `reboot-20270131-220000`. */
+export function rolloutName(what: string, now: number): string {
+  const time = new Date(now).toISOString().slice(0, 19).replace(/[-:]/g, '').replace('T', '-');
+  return `${
+    what
+      .replace(/[^\w.-]+/g, '-')
+      .replace(/^\W+/, '')
+      .slice(0, 100) || 'rollout'
+  }-${time}`;
+}

@@ -1,0 +1,77 @@
+<script lang="ts">
+  import { action } from '$lib/action.svelte';
+  import { api, ok } from '$lib/api';
+  import Sessions from '$lib/parts/Sessions.svelte';
+  import { session } from '$lib/session.svelte';
+  import { toast } from '$lib/toast.svelte';
+  import { Button, Card, Dialog, Field, Page, Problem } from '$lib/ui';
+
+  const VERBS = ['read', 'write', 'delete'];
+
+  const hasSession = $derived(session.me?.by === 'session');
+  // Areas with the same rights share a line.
+  const rights = $derived.by(() => {
+    const areas: Record<string, string[]> = {};
+    for (const [area, verbs] of Object.entries(session.me?.rights ?? {})) {
+      const said = VERBS.filter((verb) => verbs[verb]).map((verb) =>
+        verbs[verb] === '*' ? verb : `${verb} (${verbs[verb]})`,
+      );
+      (areas[said.join(', ')] ??= []).push(area);
+    }
+    return Object.entries(areas);
+  });
+  const leave = action(() => session.logout());
+  let passwords = $state<{ present: string; next: string; again: string }>();
+
+  async function change() {
+    if (!passwords) return;
+    const { present, next, again } = passwords;
+    if (next !== again) throw new Error('the two new passwords differ');
+    await ok(api.PUT('/api/v1/me/password', { body: { present, next } }));
+    toast('Your password is changed');
+  }
+</script>
+
+<Page title={session.me?.name ?? 'Account'}>
+  {#snippet actions()}
+    {#if hasSession}
+      <Button onclick={() => (passwords = { present: '', next: '', again: '' })}>Change password…</Button>
+      <Button pending={leave.pending} onclick={() => leave.run()}>Log out</Button>
+    {:else}
+      <Button variant="primary" href="/login">Log in</Button>
+    {/if}
+  {/snippet}
+  <Problem error={leave.error} />
+  {#if session.me?.by === 'local'}
+    <p class="notice info">
+      You are on the machine of this node, which needs no login. Users, tokens, authorities and the audit log need one.
+    </p>
+  {/if}
+  <Card title="What you may do">
+    <dl class="facts">
+      {#each rights as [verbs, areas] (verbs)}<dt>{verbs}</dt>
+        <dd>{areas.join(', ')}</dd>
+      {:else}<dt>Nothing</dt>
+        <dd>Ask an administrator for a role.</dd>{/each}
+    </dl>
+  </Card>
+  {#if hasSession}<Sessions />{/if}
+  <p class="muted">
+    <a href="/api/openapi.json">The API</a> ·
+    <a href="/licenses.txt" target="_blank">Licences of what the console is made of</a>
+  </p>
+</Page>
+
+{#if passwords}
+  <Dialog title="Change password" submit="Change" onsubmit={change} onclose={() => (passwords = undefined)}>
+    <Field label="Present password">
+      <input bind:value={passwords.present} type="password" required autocomplete="current-password" />
+    </Field>
+    <Field label="New password" hint="Your other sessions end.">
+      <input bind:value={passwords.next} type="password" required autocomplete="new-password" />
+    </Field>
+    <Field label="New password again">
+      <input bind:value={passwords.again} type="password" required autocomplete="new-password" />
+    </Field>
+  </Dialog>
+{/if}

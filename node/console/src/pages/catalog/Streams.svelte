@@ -1,0 +1,67 @@
+<!-- @component What each stream took in, and the last message that it could not decode. -->
+<script lang="ts">
+  import { api, ok } from '$lib/api';
+  import { count } from '$lib/format';
+  import { load } from '$lib/load.svelte';
+  import Missing from '$lib/parts/Missing.svelte';
+  import NewButton from '$lib/parts/NewButton.svelte';
+  import { link } from '$lib/router.svelte';
+  import { Card, Loaded, Time } from '$lib/ui';
+
+  const streams = load((signal) => ok(api.GET('/api/v1/stream-status', { signal })), { on: ['catalog'], every: 5 });
+</script>
+
+<Missing nodes={streams.value?.missing_nodes} />
+<Card flush title="Streams">
+  {#snippet actions()}<NewButton kinds="streams" />{/snippet}
+  <Loaded of={streams}>
+    {#snippet children({ items })}
+      <table class="table">
+        <thead>
+          <tr>
+            <th>Stream</th><th class="wide-only">Last message</th><th class="num wide-only">Messages</th><th
+              class="num"
+            >
+              Failures
+            </th>
+            <th class="failure">Last failure</th>
+          </tr>
+        </thead>
+        <tbody>
+          {#each items as stream (stream.name)}
+            <tr>
+              <th scope="row">
+                {#if stream.built_in}{stream.name} <span class="chip">built in</span>
+                {:else}<a class="truncate" href={link.resource('streams', stream.name)}>{stream.name}</a>{/if}
+              </th>
+              <td class="muted wide-only"><Time at={stream.last_message_at} /></td>
+              <td class="num wide-only">{count(stream.messages)}</td>
+              <td class={['num', { 'warn toned': stream.failures > 0 }]}>{count(stream.failures)}</td>
+              <td>
+                {#if stream.last_failure}
+                  {const { at, reason, topic, payload } = $derived(stream.last_failure)}
+                  <details>
+                    <summary><bdi>{reason}</bdi> <span class="muted"><Time {at} /></span></summary>
+                    <pre class="muted">{topic}</pre>
+                    <pre>{payload}</pre>
+                  </details>
+                {/if}
+              </td>
+            </tr>
+          {/each}
+        </tbody>
+      </table>
+    {/snippet}
+  </Loaded>
+</Card>
+
+<style>
+  .failure {
+    width: 45%;
+  }
+
+  summary {
+    padding: 3px 0;
+    overflow-wrap: anywhere;
+  }
+</style>

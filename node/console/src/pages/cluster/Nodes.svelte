@@ -1,0 +1,125 @@
+<script lang="ts">
+  import { api, ok, type Schemas } from '$lib/api';
+  import { capital, count } from '$lib/format';
+  import { NODE_TONES } from '$lib/nodes';
+  import { session } from '$lib/session.svelte';
+  import { toast } from '$lib/toast.svelte';
+  import { Button, Card, Dialog, Status, Time } from '$lib/ui';
+
+  type Node = Schemas['Node'];
+
+  let { nodes, onchange }: { nodes: Node[]; onchange: () => void } = $props();
+
+  const ORDERS = {
+    drain: ['Drain', 'Its shards and clients go to other nodes, so that it can be stopped. Its devices connect again.'],
+    undrain: ['Take back', 'It gets shards and clients again.'],
+    remove: [
+      'Remove',
+      'It leaves the cluster for ever, and other nodes get its copies. A node that will come back need not be removed.',
+    ],
+  } as const;
+
+  let asked = $state<{ order: keyof typeof ORDERS; node: Node }>();
+  let force = $state(false);
+  const isAway = (node: Node) => node.state === 'down' || node.state === 'unreachable';
+  const isMixed = $derived(new Set(nodes.flatMap((node) => node.version ?? [])).size > 1);
+
+  async function send(order: keyof typeof ORDERS, { id }: Node) {
+    const params = { path: { node: id } };
+    if (order === 'remove') await ok(api.POST('/api/v1/cluster/nodes/{node}/remove', { params, body: { force } }));
+    else await ok(api.POST(`/api/v1/cluster/nodes/{node}/${order}`, { params, body: {} }));
+    toast(`Node ${id} is being ${{ drain: 'drained', undrain: 'taken back', remove: 'removed' }[order]}`);
+    onchange();
+  }
+
+  function ask(order: keyof typeof ORDERS, node: Node) {
+    [asked, force] = [{ order, node }, false];
+  }
+</script>
+
+<Card flush title="Nodes">
+  <table class="table">
+    <thead>
+      <tr>
+        <th>Node</th><th>State</th><th class="wide-only">Address</th><th class="wide-only">Version</th><th
+          class="wide-only"
+        >
+          Started
+        </th>
+        <th class="num wide-only">Connections</th><th class="num wide-only">Owns</th><th class="num wide-only">
+          Copies
+        </th><th class="num wide-only">Lag</th>
+        <th><span class="sr-only">Actions</span></th>
+      </tr>
+    </thead>
+    <tbody>
+      {#each nodes as node (node.id)}
+        <tr>
+          <th scope="row" class="nowrap">
+            Node {node.id}
+            {#if node.meta === 'leader'}<span
+                class="chip wide-only"
+                title="It leads the group that decides who belongs to the cluster"
+              >
+                leader
+              </span>{/if}
+            {#if node.is_me}<span class="chip" title="It serves this console">this one</span>{/if}
+          </th>
+          <td>
+            <Status tone={NODE_TONES[node.state]} label={node.state} />
+            {#each node.why as why, at (at)}<p class="muted">{capital(why)}</p>{/each}
+          </td>
+          <td class="muted nowrap wide-only">{node.address ?? '–'} <bdi>{node.zone}</bdi></td>
+          <td class={['wide-only', isMixed ? 'warn toned' : 'muted']}>{node.version ?? '–'}</td>
+          <td class="muted wide-only"><Time at={node.started_at} /></td>
+          <td class="num wide-only">{count(node.connections)}</td>
+          <td class="num wide-only">{count(node.owned)}</td>
+          <td class="num wide-only">{count(node.copies)}</td>
+          <td class="num wide-only">{count(node.lag)}</td>
+          <td class="num">
+            {#if nodes.length > 1 && session.may('cluster', 'write')}
+              {#if node.draining}<Button
+                  small
+                  aria-label="Take back node {node.id}"
+                  onclick={() => ask('undrain', node)}
+                >
+                  Take back…
+                </Button>
+              {:else if !isAway(node)}<Button
+                  small
+                  aria-label="Drain node {node.id}"
+                  onclick={() => ask('drain', node)}
+                >
+                  Drain…
+                </Button>{/if}
+              {#if node.drained || isAway(node)}
+                <Button small variant="danger" aria-label="Remove node {node.id}" onclick={() => ask('remove', node)}>
+                  Remove…
+                </Button>
+              {/if}
+            {/if}
+          </td>
+        </tr>
+      {/each}
+    </tbody>
+  </table>
+</Card>
+
+{#if asked}
+  {const { order, node } = $derived(asked)}
+  <Dialog
+    title="{ORDERS[order][0]} node {node.id}"
+    submit={ORDERS[order][0]}
+    danger={order === 'remove'}
+    confirm={order === 'undrain' ? undefined : `node ${node.id}`}
+    onsubmit={() => send(order, node)}
+    onclose={() => (asked = undefined)}
+  >
+    <p>{ORDERS[order][1]}</p>
+    {#if order === 'remove' && isAway(node)}
+      <label class="row">
+        <input type="checkbox" bind:checked={force} /> At once: it is lost, and the other copies must do
+      </label>
+    {/if}
+  </Dialog>
+{/if}

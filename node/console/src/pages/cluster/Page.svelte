@@ -1,0 +1,91 @@
+<script lang="ts">
+  import { action } from '$lib/action.svelte';
+  import { api, ok, type Schemas } from '$lib/api';
+  import { count } from '$lib/format';
+  import { load } from '$lib/load.svelte';
+  import Figures from '$lib/parts/Figures.svelte';
+  import Sinks from '$lib/parts/Sinks.svelte';
+  import { session } from '$lib/session.svelte';
+  import { Button, Command, Dialog, Loaded, Page, Problem, Time } from '$lib/ui';
+  import Nodes from './Nodes.svelte';
+  import Shards from './Shards.svelte';
+
+  const cluster = load(
+    async (signal) => {
+      const [whole, nodes, shards] = await Promise.all([
+        ok(api.GET('/api/v1/cluster', { signal })),
+        ok(api.GET('/api/v1/cluster/nodes', { signal })),
+        ok(api.GET('/api/v1/cluster/shards', { signal })),
+      ]);
+      return { whole, nodes: nodes.items, shards: shards.items };
+    },
+    { every: 5 },
+  );
+
+  let token = $state<Schemas['Token']>();
+  let isBackup = $state(false);
+  const invite = action(
+    async () => (token = await ok(api.POST('/api/v1/cluster/tokens', { body: { ttl_seconds: 3600 } }))),
+  );
+</script>
+
+<Page title="Cluster">
+  {#snippet actions()}
+    {#if session.may('cluster', 'write')}
+      <Button icon="download" onclick={() => (isBackup = true)}>Back up…</Button>
+      {#if cluster.value?.whole.id}<Button icon="plus" pending={invite.pending} onclick={() => invite.run()}>
+          Add a node
+        </Button>{/if}
+    {/if}
+  {/snippet}
+  <Problem error={invite.error} />
+  <Loaded of={cluster}>
+    {#snippet children({ whole, nodes, shards })}
+      <Figures
+        figures={[
+          {
+            label: 'Nodes up',
+            value: count(whole.nodes_up),
+            note: `of ${whole.nodes}`,
+            tone: whole.nodes_up < whole.nodes ? 'bad' : 'ok',
+          },
+          {
+            label: 'Shards served',
+            value: count(whole.shards_served),
+            note: `of ${whole.shards}`,
+            tone: whole.shards_served < whole.shards ? 'bad' : 'ok',
+          },
+          {
+            label: 'With all copies',
+            value: count(whole.shards_ok),
+            note: `of ${whole.shards}`,
+            tone: whole.shards_ok < whole.shards ? 'warn' : 'ok',
+          },
+          { label: 'Connections', value: count(nodes.reduce((sum, node) => sum + node.connections, 0)) },
+        ]}
+      />
+      <Nodes {nodes} onchange={cluster.reload} />
+      <Shards {shards} />
+    {/snippet}
+  </Loaded>
+  {#if session.may('sinks')}<Sinks />{/if}
+</Page>
+
+{#if token}
+  <Dialog wide title="Add a node" onclose={() => (token = undefined)}>
+    <p>
+      Run this on the new machine. It lets one node join, and ends <Time at={token.expires_at} />. Show it to nobody
+      else.
+    </p>
+    <Command text="umbel cluster join --config /etc/umbel/umbel.toml --token {token.token}" />
+  </Dialog>
+{:else if isBackup}
+  <Dialog title="Back up" onclose={() => (isBackup = false)}>
+    <p>A backup holds every record and shadow, and the hashes of passwords. Keep it as safe as the nodes.</p>
+    <p>
+      <a href="/api/v1/cluster/backup" download="cluster.umbel">Download one now</a>, without the keys of authorities,
+      sinks and channels. With them:
+    </p>
+    <Command text="umbel backup --out cluster.umbel --passphrase-file FILE" />
+  </Dialog>
+{/if}

@@ -1,0 +1,47 @@
+<script lang="ts">
+  import { onDestroy } from 'svelte';
+  import { api, ok } from '$lib/api';
+  import { csvLine, download } from '$lib/download';
+  import { plural } from '$lib/format';
+  import { Dialog, Field } from '$lib/ui';
+  import type { Column, Device } from './columns';
+
+  let { query, columns, onclose }: { query: string; columns: [string, Column][]; onclose: () => void } = $props();
+
+  let format = $state<'csv' | 'ndjson'>('csv');
+  let done = $state<number>();
+  const closed = new AbortController();
+  onDestroy(() => closed.abort());
+
+  async function run() {
+    const isCsv = format === 'csv';
+    const line = (device: Device) =>
+      isCsv
+        ? csvLine([device.id, ...columns.map(([, column]) => column.text(device) ?? '')])
+        : `${JSON.stringify(device)}\n`;
+    // By the byte-order mark, Excel knows UTF-8.
+    const parts: BlobPart[] = isCsv ? ['\uFEFF', csvLine(['id', ...columns.map(([name]) => name)])] : [];
+    let cursor: string | undefined;
+    done = 0;
+    do {
+      const params = { query: { q: query || undefined, cursor, limit: 1000 } };
+      const page = await ok(api.GET('/api/v1/devices', { params, signal: closed.signal }));
+      // A browser may keep a blob on disk.
+      parts.push(new Blob(page.items.map(line)));
+      done += page.items.length;
+      cursor = page.next ?? undefined;
+    } while (cursor);
+    download(`devices.${isCsv ? 'csv' : 'ndjson'}`, parts, isCsv ? 'text/csv' : 'application/x-ndjson');
+  }
+</script>
+
+<Dialog title="Export devices" submit="Download" onsubmit={run} {onclose}>
+  <p>All devices that match <code>{query || '*'}</code>.</p>
+  <Field label="Format">
+    <select bind:value={format}>
+      <option value="csv">CSV, with the columns that are shown</option>
+      <option value="ndjson">NDJSON, with whole records</option>
+    </select>
+  </Field>
+  {#if done !== undefined}<p class="muted">{plural(done, 'device')} read…</p>{/if}
+</Dialog>

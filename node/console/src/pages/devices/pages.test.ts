@@ -1,0 +1,23 @@
+import { expect, test } from 'vitest';
+import { covering, merge, unread, type Chunk } from './pages';
+
+type Row = { id: string };
+
+/** Reads a chunk from a list that comes three at a time, as the API pages it. */
+function read(list: string, chunks: Chunk<Row>[], index: number): Chunk<Row>[] {
+  const rest = list.split('').filter((id) => id > (chunks[index]?.cursor ?? ''));
+  const items = rest.slice(0, 3).map((id) => ({ id }));
+  return merge(chunks, index, { items, next: rest.length > 3 ? items.at(-1)?.id : undefined });
+}
+
+const shown = (chunks: Chunk<Row>[]) => chunks.map(({ items }) => items.map(({ id }) => id).join('')).join('|');
+
+test('a page that is read again neither repeats nor loses the rows of its neighbours', () => {
+  const chunks = [0, 1, 2].reduce((chunks, index) => read('bdfhjln', chunks, index), unread<Row>());
+  expect(shown(chunks)).toBe('bdf|hjl|n');
+  expect(covering(chunks, 4, 5)).toEqual([1]);
+  expect(shown(read('bdfjn', chunks, 1))).toBe('bdf|j|n');
+  const grown = read('bdfghijkln', chunks, 1);
+  expect(shown(grown)).toBe('bdf|ghi|jl|n');
+  expect(shown(read('bdfghijkln', grown, 2))).toBe('bdf|ghi|jkl|n');
+});

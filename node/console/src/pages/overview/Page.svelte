@@ -1,0 +1,180 @@
+<script lang="ts">
+  import { api, ok } from '$lib/api';
+  import { total, loadFleet } from '$lib/fleet';
+  import { count } from '$lib/format';
+  import { load } from '$lib/load.svelte';
+  import { NODE_TONES } from '$lib/nodes';
+  import Missing from '$lib/parts/Missing.svelte';
+  import Places from '$lib/parts/Places.svelte';
+  import Reasons from '$lib/parts/Reasons.svelte';
+  import RolloutTable from '$lib/parts/RolloutTable.svelte';
+  import StateFigures from '$lib/parts/StateFigures.svelte';
+  import Trend from '$lib/parts/Trend.svelte';
+  import { term } from '$lib/query';
+  import { link } from '$lib/router.svelte';
+  import { session } from '$lib/session.svelte';
+  import { Button, Card, Empty, Loaded, Page, Status } from '$lib/ui';
+  import { concerns } from './attention';
+  import ConcernRow from './ConcernRow.svelte';
+
+  const CONCERNS_SHOWN = 6;
+  const PLACES_SHOWN = 5;
+
+  const fleet = loadFleet();
+  const alerts = load(
+    async (signal) => {
+      if (!session.may('alerts')) return undefined;
+      return ok(api.GET('/api/v1/alerts', { params: { query: { state: 'open' } }, signal }));
+    },
+    { every: 5 },
+  );
+  const cluster = load(
+    async (signal) => {
+      if (!session.may('cluster')) return undefined;
+      const [whole, nodes] = await Promise.all([
+        ok(api.GET('/api/v1/cluster', { signal })),
+        ok(api.GET('/api/v1/cluster/nodes', { signal })),
+      ]);
+      return { ...whole, items: nodes.items };
+    },
+    { every: 10 },
+  );
+  const rollouts = load(
+    async (signal) => {
+      if (!session.may('rollouts')) return undefined;
+      return ok(api.GET('/api/v1/rollout-status', { signal }));
+    },
+    { on: ['catalog'], every: 10 },
+  );
+
+  const sources = { devices: fleet, alerts, 'the cluster': cluster, rollouts };
+  const unknown = $derived(Object.entries(sources).filter(([, source]) => source.error));
+  const isLoading = $derived(Object.values(sources).some((source) => source.loading));
+  const all = $derived(
+    concerns({
+      alerts: alerts.value?.items,
+      fleet: fleet.value,
+      cluster: cluster.value,
+      nodes: cluster.value?.items,
+      rollouts: rollouts.value?.items,
+    }),
+  );
+  let isWhole = $state(false);
+</script>
+
+<Page title="Overview">
+  {#if all.length > 0}
+    <Card flush title="Needs attention">
+      {#snippet actions()}
+        {#if all.length > CONCERNS_SHOWN}
+          <Button small variant="quiet" onclick={() => (isWhole = !isWhole)}>
+            {isWhole ? 'Show fewer' : `Show all ${all.length}`}
+          </Button>
+        {/if}
+      {/snippet}
+      <ul>
+        {#each isWhole ? all : all.slice(0, CONCERNS_SHOWN) as concern, at (concern.key)}
+          <ConcernRow {concern} isFirst={at === 0} />
+        {/each}
+      </ul>
+    </Card>
+  {:else if isLoading}
+    <p class="notice idle muted" aria-busy="true">Looking…</p>
+  {:else if unknown.length === 0}
+    <p class="notice ok"><strong>Nothing needs attention.</strong></p>
+  {/if}
+  {#each unknown as [name, source] (name)}
+    <p class="notice warn">The state of {name} cannot be read now: {source.error?.message}</p>
+  {/each}
+
+  {#if fleet.value}
+    <Missing shards={fleet.value.missing_shards} />
+    {#if total(fleet.value.devices) > 0}
+      <StateFigures counts={fleet.value.devices} />
+    {:else if fleet.value.missing_shards.length === 0}
+      <Card>
+        <Empty title="No devices yet" command="umbel ca issue door-7">
+          Give the first one a certificate; it appears here when it connects. To look around with a simulated fleet,
+          start
+          <code>umbel dev --demo</code>.
+        </Empty>
+      </Card>
+    {/if}
+  {/if}
+
+  <div class="grid">
+    {#if fleet.value && fleet.value.sites.length + fleet.value.regions.length > 0}
+      {const { sites, site_count, regions } = $derived(fleet.value)}
+      <div class="stack">
+        {#if sites.length > 0}
+          <Card flush title="Sites">
+            {#snippet actions()}<a href="/sites">All {count(site_count)}</a>{/snippet}
+            <Places heading="Worst first" places={sites.slice(0, PLACES_SHOWN)} href={link.site} />
+          </Card>
+        {/if}
+        {#if regions.length > 0}
+          <Card flush title="Regions">
+            {#snippet actions()}<a href="/sites?by=region">All {count(regions.length)}</a>{/snippet}
+            <Places
+              heading="Worst first"
+              places={regions.slice(0, PLACES_SHOWN)}
+              href={(name) => link.devices(term('region', name))}
+            />
+          </Card>
+        {/if}
+      </div>
+    {/if}
+
+    <div class="stack">
+      {#if fleet.value && total(fleet.value.devices) > 0}<Trend />{/if}
+      {#if fleet.value?.reasons.length}
+        <Card flush title="Why devices are down"><Reasons reasons={fleet.value.reasons.slice(0, 4)} /></Card>
+      {/if}
+      {#if session.may('cluster')}
+        <Card flush title="Cluster">
+          {#snippet actions()}
+            {#if cluster.value}<a href="/cluster">
+                {cluster.value.shards_served} of {cluster.value.shards} shards served
+              </a>{/if}
+          {/snippet}
+          {#if cluster.value}
+            <table class="table">
+              <thead>
+                <tr><th>Node</th><th>State</th><th class="num">Connections</th><th class="num">Shards</th></tr>
+              </thead>
+              <tbody>
+                {#each cluster.value.items.slice(0, PLACES_SHOWN) as node (node.id)}
+                  <tr>
+                    <th scope="row">Node {node.id}</th>
+                    <td><Status tone={NODE_TONES[node.state]} label={node.state} /></td>
+                    <td class="num">{count(node.connections)}</td>
+                    <td class="num">{count(node.owned)}</td>
+                  </tr>
+                {/each}
+              </tbody>
+            </table>
+          {/if}
+        </Card>
+      {/if}
+      {#if rollouts.value}
+        <Card flush title="Rollouts">
+          {#snippet actions()}<a href="/rollouts">All</a>{/snippet}
+          <Loaded of={rollouts}>
+            {#if rollouts.value.items.length > 0}
+              <RolloutTable brief rollouts={rollouts.value.items.slice(0, 5)} />
+            {:else}
+              <p class="muted">None is under way.</p>
+            {/if}
+          </Loaded>
+        </Card>
+      {/if}
+    </div>
+  </div>
+</Page>
+
+<style>
+  ul {
+    padding: 0;
+    list-style: none;
+  }
+</style>

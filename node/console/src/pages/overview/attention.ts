@@ -1,0 +1,104 @@
+/** What somebody has to look at, from all that the overview knows: the worst first, and each thing once. */
+import type { Schemas } from '$lib/api';
+import { DOWN, down, expected, health } from '$lib/fleet';
+import { capital, count, plural } from '$lib/format';
+import { link } from '$lib/router.svelte';
+import type { Tone } from '$lib/ui';
+
+export type Alert = Schemas['Alert'];
+
+export interface Concern {
+  key: string;
+  tone: Tone;
+  title: string;
+  detail?: string;
+  since?: string;
+  side?: 'ours' | 'theirs';
+  /** Somebody has taken it on. */
+  handled?: string;
+  /** The site whose devices tell the rest. */
+  site?: string;
+  href: string;
+  button: string;
+}
+
+export interface Known {
+  alerts?: Alert[];
+  fleet?: Schemas['FleetSummary'];
+  cluster?: Schemas['Cluster'];
+  nodes?: Schemas['Node'][];
+  rollouts?: Schemas['RolloutStatus'][];
+}
+
+const ORDER: Tone[] = ['bad', 'warn', 'info', 'idle'];
+const SEVERITY: Record<string, Tone> = { critical: 'bad', warning: 'warn' };
+
+export function concerns(known: Known): Concern[] {
+  const alerts = (known.alerts ?? []).filter((alert) => alert.state !== 'pending');
+  const isTold = (by: string, group: string | number) =>
+    alerts.some((alert) => alert.by === by && alert.group === String(group));
+  const all = [
+    ...ofShards(known.cluster),
+    ...(known.nodes ?? []).filter((node) => !isTold('node', node.id)).flatMap(ofNode),
+    ...alerts.map(ofAlert),
+    ...(known.fleet?.sites ?? []).filter((site) => !isTold('site', site.name)).flatMap(ofSite),
+    ...ofFleet(known.fleet, alerts),
+    ...(known.rollouts ?? []).filter((rollout) => !isTold('rollout', rollout.name)).flatMap(ofRollout),
+  ];
+  const rank = ({ tone, handled }: Concern) => ORDER.indexOf(tone) + (handled ? ORDER.length : 0);
+  return all.sort((one, other) => rank(one) - rank(other));
+}
+
+function ofAlert(alert: Alert): Concern {
+  const taken = alert.state === 'acknowledged' ? `acknowledged by ${alert.acknowledged_by ?? 'somebody'}` : undefined;
+  return {
+    key: `alert ${alert.id}`,
+    tone: SEVERITY[alert.severity] ?? 'info',
+    title: capital(alert.summary),
+    detail: capital(alert.cause_detail ?? alert.description ?? ''),
+    since: alert.since,
+    side: alert.cause === 'ours' || alert.cause === 'theirs' ? alert.cause : undefined,
+    handled: alert.state === 'silenced' ? 'silenced' : taken,
+    href: link.alert(String(alert.id)),
+    button: 'Open alert',
+  };
+}
+
+function ofShards(cluster: Known['cluster']): Concern[] {
+  if (!cluster || cluster.shards_served === cluster.shards) return [];
+  const title = `${cluster.shards - cluster.shards_served} of ${cluster.shards} shards are not served`;
+  const detail = 'Their devices cannot connect or be changed, and are missing from the numbers below.';
+  return [{ key: 'shards', tone: 'bad', title, detail, side: 'ours', href: '/cluster', button: 'Open cluster' }];
+}
+
+function ofNode({ id, state, why }: Schemas['Node']): Concern[] {
+  if (state === 'up') return [];
+  const tone = state === 'down' || state === 'unreachable' ? 'bad' : state === 'degraded' ? 'warn' : 'info';
+  const [title, detail] = [`Node ${id} is ${state}`, capital(why.join('; '))];
+  return [{ key: `node ${id}`, tone, title, detail, side: 'ours', href: '/cluster', button: 'Open cluster' }];
+}
+
+function ofSite({ name, devices }: Schemas['PlaceCounts']): Concern[] {
+  if (health(devices).tone !== 'bad') return [];
+  // Isolated, so that a name that is written from the right does not turn the sentence round.
+  const title = `Site \u2068${name}\u2069 is dark: ${count(down(devices))} of ${plural(expected(devices), 'device')} down`;
+  return [{ key: `site ${name}`, tone: 'bad', title, site: name, href: link.site(name), button: 'Open site' }];
+}
+
+/** Devices need not have sites, and rules may be switched off: much of the fleet being down is never "all is well". */
+function ofFleet(fleet: Known['fleet'], alerts: Alert[]): Concern[] {
+  const tone = fleet && health(fleet.devices).tone;
+  if (!fleet || (tone !== 'bad' && tone !== 'warn')) return [];
+  if (alerts.some((alert) => alert.query) || fleet.sites.some((site) => health(site.devices).tone === 'bad')) return [];
+  const title = `${count(down(fleet.devices))} of ${plural(expected(fleet.devices), 'device')} down`;
+  return [{ key: 'fleet', tone, title, site: '', href: link.devices(DOWN), button: 'List devices' }];
+}
+
+function ofRollout({ name, state, reason, history }: Schemas['RolloutStatus']): Concern[] {
+  if (state !== 'paused') return [];
+  const [title, detail] = [`Rollout ${name} is paused`, capital(reason ?? '')];
+  const since = history.at(-1)?.at;
+  return [
+    { key: `rollout ${name}`, tone: 'warn', title, detail, since, href: link.rollout(name), button: 'Open rollout' },
+  ];
+}

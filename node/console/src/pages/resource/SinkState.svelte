@@ -1,0 +1,108 @@
+<!-- @component How a sink is, and the messages that the other side refused for good. -->
+<script lang="ts">
+  import { action } from '$lib/action.svelte';
+  import { api, ok } from '$lib/api';
+  import { bytes, count, duration, plural } from '$lib/format';
+  import { load } from '$lib/load.svelte';
+  import { session } from '$lib/session.svelte';
+  import { SINK_TONES } from '$lib/sinks';
+  import { toast } from '$lib/toast.svelte';
+  import { Button, Card, Dialog, Loaded, Problem, Status, Time } from '$lib/ui';
+
+  let { name }: { name: string } = $props();
+
+  const path = $derived({ name });
+  const sink = load((signal) => ok(api.GET('/api/v1/sinks/{name}', { params: { path }, signal })), {
+    on: ['catalog'],
+    every: 5,
+  });
+  const refused = $derived(sink.value?.status?.dead_letters ?? 0);
+  const letters = load(async (signal) =>
+    refused > 0
+      ? ok(api.GET('/api/v1/sinks/{name}/dead-letters', { params: { path, query: { limit: 10 } }, signal }))
+      : undefined,
+  );
+  let isDiscarding = $state(false);
+
+  const retry = action(async () => {
+    const done = await ok(api.POST('/api/v1/sinks/{name}/dead-letters/retry', { params: { path } }));
+    toast(`${plural(done.count, 'message')} to be sent again`);
+    sink.reload();
+  });
+
+  async function discard() {
+    await ok(api.DELETE('/api/v1/sinks/{name}/dead-letters', { params: { path } }));
+    sink.reload();
+  }
+</script>
+
+<Card title="State">
+  <Loaded of={sink}>
+    {#snippet children({ status })}
+      {#if status}
+        <dl class="facts">
+          <dt>State</dt>
+          <dd><Status tone={SINK_TONES[status.state] ?? 'idle'} label={status.state} /></dd>
+          <dt>Waiting</dt>
+          <dd>{count(status.waiting)}, {bytes(status.waiting_bytes)} of {bytes(status.spool_bytes_max)}</dd>
+          <dt>Lag</dt>
+          <dd>{duration(status.lag_seconds * 1000)}</dd>
+          <dt>Delivered</dt>
+          <dd>{count(status.delivered)}</dd>
+          <dt>Dropped</dt>
+          <dd>{count(status.dropped)}</dd>
+          {#if status.last_error}
+            <dt>Last error</dt>
+            <dd>
+              {status.last_error.detail}
+              <span class="muted">node {status.last_error.node}, <Time at={status.last_error.at} /></span>
+            </dd>
+          {/if}
+        </dl>
+      {:else}<p class="muted">Not known now.</p>{/if}
+    {/snippet}
+  </Loaded>
+</Card>
+
+{#if refused > 0}
+  <Card title={plural(refused, 'dead letter')}>
+    {#snippet actions()}
+      {#if session.may('sinks', 'write')}<Button small pending={retry.pending} onclick={() => retry.run()}>
+          Send again
+        </Button>{/if}
+      {#if session.may('sinks', 'delete')}<Button small variant="danger" onclick={() => (isDiscarding = true)}>
+          Discard…
+        </Button>{/if}
+    {/snippet}
+    <div class="stack tight">
+      <Problem error={retry.error ?? letters.error} />
+      {#each letters.value?.items ?? [] as letter, at (at)}
+        <details>
+          <summary>{letter.reason} <span class="muted"><Time at={letter.at} /></span></summary>
+          <pre class="muted">{letter.topic}</pre>
+          <pre>{letter.payload}</pre>
+        </details>
+      {/each}
+    </div>
+  </Card>
+{/if}
+
+{#if isDiscarding}
+  <Dialog
+    title="Discard dead letters"
+    submit="Discard"
+    danger
+    confirm={name}
+    onsubmit={discard}
+    onclose={() => (isDiscarding = false)}
+  >
+    <p>They are never delivered.</p>
+  </Dialog>
+{/if}
+
+<style>
+  summary {
+    padding: 3px 0;
+    overflow-wrap: anywhere;
+  }
+</style>

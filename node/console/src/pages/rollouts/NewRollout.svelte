@@ -1,0 +1,134 @@
+<!-- @component The usual rollout as a form. Schedules, rates and other gates are written into its spec, as a draft. -->
+<script lang="ts">
+  import { catalog } from '$lib/catalog';
+  import { clock } from '$lib/clock.svelte';
+  import { parseObject } from '$lib/json';
+  import { load } from '$lib/load.svelte';
+  import Reach from '$lib/parts/Reach.svelte';
+  import { rolloutName } from '$lib/rollouts';
+  import { link, router } from '$lib/router.svelte';
+  import { session } from '$lib/session.svelte';
+  import { confirmation, dryRun } from '$lib/trial';
+  import { Dialog, Field, QueryBar } from '$lib/ui';
+  import JsonEditor from '$lib/ui/JsonEditor.svelte';
+  import { versions, type ConfigurationSpec } from '$lib/versions';
+  import StageForm, { toStages, type StageRow } from './StageForm.svelte';
+
+  let { onclose }: { onclose: () => void } = $props();
+
+  const ACTIONS = {
+    configuration: 'Give a configuration',
+    command: 'Send a command',
+    shadow: 'Set the desired state of the shadow',
+    job: 'Run a job',
+    renew_certificate: 'Renew certificates',
+  };
+
+  const opened = clock.now;
+  const configurations = load(async (signal) =>
+    session.may('configurations') ? catalog.all<ConfigurationSpec>('configurations', signal) : [],
+  );
+  let what = $state<keyof typeof ACTIONS>('configuration');
+  let query = $state(router.param('q'));
+  let configuration = $state(router.param('configuration'));
+  let version = $state(router.param('version'));
+  let command = $state('');
+  let json = $state('{}');
+  let timeout = $state('10m');
+  let called = $state('');
+  let draft = $state(false);
+  let rows = $state<StageRow[]>(
+    ['1', '10%', '50%', '100%'].map((size) => ({ size, maxFailed: '5%', wait: '', approval: false })),
+  );
+
+  const chosen = $derived(configurations.value?.find((one) => one.name === configuration));
+  const suggested = $derived(
+    rolloutName(what === 'configuration' && version ? `${configuration}-${version}` : what, opened),
+  );
+  const name = $derived(called.trim() || suggested);
+
+  function action(): object | undefined {
+    switch (what) {
+      case 'configuration':
+        return configuration && version ? { name: configuration, version } : undefined;
+      case 'command':
+        return command.trim() ? { name: command.trim() } : undefined;
+      case 'shadow':
+        return { desired: parseObject(json, 'the desired state') };
+      case 'job':
+        return { document: parseObject(json, 'the job document') };
+      case 'renew_certificate':
+        return {};
+    }
+  }
+
+  function spec(): object | undefined {
+    const members = action();
+    if (!members) return undefined;
+    return {
+      targets: { query: query || '*' },
+      action: { [what]: members },
+      stages: toStages(rows),
+      timeout: timeout.trim() || undefined,
+    };
+  }
+
+  const trial = dryRun(() => name, spec);
+
+  async function create() {
+    await catalog.create('rollouts', name, { ...spec(), draft: draft || undefined });
+    router.go(link.rollout(name), { replace: true });
+    return false;
+  }
+</script>
+
+<Dialog
+  wide
+  title="New rollout"
+  submit={draft ? 'Save draft' : 'Start rollout'}
+  disabled={trial.value === undefined}
+  confirm={draft ? undefined : confirmation(trial.value)}
+  onsubmit={create}
+  {onclose}
+>
+  <div class="fields">
+    <Field label="Action">
+      <select bind:value={what}>
+        {#each Object.entries(ACTIONS) as [value, label] (value)}<option {value}>{label}</option>{/each}
+      </select>
+    </Field>
+    {#if what === 'configuration'}
+      <Field label="Configuration">
+        <select
+          bind:value={configuration}
+          required
+          onchange={() => (version = (chosen && versions(chosen.spec)[0]) ?? '')}
+        >
+          {#each configurations.value ?? [] as { name } (name)}<option>{name}</option>{/each}
+        </select>
+      </Field>
+      <Field label="Version">
+        <select bind:value={version} required>
+          {#each chosen ? versions(chosen.spec) : [] as one (one)}<option>{one}</option>{/each}
+        </select>
+      </Field>
+    {:else if what === 'command'}
+      <Field label="Command"><input bind:value={command} required placeholder="reboot" spellcheck="false" /></Field>
+    {/if}
+  </div>
+  {#if what === 'shadow' || what === 'job'}
+    <JsonEditor bind:value={json} label={what === 'job' ? 'Job document' : 'Desired state'} rows={4} />
+  {/if}
+  <Field label="Targets" hint="Empty for all devices.">
+    <QueryBar eager label="Targets" value={query} onsubmit={(typed) => (query = typed)} />
+  </Field>
+  <StageForm bind:rows />
+  <div class="fields">
+    <Field label="Name"><input bind:value={called} placeholder={suggested} spellcheck="false" /></Field>
+    <Field label="Time that a device may take"><input bind:value={timeout} placeholder="for ever" /></Field>
+  </div>
+  <label class="row">
+    <input type="checkbox" bind:checked={draft} /> As a draft, to add a schedule, a rate or other gates first
+  </label>
+  <Reach {trial} />
+</Dialog>

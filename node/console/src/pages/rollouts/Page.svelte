@@ -1,0 +1,45 @@
+<script lang="ts">
+  import { api, ok } from '$lib/api';
+  import { count } from '$lib/format';
+  import { load } from '$lib/load.svelte';
+  import RolloutTable from '$lib/parts/RolloutTable.svelte';
+  import { router } from '$lib/router.svelte';
+  import { session } from '$lib/session.svelte';
+  import { Button, Card, Empty, Loaded, Page } from '$lib/ui';
+  import NewRollout from './NewRollout.svelte';
+
+  const rollouts = load(
+    (signal) => ok(api.GET('/api/v1/rollout-status', { params: { query: { ended: true } }, signal })),
+    {
+      on: ['catalog'],
+      every: 5,
+    },
+  );
+  const mayWrite = $derived(session.may('rollouts', 'write'));
+</script>
+
+<Page title="Rollouts">
+  {#snippet actions()}
+    {#if mayWrite}<Button variant="primary" icon="plus" onclick={() => router.set({ new: '1' })}>
+        New rollout
+      </Button>{/if}
+  {/snippet}
+  <Card flush>
+    <Loaded of={rollouts}>
+      {#snippet children({ items, count: all })}
+        {#if items.length === 0}
+          <Empty title="No rollouts yet" command="umbel ctl command -q 'id:sim-000*' reboot">
+            A rollout takes one change to many devices: a few first, more when those are well.
+          </Empty>
+        {:else}
+          <RolloutTable rollouts={items} />
+          {#if all > items.length}<p class="muted">
+              These are the latest of {count(all)}. <a href="/catalog/rollouts">All, by name</a>
+            </p>{/if}
+        {/if}
+      {/snippet}
+    </Loaded>
+  </Card>
+</Page>
+
+{#if mayWrite && router.param('new')}<NewRollout onclose={() => router.go('/rollouts', { replace: true })} />{/if}

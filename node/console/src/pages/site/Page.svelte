@@ -1,0 +1,195 @@
+<script lang="ts">
+  import { api, ok, optional, type Schemas } from '$lib/api';
+  import { catalog } from '$lib/catalog';
+  import { clock } from '$lib/clock.svelte';
+  import { DOWN, down, expected, health, outage, total, type Counts } from '$lib/fleet';
+  import { capital, count, plural } from '$lib/format';
+  import { load } from '$lib/load.svelte';
+  import Missing from '$lib/parts/Missing.svelte';
+  import NewResource from '$lib/parts/NewResource.svelte';
+  import Reasons from '$lib/parts/Reasons.svelte';
+  import StateFigures from '$lib/parts/StateFigures.svelte';
+  import Trend from '$lib/parts/Trend.svelte';
+  import { BLAME, reasonText } from '$lib/presence';
+  import { both, term } from '$lib/query';
+  import { link } from '$lib/router.svelte';
+  import { session } from '$lib/session.svelte';
+  import { Bar, Button, Card, Empty, Loaded, Page, Presence, Status, Time } from '$lib/ui';
+
+  let { name }: { name: string } = $props();
+
+  const SHOWN = 10;
+  const here = $derived(term('site', name));
+  /** A device may name a site that could be no resource. */
+  const isName = $derived(/^\w[\w.:@+=,-]{0,127}$/.test(name));
+
+  const now = load(
+    async (signal) => {
+      const by = (by: string, which: string) =>
+        ok(api.GET('/api/v1/devices/counts', { params: { query: { by, q: both(here, which) } }, signal }));
+      const [states, resting, reasons, gone, cause] = await Promise.all([
+        by('state', 'maintenance:false'),
+        by('state', 'maintenance:true'),
+        by('reason', DOWN),
+        ok(api.GET('/api/v1/devices', { params: { query: { q: both(here, DOWN), limit: SHOWN } }, signal })),
+        outage(here, signal),
+      ]);
+      const of = (state: string) => states.items.find((item) => item.value === state)?.count ?? 0;
+      const counts: Counts = {
+        online: of('online'),
+        stale: of('stale'),
+        offline: of('offline'),
+        never: of('never'),
+        maintenance: resting.count,
+      };
+      return { counts, reasons: reasons.items, gone: gone.items, cause, missing: states.missing_shards };
+    },
+    { on: ['presence'], every: 15, pace: 5 },
+  );
+  const site = load(
+    async (signal) => {
+      if (!isName || !session.may('sites')) return null;
+      const [resource, zones] = await Promise.all([
+        optional(catalog.get<Schemas['SiteSpec']>('sites', name, signal)),
+        optional(ok(api.GET('/api/v1/sites/{name}/zones', { params: { path: { name } }, signal }))),
+      ]);
+      return { spec: resource?.spec, zones: zones?.items ?? [] };
+    },
+    { on: ['catalog', 'presence'], every: 30, pace: 10 },
+  );
+  const spec = $derived(site.value?.spec);
+  let isNew = $state(false);
+
+  /** Whether anybody there is awake. */
+  function timeThere(timeZone: string): string {
+    try {
+      return new Date(clock.now).toLocaleString('en-GB', {
+        timeZone,
+        weekday: 'short',
+        hour: '2-digit',
+        minute: '2-digit',
+      });
+    } catch {
+      return '';
+    }
+  }
+</script>
+
+<Page title={name} crumbs={[['Sites', '/sites']]}>
+  {#snippet meta()}{#if now.value}<Status {...health(now.value.counts)} />{/if}{/snippet}
+  {#snippet actions()}
+    <Button icon="device" href={link.devices(here)}>Devices</Button>
+    <Button icon="map" href="/map?q={encodeURIComponent(here)}">Map</Button>
+    <Button icon="chart" href="/telemetry?q={encodeURIComponent(here)}">Telemetry</Button>
+  {/snippet}
+
+  <Loaded of={now}>
+    {#snippet children({ counts, reasons, gone, cause, missing })}
+      <Missing shards={missing} />
+      {#if cause && health(counts).tone !== 'ok'}
+        <p class="notice {health(counts).tone}">
+          <strong>
+            {count(down(counts))} of {plural(expected(counts), 'device')} went down <Time at={cause.since} />: {reasonText(
+              cause.reason,
+            )}.
+          </strong>
+          {#if cause.blame}{BLAME[cause.blame].short}. {BLAME[cause.blame].advice}{/if}
+          {#if cause.blame === 'cluster' && session.may('cluster')}<a href="/cluster">Open the cluster</a>{/if}
+        </p>
+      {/if}
+      {#if total(counts) > 0}
+        <StateFigures {counts} query={here} />
+      {:else}
+        <Card>
+          <Empty
+            title="No device is at this site"
+            command={`umbel ctl edit -q 'id:door-*' '{"site": "${isName ? name : 'hq'}"}'`}
+          />
+        </Card>
+      {/if}
+
+      <div class="grid">
+        {#if gone.length > 0}
+          <div class="stack">
+            <Card flush title="Why devices are down"><Reasons {reasons} query={here} /></Card>
+            <Card flush title="Devices that are down">
+              {#snippet actions()}<a href={link.devices(both(here, DOWN))}>All {count(down(counts))}</a>{/snippet}
+              <table class="table">
+                <thead><tr><th>Device</th><th>State</th><th>Since</th><th class="wide-only">Reason</th></tr></thead>
+                <tbody>
+                  {#each gone as device (device.id)}
+                    <tr>
+                      <th scope="row"><a class="truncate" href={link.device(device.id)}>{device.id}</a></th>
+                      <td><Presence state={device.state} /></td>
+                      <td class="muted"><Time at={device.since} /></td>
+                      <td class="wide-only">{capital(reasonText(device.reason))}</td>
+                    </tr>
+                  {/each}
+                </tbody>
+              </table>
+            </Card>
+          </div>
+        {/if}
+
+        <div class="stack">
+          {#if total(counts) > 0}<Trend query={here} />{/if}
+          {#if site.value}
+            <Card title="About">
+              {#snippet actions()}
+                {#if session.may('sites', 'write')}
+                  {#if spec}<Button small icon="edit" href={link.resource('sites', name)}>Edit</Button>
+                  {:else}<Button small icon="plus" onclick={() => (isNew = true)}>Describe</Button>{/if}
+                {/if}
+              {/snippet}
+              {#if spec?.description || spec?.address || spec?.time_zone || spec?.broker}
+                <dl class="facts">
+                  {#if spec.description}<dt>Description</dt>
+                    <dd><bdi>{spec.description}</bdi></dd>{/if}
+                  {#if spec.address}<dt>Address</dt>
+                    <dd><bdi>{spec.address}</bdi></dd>{/if}
+                  {#if spec.time_zone}<dt>Time there</dt>
+                    <dd>{timeThere(spec.time_zone)} <span class="muted">{spec.time_zone}</span></dd>{/if}
+                  {#if spec.broker}<dt>Broker</dt>
+                    <dd><code>{spec.broker}</code></dd>{/if}
+                </dl>
+              {:else}
+                <p class="muted">Nobody has said where this site is.</p>
+              {/if}
+            </Card>
+            {#if site.value.zones.length > 0}
+              <Card flush title="Zones">
+                <table class="table">
+                  <thead>
+                    <tr><th>Zone</th><th><span class="sr-only">By state</span></th><th class="num">Online</th></tr>
+                  </thead>
+                  <tbody>
+                    {#each site.value.zones as { zone = '', devices = 0, online = 0 } (zone)}
+                      <tr>
+                        <th scope="row">
+                          <a class="truncate" href={link.devices(both(here, term('zone', zone)))}>
+                            <bdi>{zone}</bdi>
+                          </a>
+                        </th>
+                        <td>
+                          <Bar
+                            parts={[
+                              { value: devices - online, tone: 'bad', label: 'not online' },
+                              { value: online, tone: 'ok', label: 'online' },
+                            ]}
+                          />
+                        </td>
+                        <td class="num">{count(online)} of {count(devices)}</td>
+                      </tr>
+                    {/each}
+                  </tbody>
+                </table>
+              </Card>
+            {/if}
+          {/if}
+        </div>
+      </div>
+    {/snippet}
+  </Loaded>
+</Page>
+
+{#if isNew}<NewResource kinds="sites" called={name} onclose={() => (isNew = false)} />{/if}

@@ -1,0 +1,89 @@
+<script lang="ts">
+  import { catalog } from '$lib/catalog';
+  import { loadFleet, type Place } from '$lib/fleet';
+  import { count } from '$lib/format';
+  import { load } from '$lib/load.svelte';
+  import Missing from '$lib/parts/Missing.svelte';
+  import NewResource from '$lib/parts/NewResource.svelte';
+  import Places from '$lib/parts/Places.svelte';
+  import { term } from '$lib/query';
+  import { link, router } from '$lib/router.svelte';
+  import { session } from '$lib/session.svelte';
+  import { Button, Card, Empty, Loaded, Page, Tabs } from '$lib/ui';
+
+  const SHOWN_MAX = 300;
+  const NOBODY = { online: 0, stale: 0, offline: 0, never: 0, maintenance: 0 };
+
+  const fleet = loadFleet();
+  const defined = load(async (signal) => (session.may('sites') ? catalog.all('sites', signal) : []), {
+    on: ['catalog'],
+    pace: 10,
+  });
+  const isRegions = $derived(router.param('by') === 'region');
+  const isCut = $derived(!isRegions && fleet.value !== undefined && fleet.value.site_count > fleet.value.sites.length);
+
+  const places = $derived.by((): Place[] => {
+    if (!fleet.value) return [];
+    if (isRegions) return fleet.value.regions;
+    // Those that are described and have no devices yet come last.
+    const empty = defined.value?.filter((site) => site.device_count === 0) ?? [];
+    const named = new Set(fleet.value.sites.map((site) => site.name));
+    return [
+      ...fleet.value.sites,
+      ...empty.filter(({ name }) => !named.has(name)).map(({ name }) => ({ name, devices: NOBODY })),
+    ];
+  });
+  const sought = $derived(router.param('name'));
+  const found = $derived(places.filter(({ name }) => name.toLowerCase().includes(sought.trim().toLowerCase())));
+  let isNew = $state(false);
+</script>
+
+<Page title="Sites">
+  {#snippet actions()}
+    <input
+      aria-label="Filter by name"
+      placeholder="Filter by name"
+      bind:value={() => sought, (name) => router.set({ name })}
+    />
+    {#if session.reach('sites', 'write') === '*'}<Button icon="plus" onclick={() => (isNew = true)}>
+        New site
+      </Button>{/if}
+  {/snippet}
+  <Tabs
+    tabs={[
+      { label: 'Sites', href: '/sites', current: !isRegions },
+      { label: 'Regions', href: '/sites?by=region', current: isRegions },
+    ]}
+  />
+  <Missing shards={fleet.value?.missing_shards} />
+  <Card flush>
+    <Loaded of={fleet}>
+      {#if places.length === 0}
+        <Empty
+          title="No {isRegions ? 'regions' : 'sites'} yet"
+          command={`umbel ctl edit -q 'id:door-*' '{"site": "hq", "region": "europe"}'`}
+        >
+          A device is where its record says.
+        </Empty>
+      {:else if found.length === 0}
+        <Empty title="None here is called so">
+          <a href={link.devices(term(isRegions ? 'region' : 'site', sought))}>Ask for its devices</a>
+        </Empty>
+      {:else}
+        <Places
+          heading="Worst first"
+          places={found.slice(0, SHOWN_MAX)}
+          href={isRegions ? (name) => link.devices(term('region', name)) : link.site}
+        />
+        {#if found.length > SHOWN_MAX || isCut}
+          <p class="muted">
+            These are the worst of {count(isCut ? (fleet.value?.site_count ?? 0) : found.length)}. Filter by name to
+            find others.
+          </p>
+        {/if}
+      {/if}
+    </Loaded>
+  </Card>
+</Page>
+
+{#if isNew}<NewResource kinds="sites" onclose={() => (isNew = false)} />{/if}

@@ -1,0 +1,175 @@
+//! What changed, once a second: for pages, which then read again what they show.
+//!
+//! A reader of all events costs every node work for each of them. A digest of the fleet reads none: it compares counts. Only
+//! that of one client looks through the events, a second's worth at a time.
+
+use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
+
+use axum::{
+    Extension,
+    extract::State,
+    response::{
+        IntoResponse, Response,
+        sse::{self, Sse},
+    },
+};
+use futures_util::{FutureExt, StreamExt, stream};
+use tokio::{sync::OwnedSemaphorePermit, task::unconstrained, time::sleep};
+use umbel_actors::Counted;
+use umbel_core::access::Area;
+
+use super::{
+    super::{Context, docs::Always, input::Parameters},
+    RETRY, sight, until_stop,
+};
+use crate::{
+    guard::{Principal, Reader},
+    metrics as names,
+    model::{CHANGES, Digest, Event},
+    port::{EventStream, Feed},
+    problem::{Kind, Problem},
+};
+
+const EVERY: Duration = Duration::from_secs(1);
+/// After so many looks without a change there is a digest all the same: the reader knows that the link is well.
+const QUIET_LOOKS_MAX: u32 = 5;
+/// Events that one look goes through, and those that it tells.
+const SCANNED_MAX: usize = 20_000;
+const TOLD_MAX: usize = 100;
+
+/// Of what.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `stream` reads")]
+struct Subject {
+    /// Of this device or application, in the place of the fleet.
+    #[param(required = false, min_length = 1, max_length = 128)]
+    client: String,
+}
+
+/// Says at most once a second what changed, and every five seconds that nothing did. It costs the same however much happens.
+/// After a break, read again what you show. The stream ends when whoever reads it has no right to it any more.
+#[utoipa::path(
+    get,
+    path = "/api/v1/events/digest",
+    operation_id = "streamDigests",
+    tag = "devices",
+    params(Subject),
+    responses(
+        (status = 200, description = "A stream without end; each event is called `digest`, and its `data` is a Digest",
+            body = String, content_type = "text/event-stream"),
+        Always
+    )
+)]
+pub(in crate::api) async fn stream(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["client"], &[])?;
+    let client = parameters.text("client")?;
+    let permit = Arc::clone(&context.streams)
+        .try_acquire_owned()
+        .map_err(|_full| Problem::new(Kind::Overloaded).with_detail("too many event streams"))?;
+    let reader = Reader::new(principal);
+    let gatekeeper = Arc::clone(&context.gatekeeper);
+    let shut_out = reader.clone().until_shut_out(gatekeeper, Area::Devices);
+    let stop = context.stop.clone();
+    let mut watcher = Watcher {
+        followed: client.map(|client| (client, context.backend.events(None))),
+        context,
+        reader,
+        catalog: 0,
+        states: None,
+        _held: (permit, names::Open::new(names::STREAMS, "api")),
+    };
+    // What the first look finds is how things are, not a change.
+    let mut first = watcher.look().await;
+    first.changed.retain(|_| !first.events.is_empty());
+    let later = stream::unfold(watcher, async |mut watcher| {
+        Some((watcher.next().await, watcher))
+    });
+    let digests = stream::iter([first]).chain(later).map(|digest| {
+        let data = serde_json::to_string(&digest).unwrap_or_default();
+        let frame = sse::Event::default().retry(RETRY).event("digest");
+        Ok::<_, Infallible>(frame.data(data))
+    });
+    let digests = until_stop(digests.take_until(Box::pin(shut_out)), stop);
+    Ok(Sse::new(digests).into_response())
+}
+
+/// What one reader has been told.
+struct Watcher {
+    context: Context,
+    reader: Reader,
+    followed: Option<(String, EventStream)>,
+    catalog: u64,
+    states: Option<Arc<Counted>>,
+    _held: (OwnedSemaphorePermit, names::Open),
+}
+
+impl Watcher {
+    async fn next(&mut self) -> Digest {
+        let mut looks = 0;
+        loop {
+            sleep(EVERY).await;
+            looks += 1;
+            let digest = self.look().await;
+            if !digest.changed.is_empty() || looks == QUIET_LOOKS_MAX {
+                return digest;
+            }
+        }
+    }
+
+    async fn look(&mut self) -> Digest {
+        let mut changed = BTreeSet::new();
+        let catalog = self.context.backend.catalog().revision();
+        if std::mem::replace(&mut self.catalog, catalog) != catalog {
+            changed.insert("catalog");
+        }
+        let backend = Arc::clone(&self.context.backend);
+        let mut events = Vec::new();
+        if let Some((client, feed)) = &mut self.followed {
+            let (found, is_whole) = waiting(feed, client);
+            let found = stream::iter(found).map(Feed::Event);
+            let seen = sight::only_seen(found, self.reader.clone(), Arc::clone(&backend));
+            for next in seen.collect::<Vec<_>>().await {
+                if let Feed::Event(event) = next {
+                    changed.insert(event.change.name());
+                    events.push(event);
+                }
+            }
+            changed.extend(CHANGES.into_iter().filter(|_| !is_whole));
+        } else {
+            let scope = self.reader.sees(Area::Devices);
+            let states = self.context.summaries.states(backend.as_ref(), &scope);
+            let states = states.await.ok();
+            if states != self.states {
+                changed.insert("presence");
+            }
+            self.states = states;
+        }
+        Digest {
+            at: backend.now().into(),
+            changed: changed.into_iter().collect(),
+            events,
+        }
+    }
+}
+
+/// The latest events of a client among those that have come, and whether none was missed.
+fn waiting(feed: &mut EventStream, client: &str) -> (Vec<Event>, bool) {
+    let (mut found, mut is_whole) = (Vec::new(), true);
+    for scanned in 1..=SCANNED_MAX {
+        // Tokio would have it pause after some, which would look like the end.
+        match unconstrained(feed.next()).now_or_never().flatten() {
+            Some(Feed::Event(event)) if event.client == client => found.push(event),
+            Some(Feed::Event(_)) => {},
+            Some(Feed::Lagged { .. }) => is_whole = false,
+            None => break,
+        }
+        is_whole &= scanned < SCANNED_MAX;
+    }
+    let older = found.len().saturating_sub(TOLD_MAX);
+    (found.split_off(older), is_whole && older == 0)
+}

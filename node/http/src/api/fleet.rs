@@ -1,0 +1,140 @@
+//! How the whole fleet is, counted once for all who look at the same time.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use axum::{
+    Json,
+    extract::State,
+    response::{IntoResponse, Response},
+};
+use futures_util::future::{try_join, try_join_all};
+use umbel_actors::{Counted, Filter, Refused};
+use umbel_core::query::Query;
+
+use super::{Context, docs::Always, input::Parameters};
+use crate::{
+    guard::Scope,
+    model::{DeviceCounts, FleetSummary, PlaceCounts, StateCounts},
+    port::Backend,
+    problem::Problem,
+};
+
+mod cache;
+
+use cache::Cache;
+
+/// Sites, and regions, in one answer.
+const PLACES_MAX: usize = 1000;
+const REASONS_MAX: usize = 20;
+const DOWN: &str = "state:(offline OR stale) maintenance:false";
+
+/// Which devices a number of [`StateCounts`] is of, and that number.
+type Class = (&'static str, fn(&mut StateCounts) -> &mut u64);
+
+const CLASSES: [Class; 5] = [
+    ("state:online maintenance:false", |of| &mut of.online),
+    ("state:stale maintenance:false", |of| &mut of.stale),
+    ("state:offline maintenance:false", |of| &mut of.offline),
+    ("state:never maintenance:false", |of| &mut of.never),
+    ("maintenance:true", |of| &mut of.maintenance),
+];
+
+/// Counts that all viewers share.
+#[derive(Default)]
+pub(super) struct Summaries {
+    whole: Cache<Arc<FleetSummary>>,
+    states: Cache<Arc<Counted>>,
+}
+
+impl Summaries {
+    /// How many devices are in each state: one question to each node.
+    pub(super) async fn states(
+        &self,
+        backend: &dyn Backend,
+        scope: &Scope,
+    ) -> Result<Arc<Counted>, Refused> {
+        let count = async {
+            let all = scope.narrow(Filter::default());
+            let counted = backend.tally(all, Some("state".to_owned())).await?;
+            Ok(Arc::new(counted))
+        };
+        self.states.get(scope, count).await
+    }
+}
+
+/// How many devices are in which state: all, by site and by region. The numbers are up to two seconds old.
+#[utoipa::path(
+    get,
+    path = "/api/v1/fleet",
+    operation_id = "getFleet",
+    tag = "devices",
+    responses((status = 200, description = "The numbers", body = FleetSummary), Always)
+)]
+pub(super) async fn get(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&[], &[])?;
+    let count = summary(context.backend.as_ref(), &scope);
+    let summary = context.summaries.whole.get(&scope, count).await?;
+    Ok(Json(summary.as_ref()).into_response())
+}
+
+async fn summary(backend: &dyn Backend, scope: &Scope) -> Result<Arc<FleetSummary>, Refused> {
+    let tally = |query: &str, by: &str| {
+        let filter = Filter {
+            query: Some(Query::parse(query).expect("our own query is one")),
+            ..Filter::default()
+        };
+        backend.tally(scope.narrow(filter), Some(by.to_owned()))
+    };
+    let classes = |by| try_join_all(CLASSES.map(|(query, _)| tally(query, by)));
+    let places = try_join(classes("site"), classes("region"));
+    let ((sites, regions), reasons) = try_join(places, tally(DOWN, "reason")).await?;
+
+    let mut devices = StateCounts::default();
+    for ((_, number), counted) in CLASSES.iter().zip(&sites) {
+        *number(&mut devices) = counted.tally.count;
+    }
+    let missing = sites.iter().chain(&regions).flat_map(|one| &one.missing);
+    let missing: BTreeSet<u16> = missing.map(|shard| shard.0).collect();
+    let (mut sites, mut regions) = (worst_first(&sites), worst_first(&regions));
+    let site_count = sites.len();
+    sites.truncate(PLACES_MAX);
+    regions.truncate(PLACES_MAX);
+    Ok(Arc::new(FleetSummary {
+        at: backend.now().into(),
+        devices,
+        sites,
+        site_count,
+        regions,
+        reasons: DeviceCounts::new("reason", reasons, REASONS_MAX).items,
+        missing_shards: missing.into_iter().collect(),
+    }))
+}
+
+/// The places of one count for each of [`CLASSES`].
+fn worst_first(counts: &[Counted]) -> Vec<PlaceCounts> {
+    let mut places = BTreeMap::<&str, StateCounts>::new();
+    for ((_, number), counted) in CLASSES.iter().zip(counts) {
+        for (name, count) in &counted.tally.values {
+            *number(places.entry(name).or_default()) = *count;
+        }
+    }
+    let places = places.into_iter().map(|(name, devices)| PlaceCounts {
+        name: name.to_owned(),
+        devices,
+    });
+    let mut places: Vec<_> = places.collect();
+    places.sort_by_key(|PlaceCounts { devices, .. }| {
+        let down = devices.offline + devices.stale;
+        let millionths = down * 1_000_000 / (down + devices.online).max(1);
+        Reverse((millionths, down))
+    });
+    places
+}

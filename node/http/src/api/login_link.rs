@@ -1,0 +1,78 @@
+//! What a login page needs beside the password: which other ways in there are, and the way in by a link.
+
+use axum::{Extension, Json, extract::State, http::HeaderMap, response::Response};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{
+    Context, body,
+    docs::{Always, OnLogin},
+    login::{agent, come_in},
+};
+use crate::{
+    guard::{LinkLogin, Secret},
+    model::Me,
+    problem::Problem,
+    serve::Origin,
+};
+
+/// The ways in beside a password.
+#[derive(Serialize, ToSchema)]
+pub(super) struct LoginMethods {
+    /// Whether `/api/v1/login/oidc` leads to an identity provider.
+    oidc: bool,
+}
+
+/// Somebody who has a login link.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct LoginCode {
+    /// What stands behind `#code=` in it.
+    #[schema(format = Password)]
+    code: String,
+}
+
+/// How people can log in here.
+#[utoipa::path(
+    get,
+    path = "/api/v1/login",
+    operation_id = "getLoginMethods",
+    tag = "people",
+    security(()),
+    responses((status = 200, description = "The ways in", body = LoginMethods), Always)
+)]
+pub(super) async fn methods(State(context): State<Context>) -> Json<LoginMethods> {
+    let oidc = context.gatekeeper.has_provider();
+    Json(LoginMethods { oidc })
+}
+
+/// Begins a session with the link that `umbel dev` prints. A link works once, within an hour, on the node that it names.
+#[utoipa::path(
+    post,
+    path = "/api/v1/login/link",
+    operation_id = "loginByLink",
+    tag = "people",
+    security(()),
+    request_body = LoginCode,
+    responses(
+        (status = 200, description = "Come in", body = Me,
+            headers(("Set-Cookie" = String, description = "`__Host-umbel`, as after a login with a password"))),
+        OnLogin
+    )
+)]
+pub(super) async fn login(
+    State(context): State<Context>,
+    Extension(Origin(address)): Extension<Origin>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let LoginCode { code } = body::shape(&headers, &body)?;
+    let login = LinkLogin {
+        code: Secret::new(code),
+        address,
+        agent: agent(&headers),
+    };
+    let new = context.gatekeeper.login_by_link(login).await?;
+    Ok(come_in(&context, &new, Json(Me::of_session(&new.session))))
+}

@@ -1,0 +1,84 @@
+//! How far all rollouts are, with one question to each node.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use axum::{Extension, Json, extract::State};
+use parking_lot::Mutex;
+use serde::Serialize;
+use umbel_core::{
+    access::Reach,
+    rollout::{Rollout, Rollouts},
+};
+use utoipa::ToSchema;
+
+use super::{
+    super::{Context, catalog::read, docs::Always, input::Parameters},
+    sight,
+};
+use crate::{guard::Principal, model::RolloutStatus, problem::Problem};
+
+/// All rollouts. Each is read from its spec only when it has changed: there may be 2,000.
+pub(in crate::api) type Parsed = Mutex<Rollouts>;
+
+/// Which rollouts.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `statuses` reads")]
+struct Which {
+    /// Whether those that are done, aborted or rolled back are among them.
+    #[param(required = false, default = false)]
+    ended: bool,
+    /// Most rollouts to answer.
+    #[param(minimum = 1, maximum = 1000, default = 100, required = false)]
+    limit: u16,
+}
+
+/// How far rollouts are.
+#[derive(Serialize, ToSchema)]
+pub(super) struct RolloutStatuses {
+    /// Those that have not ended first, and among them those that changed last.
+    items: Vec<RolloutStatus>,
+    /// How many there are, those beyond the limit included.
+    count: usize,
+}
+
+/// How far the rollouts are that have not ended; or all.
+#[utoipa::path(
+    get,
+    path = "/api/v1/rollout-status",
+    operation_id = "listRolloutStatuses",
+    tag = "rollouts",
+    params(Which),
+    responses((status = 200, description = "Their statuses", body = RolloutStatuses), Always)
+)]
+pub(super) async fn statuses(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    parameters: Parameters,
+) -> Result<Json<RolloutStatuses>, Problem> {
+    let (with_ended, limit) = (parameters.flag("ended")?, parameters.limit()?);
+    let mut rollouts = current(&context);
+    rollouts.retain(|rollout| with_ended || !rollout.status.state.has_ended());
+    rollouts.sort_by_key(|rollout| (rollout.status.state.has_ended(), Reverse(rollout.revision)));
+    let shown: Vec<&Rollout> = rollouts.iter().take(limit).map(Arc::as_ref).collect();
+    let mut progress = Vec::new();
+    if let (Reach::Everything, Ok(executions)) = (sight(&principal), context.backend.executions())
+        && !shown.is_empty()
+    {
+        progress = executions.progress(&shown).await.unwrap_or_default();
+    }
+    let now = context.backend.shared_now();
+    let items = shown.iter().enumerate().map(|(at, rollout)| {
+        RolloutStatus::new(rollout, progress.get(at).map(|one| one.observed), now)
+    });
+    Ok(Json(RolloutStatuses {
+        items: items.collect(),
+        count: rollouts.len(),
+    }))
+}
+
+fn current(context: &Context) -> Vec<Arc<Rollout>> {
+    let mut parsed = context.rollouts.lock();
+    *parsed = read(context, |catalog| parsed.next(catalog, 0));
+    parsed.iter().cloned().collect()
+}

@@ -1,0 +1,131 @@
+//! The console's files, and the routes that its pages live on.
+
+use std::net::Ipv4Addr;
+
+use axum::{
+    Extension,
+    body::{Body, BodyDataStream},
+};
+use futures_util::StreamExt;
+use serde_json::{Value, json};
+use umbel_http::{Limits, serve::Origin};
+
+use crate::support::{Api, call, open, raw};
+
+#[tokio::test]
+async fn every_page_and_what_it_needs_is_served_under_a_strict_policy() {
+    let api = Api::new();
+    let routes = include_str!("../../../console/src/shell/routes.ts");
+    let paths = routes.split("  ['/").skip(1);
+    let paths: Vec<_> = paths.filter_map(|rest| rest.split('\'').next()).collect();
+    assert!(paths.len() > 20, "{paths:?}");
+    for path in paths {
+        let page = api.get(&format!("/{path}")).await;
+        assert_eq!(page.header("content-type"), "text/html; charset=utf-8");
+        assert_eq!(page.header("cache-control"), "no-cache", "{path}");
+        let policy = page.header("content-security-policy");
+        assert!(policy.starts_with("default-src 'self';") && !policy.contains("unsafe"));
+    }
+
+    let page = String::from_utf8(api.get("/").await.body.to_vec()).expect("UTF-8");
+    let assets = page.split('"').filter(|part| part.starts_with("/assets/"));
+    let assets: Vec<_> = assets.collect();
+    assert!(assets.len() > 1, "{page}");
+    for asset in assets {
+        let with = async |coding| {
+            let headers = [("accept-encoding", coding)];
+            api.send("GET", asset, &headers, "").await
+        };
+        let (packed, plain) = (with("br, GZIP;q=0.5").await, with("gzip;q=0").await);
+        assert_eq!(packed.header("content-encoding"), "gzip");
+        assert!(packed.body.starts_with(&[0x1f, 0x8b]));
+        assert!(packed.header("cache-control").ends_with("immutable"));
+        assert_eq!(plain.header("content-encoding"), "");
+        assert!(std::str::from_utf8(&plain.body).is_ok(), "{asset}");
+    }
+}
+
+#[tokio::test]
+async fn what_is_no_page_stays_not_found() {
+    let api = Api::new();
+    for path in ["/things/x", "/api/v1/x", "/assets/gone.js", "/assets/.."] {
+        api.get(path).await.is_problem(404, "not-found");
+    }
+}
+
+#[tokio::test]
+async fn without_tls_the_console_does_not_cross_a_network() {
+    let api = Api::new();
+    let far = Extension(Origin(Ipv4Addr::new(192, 0, 2, 7).into()));
+    let router = open(api.memory, &Limits::default(), api.stop.subscribe()).layer(far);
+    let refused = call(&router, "GET", "/", &[], "").await;
+    let refused = refused.is_problem(404, "not-found");
+    assert!(refused["detail"].to_string().contains("use HTTPS"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_fleet_is_counted_once_for_all_who_look_within_two_seconds() {
+    let api = Api::new();
+    api.memory.add_device("a", r#"{"site":"hq","region":"eu"}"#);
+    api.memory
+        .add_device("b", r#"{"site":"hq","maintenance":true}"#);
+    api.memory.add_device("c", "{}");
+    let fleet = async || api.get("/api/v1/fleet").await.json();
+    let counts = |never: u64, maintenance: u64| json!({ "online": 0, "stale": 0, "offline": 0, "never": never, "maintenance": maintenance });
+    let first = fleet().await;
+    assert_eq!(first["devices"], counts(2, 1));
+    let (hq, eu) = (&first["sites"][0], &first["regions"][0]);
+    assert_eq!(*hq, json!({ "name": "hq", "devices": counts(1, 1) }));
+    assert_eq!(*eu, json!({ "name": "eu", "devices": counts(1, 0) }));
+
+    api.memory.add_device("d", "{}");
+    assert_eq!(fleet().await, first);
+    tokio::time::advance(std::time::Duration::from_secs(2)).await;
+    assert_eq!(fleet().await["devices"], counts(3, 1));
+}
+
+/// Reads the digests of a stream.
+pub struct Digests(BodyDataStream);
+
+impl Digests {
+    /// Opens it, and reads the first, which says only that it is open.
+    pub async fn open(router: &axum::Router, query: &str, headers: &[(&str, &str)]) -> Self {
+        let uri = format!("/api/v1/events/digest{query}");
+        let answer = raw(router, "GET", &uri, headers, Body::empty()).await;
+        let mut digests = Self(answer.into_body().into_data_stream());
+        assert_eq!(digests.next().await["changed"], json!([]));
+        digests
+    }
+
+    pub async fn next(&mut self) -> Value {
+        let frame = self.0.next().await.expect("no end").expect("a frame");
+        let frame = std::str::from_utf8(&frame).expect("UTF-8");
+        let (_, data) = frame.split_once("data: ").expect("data");
+        serde_json::from_str(data).expect("JSON")
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_digest_says_what_changed_and_that_nothing_did() {
+    let api = Api::new();
+    let mut fleet = Digests::open(&api.router, "", &[]).await;
+    api.memory.add_device("a", "{}");
+    assert_eq!(fleet.next().await["changed"], json!(["presence"]));
+    assert_eq!(fleet.next().await["changed"], json!([]));
+
+    let mut one = Digests::open(&api.router, "?client=a", &[]).await;
+    api.memory.tell_presence("b");
+    api.memory.tell_presence("a");
+    let digest = one.next().await;
+    assert_eq!(digest["changed"], json!(["presence"]));
+    assert_eq!(digest["events"].as_array().map(Vec::len), Some(1));
+    assert_eq!(digest["events"][0]["client"], "a");
+
+    // What was lost may have been anything.
+    (0..=crate::memory::RING).for_each(|_| api.memory.tell_presence("b"));
+    let changed = one.next().await["changed"].to_string();
+    assert!(changed.contains("shadow"), "{changed}");
+
+    api.stop.send_replace(true);
+    assert!(fleet.0.next().await.is_none());
+}

@@ -1,0 +1,119 @@
+//! Login links: a user's name and an end, signed with the machine's own key.
+//!
+//! Whoever can make one can read that key, and may do everything already. The key is new at each start, so it is enough to
+//! remember in memory which links were used.
+
+use std::{collections::BTreeMap, fs, io, path::Path, time::Duration};
+
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use parking_lot::Mutex;
+use ring::hmac;
+use umbel_core::{catalog::Name, time::Timestamp};
+use umbel_http::guard::{Denied, LinkLogin, NewSession};
+
+use super::{
+    People,
+    directory::{Digest, hashed},
+    first::{ADMIN, KEY_FILE},
+};
+
+const GOOD_FOR: Duration = Duration::from_hours(1);
+/// Between the parts of a code; no name has it.
+const SEPARATOR: char = '~';
+
+/// The code of a link for the first user, on the node that runs in this data folder.
+pub(crate) fn login_code(data: &Path, now: Timestamp) -> io::Result<String> {
+    let key = fs::read_to_string(data.join(KEY_FILE))?;
+    Ok(sign(&hashed(key.trim()), ADMIN, now + GOOD_FOR))
+}
+
+fn sign(key: &Digest, user: &str, end: Timestamp) -> String {
+    let claim = format!("{user}{SEPARATOR}{}", end.millis());
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), claim.as_bytes());
+    format!("{claim}{SEPARATOR}{}", URL_SAFE_NO_PAD.encode(tag))
+}
+
+/// Whose a code is, and when it ends, if this key signed it.
+fn verify(key: &Digest, code: &str) -> Option<(Name, Timestamp)> {
+    let (claim, tag) = code.rsplit_once(SEPARATOR)?;
+    let (key, tag) = (
+        hmac::Key::new(hmac::HMAC_SHA256, key),
+        URL_SAFE_NO_PAD.decode(tag).ok()?,
+    );
+    hmac::verify(&key, claim.as_bytes(), &tag).ok()?;
+    let (user, end) = claim.split_once(SEPARATOR)?;
+    let end = Timestamp::from_millis(end.parse().ok()?);
+    Some((Name::parse(user).ok()?, end))
+}
+
+/// The links that were used and have not ended.
+#[derive(Default)]
+pub(super) struct UsedLinks(Mutex<BTreeMap<Timestamp, Vec<Name>>>);
+
+impl UsedLinks {
+    /// Whose the code is, this once.
+    fn redeem(&self, key: &Digest, code: &str, now: Timestamp) -> Result<Name, &'static str> {
+        let (user, end) = verify(key, code).ok_or(
+            "this link is cut short, or of another node, or of an earlier start of this one",
+        )?;
+        if end <= now {
+            return Err("this link is more than an hour old");
+        }
+        let mut used = self.0.lock();
+        used.retain(|end, _| *end > now);
+        let users = used.entry(end).or_default();
+        if users.contains(&user) {
+            return Err("this link was used already");
+        }
+        users.push(user.clone());
+        Ok(user)
+    }
+}
+
+impl People {
+    pub(super) async fn follow_link(&self, login: LinkLogin) -> Result<NewSession, Denied> {
+        let unproven = |why| Denied::Unproven(format!("{why}: log in with a password").into());
+        let code = login.code.reveal();
+        // Before the link is spent: a cluster that has just begun may not have its first user yet.
+        if let Some((user, _)) = verify(&self.key, code) {
+            let latest = self.records.catch_up().await?;
+            self.directory.knows(latest).await;
+            let known = self.directory.known();
+            let person = known.people.get(&user);
+            if person.is_none_or(|person| person.password.is_none()) {
+                return Err(unproven("the user of this link cannot log in"));
+            }
+        }
+        let user = self.used_links.redeem(&self.key, code, self.clock.wall());
+        self.open(
+            user.map_err(unproven)?,
+            login.address,
+            login.agent.as_deref(),
+        )
+        .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_works_once_in_its_time_and_only_as_it_was_signed() {
+        let (key, used) = (hashed("the key"), UsedLinks::default());
+        let (now, end) = (Timestamp::from_millis(1000), Timestamp::from_millis(2000));
+        let code = sign(&key, "anna", end);
+        for wrong in [
+            code.replace("anna", "admin"),
+            code.replace("~2000~", "~9000~"),
+            sign(&hashed("another key"), "anna", end),
+            String::new(),
+        ] {
+            assert!(used.redeem(&key, &wrong, now).is_err(), "{wrong}");
+        }
+        assert!(used.redeem(&key, &code, end).is_err());
+        assert_eq!(used.redeem(&key, &code, now).unwrap().as_str(), "anna");
+        let again = used.redeem(&key, &code, now);
+        assert_eq!(again, Err("this link was used already"));
+    }
+}
