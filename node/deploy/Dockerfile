@@ -7,7 +7,7 @@ RUN node/deploy/debian/build
 FROM debian:bookworm-slim
 RUN --mount=from=build,source=/src/target/debian,target=/packages \
     apt-get update \
- && apt-get install -y --no-install-recommends /packages/umbel_*.deb \
+ && apt-get install -y --no-install-recommends ca-certificates /packages/umbel_*.deb \
  && rm -rf /var/lib/apt/lists/*
 USER umbel
 VOLUME /var/lib/umbel

@@ -64,6 +64,7 @@ impl Definitions for Defined {
     fn prepare(&self, change: Change) -> BoxFuture<'_, Result<Prepared, Refused>> {
         let now = self.clock.wall();
         Box::pin(async move {
+            crate::sinks::check(&self.store, &change)?;
             let change = secrets::seal(self.store.as_ref(), change).await?;
             let prepared = prepared(&self.checks, self.store.as_ref(), now, change).await?;
             match prepared.change.kind {

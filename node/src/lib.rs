@@ -34,6 +34,7 @@ mod renewal;
 mod rollouts;
 pub mod run;
 mod secrets;
+mod sinks;
 mod systemd;
 pub mod telemetry;
 mod terminal;

@@ -17,7 +17,7 @@ use rustix::{
 use crate::datadir::{DataError, at};
 
 /// What stands in a data folder. Anything else there is somebody's who shares the folder, and stays as it is.
-const OURS: [&str; 8] = [
+const OURS: [&str; 9] = [
     "certificates",
     "cluster",
     "local-admin-token",
@@ -25,6 +25,7 @@ const OURS: [&str; 8] = [
     "log",
     "restore.part",
     "restore.unfinished",
+    "spool",
     "state",
 ];
 /// What the system puts into the first folder of a file system.

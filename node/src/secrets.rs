@@ -51,7 +51,6 @@ pub(crate) async fn seal(vault: &dyn Vault, change: Change) -> Result<Change, Re
 }
 
 /// The resource with its secrets plain. The key may come to a node a moment after the resource.
-#[expect(dead_code, reason = "sinks and channels are about to use it")]
 pub(crate) fn opened(
     vault: &dyn Vault,
     kind: Kind,

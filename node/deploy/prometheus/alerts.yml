@@ -219,6 +219,43 @@ groups:
           summary: '{{ $labels.instance }} cannot take snapshots: its log grows'
           action: 'read the log for the reason; it is mostly room on the disk'
 
+  - name: umbel-sinks
+    rules:
+      - alert: UmbelSinkFails
+        expr: max by (sink) (umbel_sink_failing) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: 'the sink {{ $labels.sink }} cannot reach its server: records wait in its spool'
+          action: '`umbel ctl get sinks` shows the last error'
+      - alert: UmbelSinkLags
+        expr: max by (sink) (umbel_sink_lag_seconds) > 900 unless max by (sink) (umbel_sink_paused) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: 'the sink {{ $labels.sink }} is {{ $value | humanizeDuration }} behind'
+          action: '`umbel ctl get sinks` shows whether it fails; if not, its server is slower than the fleet'
+      - alert: UmbelSinkSpoolNearlyFull
+        expr: max by (sink) (umbel_sink_spool_bytes / (umbel_sink_spool_limit_bytes > 0)) > 0.8
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: 'a spool of the sink {{ $labels.sink }} is {{ $value | humanizePercentage }} full'
+          action: 'bring its server back, or raise `spool.size`'
+      - alert: UmbelSinkDrops
+        expr: sum by (sink, reason) (increase(umbel_sink_dropped_total[10m])) > 0
+        labels: { severity: page }
+        annotations:
+          summary: 'the sink {{ $labels.sink }} loses records: {{ $labels.reason }}'
+          action: 'see the reasons in docs/sinks.md'
+      - alert: UmbelSinkHasDeadLetters
+        expr: sum by (sink) (umbel_sink_dead_letters) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: 'the server of the sink {{ $labels.sink }} refused {{ $value }} records'
+          action: '`umbel ctl sink dead-letters {{ $labels.sink }}` says why; then `retry` or `purge`'
+
   - name: umbel-process
     rules:
       - alert: UmbelFilesNearlyOut

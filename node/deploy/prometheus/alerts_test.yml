@@ -228,6 +228,64 @@ tests:
               summary: '5 devices are locked out within 30d: their certificates end'
               action: 'see which with `umbel ctl certificates --status active --ends-within 30d`, and why they do not renew; give them new ones'
 
+  - name: a sink whose server is away is told of once for all nodes, and one that is paused does not lag
+    interval: 1m
+    input_series:
+      - { series: 'umbel_sink_failing{job="umbel", instance="a", sink="lake"}', values: '1x30' }
+      - { series: 'umbel_sink_failing{job="umbel", instance="b", sink="lake"}', values: '1x30' }
+      - { series: 'umbel_sink_lag_seconds{job="umbel", instance="a", sink="lake"}', values: '0+60x30' }
+      - { series: 'umbel_sink_lag_seconds{job="umbel", instance="a", sink="held"}', values: '0+60x30' }
+      - { series: 'umbel_sink_paused{job="umbel", instance="a", sink="lake"}', values: '0x30' }
+      - { series: 'umbel_sink_paused{job="umbel", instance="a", sink="held"}', values: '1x30' }
+      - { series: 'umbel_sink_spool_bytes{job="umbel", instance="a", sink="lake"}', values: '0x10 90x20' }
+      - { series: 'umbel_sink_spool_limit_bytes{job="umbel", instance="a", sink="lake"}', values: '100x30' }
+      - { series: 'umbel_sink_spool_bytes{job="umbel", instance="a", sink="gone"}', values: '0x30' }
+      - { series: 'umbel_sink_spool_limit_bytes{job="umbel", instance="a", sink="gone"}', values: '0x30' }
+      - { series: 'umbel_sink_dropped_total{job="umbel", instance="a", sink="lake", reason="spool_full"}', values: '0x20 5x10' }
+      - { series: 'umbel_sink_dead_letters{job="umbel", instance="a", sink="lake"}', values: '1x30' }
+      - { series: 'umbel_sink_dead_letters{job="umbel", instance="b", sink="lake"}', values: '2x30' }
+    alert_rule_test:
+      - { alertname: UmbelSinkFails, eval_time: 4m, exp_alerts: [] }
+      - alertname: UmbelSinkFails
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: ticket, sink: lake }
+            exp_annotations:
+              summary: 'the sink lake cannot reach its server: records wait in its spool'
+              action: '`umbel ctl get sinks` shows the last error'
+      - { alertname: UmbelSinkLags, eval_time: 4m, exp_alerts: [] }
+      - alertname: UmbelSinkLags
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: ticket, sink: lake }
+            exp_annotations:
+              summary: 'the sink lake is 25m 0s behind'
+              action: '`umbel ctl get sinks` shows whether it fails; if not, its server is slower than the fleet'
+      - { alertname: UmbelSinkSpoolNearlyFull, eval_time: 4m, exp_alerts: [] }
+      - alertname: UmbelSinkSpoolNearlyFull
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: page, sink: lake }
+            exp_annotations:
+              summary: 'a spool of the sink lake is 90% full'
+              action: 'bring its server back, or raise `spool.size`'
+      - { alertname: UmbelSinkDrops, eval_time: 4m, exp_alerts: [] }
+      - alertname: UmbelSinkDrops
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: page, sink: lake, reason: spool_full }
+            exp_annotations:
+              summary: 'the sink lake loses records: spool_full'
+              action: 'see the reasons in docs/sinks.md'
+      - { alertname: UmbelSinkHasDeadLetters, eval_time: 4m, exp_alerts: [] }
+      - alertname: UmbelSinkHasDeadLetters
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: ticket, sink: lake }
+            exp_annotations:
+              summary: 'the server of the sink lake refused 3 records'
+              action: '`umbel ctl sink dead-letters lake` says why; then `retry` or `purge`'
+
   - name: a certificate is told of a month before it ends, and again when it did
     interval: 1m
     input_series:

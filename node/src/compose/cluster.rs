@@ -241,6 +241,7 @@ impl Cluster {
             clocks: self.clocks(),
             started_at: self.started_at,
             cuts: Cuts::default(),
+            sinks: std::sync::OnceLock::new(),
             access: Arc::clone(access),
         }));
         if let Some(transport) = self.transport() {

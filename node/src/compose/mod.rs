@@ -98,6 +98,10 @@ impl Node {
         sys_topics::start(&health, &services.broker, config.mqtt.sys_interval);
         let (broker, judging) = (Arc::clone(&services.broker), (&clock, &access));
         let operations = cluster.operations(&disk, &broker, services.router.local(), judging);
+        operations
+            .0
+            .sinks
+            .get_or_init(|| Arc::clone(&services.sinks.sinks));
         let signers = people::signers(&cluster.catalog, &clock, &access);
         let (people, defined) = people::start(config, &cluster, checks, &clock, &signers);
         let enrolment = Arc::new(Desk::new(config, &signers, &services.router, &access));
@@ -241,4 +245,5 @@ fn describe_metrics() {
     umbel_mqtt::metrics::describe();
     umbel_mqtt::broker::metrics::describe();
     umbel_http::metrics::describe();
+    umbel_sinks::metrics::describe();
 }

@@ -7,7 +7,7 @@ use umbel_actors::{
     FleetRouter, LocalFleet, Rounds, Running, Timing,
     ports::{Clock, Outbox},
 };
-use umbel_core::device;
+use umbel_core::{device, stream::SinkPort};
 use umbel_mqtt::broker::{self, Broker};
 use umbel_storage::Ledger;
 
@@ -16,6 +16,7 @@ use crate::{
     config::{Admission, Config},
     configurations,
     identity::{self, AccessControl},
+    sinks,
 };
 
 /// Everything that serves devices.
@@ -23,6 +24,7 @@ pub(super) struct Services {
     pub(super) broker: Arc<Broker>,
     /// The broker reaches the fleets through this as long as the node is there.
     pub(super) router: Arc<FleetRouter>,
+    pub(super) sinks: sinks::Running,
     rounds: Rounds,
     running: Running,
     _streams: AbortOnDropHandle<()>,
@@ -51,6 +53,9 @@ impl Services {
         let router = Arc::new(router);
         let streams = streams::follow(&cluster.catalog, router.local());
         broker.attach(Arc::new(Arc::downgrade(&router)));
+        let known = (&cluster.catalog, &cluster.nodes);
+        let sinks = sinks::Running::start(config, known, &broker, clock).await;
+        router.deliver_to(Arc::clone(&sinks.sinks) as Arc<dyn SinkPort>);
         if cluster.is_alone() {
             recover_alone(router.local(), &broker).await?;
         } else {
@@ -62,6 +67,7 @@ impl Services {
         Ok(Self {
             broker,
             router,
+            sinks,
             rounds,
             running,
             _streams: streams,
@@ -71,7 +77,11 @@ impl Services {
     /// Finishes what is in flight.
     pub(super) async fn stop(self, patience: Duration) {
         self.rounds.shutdown().await;
+        let began = std::time::Instant::now();
         self.running.shutdown(patience).await;
+        self.sinks
+            .stop(patience.saturating_sub(began.elapsed()))
+            .await;
     }
 }
 

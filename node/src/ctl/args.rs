@@ -219,6 +219,12 @@ pub enum Command {
     /// Rollouts, commands and bulk edits.
     #[command(flatten)]
     Fleet(FleetCommand),
+    /// The records that the server of a sink refused. `get sinks` shows how sinks are doing.
+    Sink {
+        /// What to do with them.
+        #[command(subcommand)]
+        command: super::sinks::SinkCommand,
+    },
     /// Who changed what, and who was refused: the latest first.
     Audit(AuditFilter),
     /// List the certificates of devices that are known, or count when they end.

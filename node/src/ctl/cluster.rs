@@ -88,6 +88,7 @@ pub(super) async fn run(
         | Command::Zones { .. }
         | Command::Provisioning { .. }
         | Command::Fleet(_)
+        | Command::Sink { .. }
         | Command::Audit(_)
         | Command::Certificates(_)
         | Command::Certificate { .. }

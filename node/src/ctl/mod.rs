@@ -28,6 +28,7 @@ mod rollouts;
 mod settings;
 mod show;
 mod show_cluster;
+mod sinks;
 mod streams;
 mod table;
 pub(crate) mod target;
@@ -169,6 +170,7 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
         | Command::RotateGossipKey { .. }
         | Command::ReplaceAfter { .. }
         | Command::Token { .. }) => cluster::run(client, command, style).await,
+        Command::Sink { command } => sinks::run(client, command, style).await,
         Command::Audit(filter) => audit::run(client, filter, style).await,
         Command::Enrollments(args) => list_sync::run(client, args, style).await,
         Command::Stream { command } => streams::run(client, command, style).await,

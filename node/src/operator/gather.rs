@@ -79,6 +79,8 @@ pub(crate) struct Parts {
     pub(crate) clocks: Option<Arc<ClockOffsets>>,
     pub(crate) started_at: Timestamp,
     pub(crate) cuts: Cuts,
+    /// From the moment they run.
+    pub(crate) sinks: std::sync::OnceLock<Arc<umbel_sinks::Sinks>>,
     /// Judges who is connected here.
     pub(crate) access: Arc<AccessControl>,
 }
@@ -146,6 +148,7 @@ impl Operations {
             Ask::Events { from } => Answer::Events(super::feed::answer(&self.0.fleet, from).await),
             Ask::Part { ticket, offset } => Answer::Part(self.0.cuts.part(ticket, offset).await?),
             Ask::Diagnose(ask) => Answer::Diagnosis(self.diagnose_here(ask).await?),
+            Ask::Sinks(ask) => Answer::Sinks(self.answer_for_sinks(ask).await?),
             Ask::Bearers(ids) => Answer::Bearers(self.bearers_here(&ids)),
             Ask::Attached(attachment) => {
                 self.heard(*attachment).await;
@@ -248,6 +251,7 @@ impl Operations {
                 | Answer::Client(_)
                 | Answer::Subscriptions(_)
                 | Answer::Done(_)
+                | Answer::Sinks(_)
                 | Answer::Cut(_)
                 | Answer::Part(_)
                 | Answer::Connection(..)
@@ -306,6 +310,10 @@ impl Operations {
 }
 
 impl Operator for Operations {
+    fn sinks(&self) -> Option<&dyn umbel_http::sinks::Sinks> {
+        Some(self)
+    }
+
     fn cluster(&self) -> BoxFuture<'_, Cluster> {
         Box::pin(async { self.world().await.cluster() })
     }

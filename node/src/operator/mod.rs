@@ -9,6 +9,7 @@ mod feed;
 mod gather;
 mod report;
 mod service;
+mod sinks;
 mod views;
 
 pub(crate) use alone::Alone;

@@ -24,6 +24,7 @@ use super::{
     cuts::{Cut, Part},
     gather::{Operations, Parts},
     report::Report,
+    sinks::{SinkAnswer, SinkAsk},
 };
 use crate::{identity::Attachment, peers::refused};
 
@@ -64,6 +65,8 @@ pub(crate) enum Ask {
     Attached(Box<Attachment>),
     /// Something about traces or slow consumers. Asked from release 0.2.0 on.
     Diagnose(diagnostics::Ask),
+    /// About its sinks. Asked from release 0.2.0 on.
+    Sinks(SinkAsk),
 }
 
 /// What happened on a node.
@@ -90,6 +93,7 @@ pub(crate) enum Answer {
     Connection(Option<ClientView>, Option<SocketAddr>),
     Bearers(Vec<ClientId>),
     Diagnosis(diagnostics::Answer),
+    Sinks(SinkAnswer),
 }
 
 /// Lets other nodes ask this one.

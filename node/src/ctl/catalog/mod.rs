@@ -73,6 +73,9 @@ pub(super) async fn get(
     let path = ["api", "v1", kind.plural()];
     let limit = wanted(selection.limit, selection.all);
     let page: Listed = list(client, &path, Vec::new(), limit).await?;
+    if kind == Kind::Sink {
+        return Ok(page.print(style, super::sinks::table));
+    }
     Ok(page.print(style, show::resources))
 }
 

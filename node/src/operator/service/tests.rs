@@ -215,3 +215,67 @@ fn what_is_said_about_traces_and_slow_consumers_keeps_its_bytes() {
         keeps(&Answer::Diagnosis(told), &format!("0a{golden}"));
     }
 }
+
+#[test]
+fn what_is_said_of_sinks_keeps_its_bytes() {
+    use umbel_core::sink::{DeadLetter, LastError, State, Status};
+    let sink = || "s".parse().expect("a name");
+    let limit = 2;
+    for (ask, golden) in [
+        (SinkAsk::Statuses, "00"),
+        (
+            SinkAsk::DeadLetters {
+                sink: sink(),
+                limit,
+            },
+            "01017302",
+        ),
+        (SinkAsk::Retry(sink()), "020173"),
+        (SinkAsk::Delete(sink()), "030173"),
+    ] {
+        keeps(&Ask::Sinks(ask), &format!("0e{golden}"));
+    }
+    let (at, node, text) = (NOW, NodeId(7), |text: &str| text.to_owned());
+    let status = Status {
+        state: State::Failing,
+        waiting: 1,
+        waiting_bytes: 2,
+        spool_bytes_max: 3,
+        lag: std::time::Duration::from_secs(4),
+        delivered: 5,
+        received: 6,
+        retries: 7,
+        dropped: 8,
+        skipped: 9,
+        dead_letters: 10,
+        last_drop_at: None,
+        last_error: Some(LastError {
+            at,
+            node,
+            detail: text("e"),
+        }),
+    };
+    let letter = DeadLetter {
+        id: text("i"),
+        node,
+        at,
+        reason: text("r"),
+        device: Some(text("d")),
+        topic: text("t"),
+        stream: None,
+        payload: text("p"),
+    };
+    for (answer, golden) in [
+        (
+            SinkAnswer::Statuses([(sink(), status)].into()),
+            "0001017303010203040005060708090a000106070165",
+        ),
+        (
+            SinkAnswer::DeadLetters(vec![letter]),
+            "01010169070601720101640174000170",
+        ),
+        (SinkAnswer::Count(3), "0203"),
+    ] {
+        keeps(&Answer::Sinks(answer), &format!("0b{golden}"));
+    }
+}

@@ -1,0 +1,211 @@
+//! From the other broker into this cluster.
+//!
+//! Whichever node receives uses the same persistent session there, and acknowledges a message when it is published here. So the
+//! other broker keeps what comes while no node is connected, and two nodes that both think it is their turn get nothing twice.
+
+use std::{convert::Infallible, pin::pin, time::Duration};
+
+use futures_util::{StreamExt as _, stream};
+use rumqttc::v5::{
+    AsyncClient, Event, EventLoop,
+    mqttbytes::{
+        QoS,
+        v5::{Filter, Packet, Publish, RetainForwardRule, SubscribeReasonCode},
+    },
+};
+use tokio::{sync::mpsc, time::sleep};
+use umbel_core::{
+    catalog::Name,
+    ids::ClientId,
+    message::{Message, Properties, Qos},
+    sink::{Bridge, Mapping, Target},
+    topic::mix,
+};
+
+use super::{PUBLISHER, REQUESTS_MAX, VIA, explain, options, short};
+use crate::{
+    connection::tls_config,
+    delivery::BACKOFF,
+    host::{NotPublished, Opened},
+    queue::Queue,
+    stats::{Direction, Loss},
+};
+
+/// Messages that are being published here.
+const IN_FLIGHT_MAX: u16 = 64;
+/// The other broker leaves out larger ones.
+const PACKET_BYTES_MAX: u32 = 1 << 20;
+/// How long the other broker is asked to keep messages for us.
+const SESSION_SECONDS: u32 = 86_400;
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Receives whenever it is the turn of this node, for ever.
+pub(crate) async fn receive(sink: &Name, queue: &Queue, seed: u64) {
+    let turn = async |is_wanted: bool| {
+        while queue.host.takes_inbound() != is_wanted {
+            sleep(LOOK_EVERY).await;
+        }
+    };
+    let mut failures = 0_u32;
+    loop {
+        turn(true).await;
+        let before = queue.stats.status().received;
+        tokio::select! {
+            () = turn(false) => queue.stats.succeeded(Direction::In),
+            Err(why) = Box::pin(session(sink, queue)) => {
+                if queue.stats.status().received > before {
+                    failures = 0;
+                }
+                queue.stats.failed(Direction::In, &why);
+                sleep(BACKOFF.delay(failures, mix(seed, failures.into()))).await;
+                failures = failures.saturating_add(1);
+                if !queue.host.takes_inbound() {
+                    queue.stats.succeeded(Direction::In);
+                }
+            },
+        }
+    }
+}
+
+struct Session<'a> {
+    queue: &'a Queue,
+    target: Bridge,
+    cluster: String,
+    publisher: Option<ClientId>,
+    client: AsyncClient,
+}
+
+async fn session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
+    let Opened { sink, cluster } = queue.host.open(name.clone()).await?;
+    let Target::Mqtt(target) = sink.target else {
+        return Err("the sink is no bridge any more".to_owned());
+    };
+    let tls = tls_config(sink.tls.as_ref()).await?;
+    let mut options = options((name, &target), tls, &cluster, "in");
+    options
+        .set_clean_start(false)
+        .set_session_expiry_interval(Some(SESSION_SECONDS))
+        .set_receive_maximum(Some(IN_FLIGHT_MAX))
+        .set_max_packet_size(Some(PACKET_BYTES_MAX))
+        .set_outgoing_inflight_upper_limit(IN_FLIGHT_MAX)
+        .set_manual_acks(true);
+    let (client, events) = AsyncClient::new(options, REQUESTS_MAX);
+    let filters = target.inbound.iter().map(|mapping| Filter {
+        preserve_retain: true,
+        retain_forward_rule: RetainForwardRule::OnNewSubscribe,
+        ..Filter::new(mapping.filter.as_str(), QoS::AtLeastOnce)
+    });
+    let asked = client.try_subscribe_many(filters.collect::<Vec<_>>());
+    asked.map_err(|error| error.to_string())?;
+    let session = Session {
+        queue,
+        target,
+        cluster,
+        publisher: ClientId::parse(&format!("{PUBLISHER}{}", short(name))).ok(),
+        client,
+    };
+    // Two loops: the connection must not be dropped in the middle of a packet whenever a message is done.
+    let (arrived, arrivals) = mpsc::channel(IN_FLIGHT_MAX.into());
+    tokio::select! {
+        ended = Box::pin(session.read(events, arrived)) => ended,
+        ended = Box::pin(session.publish_all(arrivals)) => ended,
+    }
+}
+
+impl Session<'_> {
+    async fn read(
+        &self,
+        mut events: EventLoop,
+        arrived: mpsc::Sender<Publish>,
+    ) -> Result<Infallible, String> {
+        loop {
+            let event = Box::pin(events.poll()).await;
+            let event = event.map_err(|error| explain(&self.target, &error))?;
+            if let Event::Incoming(Packet::Publish(packet)) = event {
+                arrived
+                    .send(packet)
+                    .await
+                    .map_err(|error| error.to_string())?;
+            } else if let Event::Incoming(Packet::SubAck(answer)) = event {
+                self.subscribed(&answer.return_codes);
+            }
+        }
+    }
+
+    /// The filters that were granted go on working beside one that was not.
+    fn subscribed(&self, codes: &[SubscribeReasonCode]) {
+        let mut answers = self.target.inbound.iter().zip(codes);
+        let refused = answers.find(|(_, code)| !matches!(code, SubscribeReasonCode::Success(_)));
+        let Some((mapping, code)) = refused else {
+            return self.queue.stats.succeeded(Direction::In);
+        };
+        let (address, filter) = (&self.target.address, mapping.filter.as_str());
+        let why = format!("{address} refuses the subscription to `{filter}`: {code:?}");
+        self.queue.stats.failed(Direction::In, &why);
+    }
+
+    async fn publish_all(
+        &self,
+        mut arrivals: mpsc::Receiver<Publish>,
+    ) -> Result<Infallible, String> {
+        let arrivals = stream::poll_fn(|context| arrivals.poll_recv(context));
+        let published = arrivals.map(|packet| self.publish(packet));
+        let mut published = pin!(published.buffered(IN_FLIGHT_MAX.into()));
+        while let Some(packet) = published.next().await {
+            let acknowledged = self.client.try_ack(&packet?);
+            acknowledged.map_err(|_full| "the broker sends more than it was allowed".to_owned())?;
+        }
+        Err("the connection ended".to_owned())
+    }
+
+    /// Gives the packet back when it may be acknowledged.
+    async fn publish(&self, packet: Publish) -> Result<Publish, String> {
+        let stats = &self.queue.stats;
+        let Some(message) = self.message(&packet) else {
+            stats.skipped(1);
+            return Ok(packet);
+        };
+        match self.queue.host.publish(message).await {
+            Ok(()) => stats.received(),
+            Err(NotPublished::Refused(why)) => {
+                stats.lost(Loss::InboundRefused, 1);
+                stats.note(&format!("a message that came in is refused: {why}"));
+            },
+            Err(NotPublished::Unavailable(why)) => {
+                return Err(format!("a message that came in has to wait: {why}"));
+            },
+        }
+        Ok(packet)
+    }
+
+    /// None if it has been here before, or if no mapping is for it.
+    fn message(&self, packet: &Publish) -> Option<Message> {
+        let topic = Mapping::apply(&self.target.inbound, str::from_utf8(&packet.topic).ok()?)?;
+        let said = packet.properties.clone().unwrap_or_default();
+        let is_ours = |(name, value): &(String, String)| name == VIA && *value == self.cluster;
+        if said.user_properties.iter().any(is_ours) {
+            return None;
+        }
+        let now = self.queue.host.now();
+        let life = said.message_expiry_interval.map(u64::from);
+        let properties = Properties {
+            payload_is_utf8: said.payload_format_indicator.map(|format| format == 1),
+            content_type: said.content_type,
+            response_topic: said.response_topic,
+            correlation_data: said.correlation_data,
+            user: said.user_properties,
+        };
+        let qos = if packet.qos == QoS::AtMostOnce {
+            Qos::AtMostOnce
+        } else {
+            Qos::AtLeastOnce
+        };
+        Some(Message {
+            retain: packet.retain && !topic.starts_with('$'),
+            publisher: self.publisher.clone(),
+            expires_at: life.map(|seconds| now + Duration::from_secs(seconds)),
+            properties: (properties != Properties::default()).then(|| Box::new(properties)),
+            ..Message::from_cluster(topic, packet.payload.clone(), qos, now)
+        })
+    }
+}

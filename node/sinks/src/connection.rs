@@ -1,0 +1,151 @@
+//! What every type of sink can do: connect, send some records and say what became of each, and notice that its server left.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use rustls::ClientConfig;
+use tokio::task::spawn_blocking;
+use umbel_core::{
+    catalog::{Fault, Name, sealed::is_plain},
+    sink::{Sink, Target, Tls},
+};
+use umbel_web::{client_config, webhook::SigningKey};
+
+use crate::{bridge, host::Opened, kafka, postgres, queue::Queue, record::Record, webhook};
+
+/// A record on its way.
+#[derive(Debug)]
+pub(crate) struct Item {
+    /// In the spool.
+    pub(crate) number: u64,
+    /// As it lies there.
+    pub(crate) bytes: Bytes,
+    pub(crate) record: Record,
+    /// How often the server failed while it had this record in hand.
+    pub(crate) failures: u32,
+    /// Nothing while it is still to be sent.
+    pub(crate) outcome: Option<Outcome>,
+}
+
+/// What became of a record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Delivered,
+    /// Left out by rule.
+    Skipped,
+    /// A dead letter, and why.
+    Refused(String),
+}
+
+impl Item {
+    /// The server failed, and this record may be the cause: after so many tries it makes way for the others.
+    pub(crate) fn suspect(&mut self, why: &str, attempts: u32) {
+        self.failures += 1;
+        if self.failures >= attempts {
+            self.outcome = Some(Outcome::Refused(format!("{why} (tried {attempts} times)")));
+        }
+    }
+}
+
+/// Why some records are still to be sent. The connection is not used again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Failure {
+    pub(crate) detail: String,
+    /// How long the server wants to be left alone.
+    pub(crate) retry_after: Option<Duration>,
+}
+
+impl From<String> for Failure {
+    fn from(detail: String) -> Self {
+        Self {
+            detail,
+            retry_after: None,
+        }
+    }
+}
+
+/// The way to the server of a sink.
+pub(crate) trait Connection: Send {
+    /// Most records that it takes at once.
+    fn batch_max(&self) -> usize;
+    /// Sends records in order, and gives each an outcome as far as it comes.
+    fn send<'a>(&'a mut self, items: &'a mut [Item]) -> BoxFuture<'a, Result<(), Failure>>;
+    /// Keeps the connection alive while nothing is to be sent. Ends when another is needed; may be dropped at any time.
+    fn idle(&mut self) -> BoxFuture<'_, ()>;
+}
+
+/// Connects, and makes what the server lacks.
+pub(crate) async fn connect(
+    name: &Name,
+    queue: &Arc<Queue>,
+) -> Result<Box<dyn Connection>, String> {
+    let Opened { sink, cluster } = queue.host.open(name.clone()).await?;
+    let (host, tls) = (Arc::clone(&queue.host), sink.tls.as_ref());
+    Ok(match sink.target {
+        Target::Kafka(target) => Box::new(kafka::Producer::connect(target, tls).await?),
+        Target::Postgres(target) => {
+            let tls = tls_config(tls).await?;
+            let connected = postgres::Database::connect(target, tls, Arc::clone(queue));
+            Box::new(Box::pin(connected).await?)
+        },
+        Target::Webhook(target) => Box::new(webhook::Endpoint::new(
+            target,
+            tls_config(tls).await?,
+            host,
+        )?),
+        Target::Mqtt(target) => {
+            let tls = tls_config(tls).await?;
+            let connected = bridge::Outbound::connect(name, target, tls, cluster, host);
+            Box::new(Box::pin(connected).await?)
+        },
+    })
+}
+
+/// It reads the system's authorities from the disk.
+pub(crate) async fn tls_config(tls: Option<&Tls>) -> Result<Option<ClientConfig>, String> {
+    let Some(Tls { ca, identity }) = tls.cloned() else {
+        return Ok(None);
+    };
+    let made = spawn_blocking(move || {
+        let identity = identity.as_ref();
+        client_config(
+            ca.as_deref(),
+            identity.map(|(chain, key)| (chain.as_str(), key.expose())),
+        )
+    });
+    let made = made.await.map_err(|panic| panic.to_string())?;
+    made.map(Some).map_err(|error| error.to_string())
+}
+
+/// What is wrong with a sink that the catalog's rules cannot see: certificates, plain secrets, and what this program was
+/// built with.
+pub fn check(sink: &Sink) -> Result<(), Fault> {
+    let fault = |member: &str, detail: String| Fault {
+        pointer: format!("/spec/{member}"),
+        detail,
+    };
+    if let Some(Tls { ca, identity }) = &sink.tls {
+        let identity = identity.as_ref().filter(|(_, key)| is_plain(key.expose()));
+        let identity = identity.map(|(chain, key)| (chain.as_str(), key.expose()));
+        if ca.is_some() || identity.is_some() {
+            let config = client_config(ca.as_deref(), identity);
+            config.map_err(|error| fault(error.member, error.detail.to_owned()))?;
+        }
+    }
+    match &sink.target {
+        Target::Kafka(target) => kafka::check(target, sink.tls.as_ref())
+            .map_err(|(member, detail)| fault(member, detail)),
+        Target::Webhook(target) => {
+            let url = target.url.parse::<hyper::Uri>();
+            url.map_err(|error| fault("url", error.to_string()))?;
+            let secret = target
+                .secret
+                .as_ref()
+                .map(|secret| SigningKey::parse(secret.expose()));
+            let secret = secret.transpose().map(drop);
+            secret.map_err(|error| fault("secret", error.to_string()))
+        },
+        Target::Postgres(_) | Target::Mqtt(_) => Ok(()),
+    }
+}

@@ -1,0 +1,188 @@
+//! From the spool to the server: read, send, commit, and try again for as long as it takes.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::sleep;
+use umbel_core::{
+    backoff::{Backoff, Jitter},
+    catalog::Name,
+    sink::Target,
+    topic::mix,
+};
+
+use crate::{
+    bridge,
+    connection::{Connection, Failure, Item, Outcome, connect},
+    queue::Queue,
+    record::{Dead, Record},
+    spool::Position,
+    stats::{Direction, Loss, one_line},
+};
+
+pub(crate) const BACKOFF: Backoff = Backoff {
+    first: Duration::from_millis(100),
+    max: Duration::from_secs(5),
+    jitter: Jitter::Half,
+};
+/// The longest pause that a server can ask for.
+const RETRY_AFTER_MAX: Duration = Duration::from_mins(5);
+/// Before a connection is made again that ended while it was idle.
+const RECONNECT_AFTER: Duration = Duration::from_secs(1);
+const BATCH_BYTES: u64 = 1 << 20;
+/// After so long a device may have come back through another node, whose records do not wait for these.
+const LATE_AFTER: Duration = Duration::from_mins(1);
+
+/// Delivers the records of one sink.
+pub(crate) struct Delivery {
+    name: Name,
+    queue: Arc<Queue>,
+    /// Of this start of the node.
+    run: u64,
+    /// Stays over failures, so that what was delivered is not repeated.
+    batch: Option<Batch>,
+    /// Since the server last took a record.
+    failures: u32,
+}
+
+struct Batch {
+    items: Vec<Item>,
+    dead: Vec<Dead>,
+    end: Position,
+}
+
+impl Delivery {
+    pub(crate) const fn new(name: Name, queue: Arc<Queue>, run: u64) -> Self {
+        Self {
+            name,
+            queue,
+            run,
+            batch: None,
+            failures: 0,
+        }
+    }
+
+    /// Does all that a sink does, for ever.
+    pub(crate) async fn run(self, target: Target) {
+        let Target::Mqtt(target) = target else {
+            return Box::pin(self.deliver()).await;
+        };
+        let (name, queue, seed) = (self.name.clone(), Arc::clone(&self.queue), self.run);
+        let inbound = async {
+            if !target.inbound.is_empty() {
+                Box::pin(bridge::receive(&name, &queue, seed)).await;
+            }
+        };
+        let outbound = async {
+            if target.outbound.is_empty() {
+                queue.stats.succeeded(Direction::Out);
+            } else {
+                Box::pin(self.deliver()).await;
+            }
+        };
+        tokio::join!(inbound, outbound);
+    }
+
+    async fn deliver(mut self) {
+        loop {
+            let pause = match self.with_one_connection().await {
+                Ok(()) => RECONNECT_AFTER,
+                Err(failure) => {
+                    self.queue.stats.failed(Direction::Out, &failure.detail);
+                    let draw = mix(self.run, self.failures.into());
+                    let pause = BACKOFF.delay(self.failures, draw);
+                    self.failures = self.failures.saturating_add(1);
+                    pause.max(failure.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX))
+                },
+            };
+            sleep(pause).await;
+        }
+    }
+
+    async fn with_one_connection(&mut self) -> Result<(), Failure> {
+        let mut connection = Box::pin(connect(&self.name, &self.queue)).await?;
+        if let Some(batch) = &mut self.batch {
+            // What a full spool dropped meanwhile is counted as lost, and so it is.
+            let first = self.queue.first().await?;
+            batch.items.retain(|item| item.number >= first);
+        }
+        loop {
+            if self.batch.is_none() {
+                self.batch = self.read(connection.batch_max()).await?;
+            }
+            if self.batch.is_some() {
+                self.send(connection.as_mut()).await?;
+                self.queue.stats.succeeded(Direction::Out);
+                continue;
+            }
+            self.queue.stats.succeeded(Direction::Out);
+            tokio::select! {
+                () = self.queue.has_records.notified() => {},
+                () = connection.idle() => return Ok(()),
+            }
+        }
+    }
+
+    /// The next records, if there are any.
+    async fn read(&self, records_max: usize) -> Result<Option<Batch>, String> {
+        let oldest = self.queue.read(records_max, BATCH_BYTES).await?;
+        let all = oldest.records.len();
+        let item = |(number, bytes): (u64, bytes::Bytes)| {
+            Some(Item {
+                number,
+                record: Record::decode(bytes.clone())?,
+                bytes,
+                failures: 0,
+                outcome: None,
+            })
+        };
+        let items: Vec<_> = (oldest.first..)
+            .zip(oldest.records)
+            .filter_map(item)
+            .collect();
+        let stats = &self.queue.stats;
+        stats.lost(Loss::Damaged, (all - items.len()) as u64);
+        stats.oldest(items.first().map(|first| first.record.received_at()));
+        Ok((all > 0).then_some(Batch {
+            items,
+            dead: Vec::new(),
+            end: oldest.end,
+        }))
+    }
+
+    /// Sends what is left of the batch, and commits it when nothing is.
+    async fn send(&mut self, connection: &mut dyn Connection) -> Result<(), Failure> {
+        let Some(batch) = &mut self.batch else {
+            return Ok(());
+        };
+        let (now, stats) = (self.queue.host.now(), &self.queue.stats);
+        for Item { record, .. } in &mut batch.items {
+            record.is_late |=
+                record.id.run != self.run || now.since(record.received_at()) > LATE_AFTER;
+        }
+        let sent = connection.send(&mut batch.items).await;
+        let (mut delivered, mut skipped) = (0, 0);
+        for item in batch.items.extract_if(.., |item| item.outcome.is_some()) {
+            match item.outcome {
+                Some(Outcome::Delivered) => delivered += 1,
+                Some(Outcome::Refused(why)) => {
+                    stats.note(&format!("a record became a dead letter: {why}"));
+                    batch.dead.push(Dead {
+                        at: now,
+                        reason: one_line(&why),
+                        record: item.bytes,
+                    });
+                },
+                Some(Outcome::Skipped) | None => skipped += 1,
+            }
+        }
+        stats.delivered(delivered);
+        stats.skipped(skipped);
+        if delivered > 0 {
+            self.failures = 0;
+        }
+        if let Some(done) = self.batch.take_if(|batch| batch.items.is_empty()) {
+            self.queue.commit(done.end, done.dead).await?;
+        }
+        sent
+    }
+}

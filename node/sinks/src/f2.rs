@@ -1,0 +1,187 @@
+//! The records of the pipeline of F2 controllers, for consumers that were written for it.
+
+use std::ops::Bound;
+
+use umbel_core::{message::Message, sink::NumericIds, stream::Report, time::Timestamp};
+
+use crate::format::Object;
+
+/// The levels of `tele/f2-{mac}/{mode}/{connector}/{component}`.
+struct Topic<'a> {
+    kind: &'a str,
+    /// Without the colons of older controllers.
+    controller: String,
+    mode: &'a str,
+    /// `J1`, also where older controllers say `1`.
+    connector: String,
+    component: &'a str,
+}
+
+impl<'a> Topic<'a> {
+    fn parse(topic: &'a str) -> Option<Self> {
+        let levels: Vec<_> = topic.splitn(6, '/').collect();
+        let [kind, controller, mode, connector, component] = *levels else {
+            return None;
+        };
+        let letter = if connector.parse::<u8>().is_ok() {
+            "J"
+        } else {
+            ""
+        };
+        Some(Self {
+            kind,
+            controller: controller.replace(':', ""),
+            mode,
+            connector: format!("{letter}{connector}"),
+            component,
+        })
+    }
+}
+
+/// Key and value for `raw-iot-data`; none of another topic, or of a payload that is no text.
+pub(crate) fn raw(message: &Message) -> Option<(String, String)> {
+    let topic = Topic::parse(&message.topic)?;
+    let payload = str::from_utf8(&message.payload).ok()?;
+    let mut out = Object::new();
+    out.text("timestamp", &timestamp(message.received_at))
+        .text("topic", &message.topic)
+        .text("topic_type", topic.kind)
+        .text("device_mac", &topic.controller)
+        .text("mode", topic.mode)
+        .text("connector", &topic.connector)
+        .text("connector_raw", &topic.connector)
+        .text("component", topic.component);
+    if !out.json("payload", payload) {
+        out.text("payload", payload);
+    }
+    out.value("qos", message.qos as u8)
+        .value("retain", message.retain);
+    Some((topic.controller, out.end()))
+}
+
+/// Keys and values for `processed-iot-data`: one for each reading that has numbers. Two generations of consumers spell the
+/// ids differently, and both find theirs.
+pub(crate) fn processed(report: &Report, topic: &str, ids: &NumericIds) -> Vec<(String, String)> {
+    let levels = Topic::parse(topic);
+    let record = |(device, datapoint, value)| {
+        let mut out = Object::new();
+        out.text("timestamp", &timestamp(report.at))
+            .value("device_id", device)
+            .value("datapoint_id", datapoint)
+            .value("deviceid", device)
+            .value("datapointid", datapoint)
+            .number("value", value);
+        if let Some(levels) = &levels {
+            if let Some(controller) = ids.devices.get(&levels.controller) {
+                out.value("controller_device_id", controller);
+            }
+            out.text("connector", &levels.connector)
+                .text("component", levels.component);
+        }
+        (format!("{device}:{datapoint}"), out.end())
+    };
+    points(report, topic, ids).into_iter().map(record).collect()
+}
+
+/// Device, data point and value of each reading that has numbers.
+pub(crate) fn points(report: &Report, topic: &str, ids: &NumericIds) -> Vec<(i32, i32, f64)> {
+    let Some(device) = device_id(report, topic, ids) else {
+        return Vec::new();
+    };
+    let point = |(metric, value): (&str, f64)| {
+        let of_stream = ids.datapoints.get(&format!("{}/{metric}", report.stream));
+        let known = of_stream.or_else(|| ids.datapoints.get(metric)).copied();
+        Some((device, known.or_else(|| metric.parse().ok())?, value))
+    };
+    report.readings.iter().filter_map(point).collect()
+}
+
+/// A value belongs to the sensor at a pin, and never to the controller that has the pins.
+fn device_id(report: &Report, topic: &str, ids: &NumericIds) -> Option<i32> {
+    let at_pin = Topic::parse(topic).and_then(|topic| {
+        let pin = format!(
+            "{}/{}/{}",
+            topic.controller, topic.connector, topic.component
+        );
+        ids.devices.get(&pin).copied()
+    });
+    at_pin.or_else(|| {
+        let device = report.device.as_str();
+        let pins = format!("{device}/");
+        let mut later = ids
+            .devices
+            .range::<str, _>((Bound::Included(&*pins), Bound::Unbounded));
+        if later
+            .next()
+            .is_some_and(|(name, _)| name.starts_with(&pins))
+        {
+            return None;
+        }
+        ids.devices
+            .get(device)
+            .copied()
+            .or_else(|| device.parse().ok())
+    })
+}
+
+/// As Python's `isoformat` writes a time in UTC.
+fn timestamp(at: Timestamp) -> String {
+    let seconds = Timestamp::from_millis(at.seconds() * 1000).rfc3339();
+    let (seconds, millis) = (seconds.get(..19).unwrap_or_default(), at.millis() % 1000);
+    format!("{seconds}.{millis:03}000+00:00")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::record::tests::{message, report};
+
+    const TIME: &str = "2026-12-05T08:00:30.311000+00:00";
+
+    #[test]
+    fn a_raw_record_has_the_levels_of_its_topic_in_their_later_spelling() {
+        let topic = "stat/f2-0a:0b/sensor-mode/1/sensor-2";
+        let (key, value) = raw(&message(topic, br#"{"data":"01 03"}"#)).unwrap();
+        let expected = json!({
+            "timestamp": TIME, "topic": topic, "topic_type": "stat", "device_mac": "f2-0a0b", "mode": "sensor-mode",
+            "connector": "J1", "connector_raw": "J1", "component": "sensor-2", "payload": {"data": "01 03"},
+            "qos": 0, "retain": false,
+        });
+        assert_eq!(
+            (&*key, value.parse::<Value>().unwrap()),
+            ("f2-0a0b", expected)
+        );
+        assert!(
+            raw(&message(topic, b"on"))
+                .unwrap()
+                .1
+                .contains(r#""payload":"on""#)
+        );
+        assert_eq!(raw(&message(topic, b"\xff")), None);
+        assert_eq!(raw(&message("stat/f2-0a0b/network", b"{}")), None);
+    }
+
+    #[test]
+    fn a_processed_record_is_of_the_sensor_at_the_pin() {
+        let map = |all: &[(&str, i32)]| all.iter().map(|(a, b)| ((*a).to_owned(), *b)).collect();
+        let ids = NumericIds {
+            devices: map(&[("f2-0a", 1), ("f2-0a/J1/sensor-1", 5)]),
+            datapoints: map(&[("heat", 9), ("s/heat", 2)]),
+        };
+        let values = [("heat", 24.5), ("unknown", 1.0), ("3", 680.0)];
+        let of = |device, topic| processed(&report(device, &values), topic, &ids);
+        let records = of("f2-0a", "tele/f2-0a/sensor-mode/J1/sensor-1");
+        let keys: Vec<_> = records.iter().map(|(key, _)| key).collect();
+        assert_eq!(keys, ["5:2", "5:3"]);
+        let expected = json!({
+            "timestamp": TIME, "device_id": 5, "datapoint_id": 2, "deviceid": 5, "datapointid": 2, "value": 24.5,
+            "controller_device_id": 1, "connector": "J1", "component": "sensor-1",
+        });
+        assert_eq!(records[0].1.parse::<Value>().unwrap(), expected);
+        assert_eq!(of("f2-0a", "tele/f2-0a/sensor-mode/J1/sensor-2"), []);
+        assert_eq!(of("f2-0b", "tele/f2-0b/sensor-mode/J1/sensor-1"), []);
+        assert_eq!(of("77", "other")[0].0, "77:2");
+    }
+}

@@ -1,0 +1,183 @@
+//! Records as JSON: our format, and `CloudEvents` around it. Each is one line.
+
+use std::fmt::{Display, Write as _};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use umbel_core::{json::write_string, message::Message, stream::Report};
+
+use crate::record::{Body, Record};
+
+/// Rises when a member goes or changes its meaning; new members come without it.
+const VERSION: u32 = 1;
+/// The type of content of [`cloud_event`].
+pub(crate) const CLOUD_EVENTS: &str = "application/cloudevents+json";
+
+/// A JSON object that is written member by member, in that order.
+pub(crate) struct Object(String);
+
+impl Object {
+    pub(crate) fn new() -> Self {
+        Self(String::with_capacity(512))
+    }
+
+    pub(crate) fn text(&mut self, name: &str, text: &str) -> &mut Self {
+        write_string(self.name(name), text);
+        self
+    }
+
+    /// A value that displays as JSON.
+    pub(crate) fn value(&mut self, name: &str, json: impl Display) -> &mut Self {
+        write!(self.name(name), "{json}").expect("a text takes everything");
+        self
+    }
+
+    pub(crate) fn number(&mut self, name: &str, number: f64) -> &mut Self {
+        self.value(name, serde_json::Value::from(number))
+    }
+
+    /// A text as it is if it is JSON, so that no digit changes; and whether it is.
+    pub(crate) fn json(&mut self, name: &str, text: &str) -> bool {
+        // As a value, and not only by its syntax: what is nested too deeply for us is so for consumers.
+        let is_json = serde_json::from_str::<serde_json::Value>(text).is_ok();
+        if is_json {
+            self.value(name, text.replace(['\n', '\r'], " "));
+        }
+        is_json
+    }
+
+    pub(crate) fn end(mut self) -> String {
+        if self.0.is_empty() {
+            self.0.push('{');
+        }
+        self.0 + "}"
+    }
+
+    fn name(&mut self, name: &str) -> &mut String {
+        self.0.push(if self.0.is_empty() { '{' } else { ',' });
+        write_string(&mut self.0, name);
+        self.0.push(':');
+        &mut self.0
+    }
+}
+
+/// Our format.
+pub(crate) fn umbel(record: &Record) -> String {
+    let mut out = Object::new();
+    out.value("version", VERSION)
+        .text("id", &record.id.to_string())
+        .text("type", kind(record));
+    if let Some(device) = record.device() {
+        out.text("device", device.as_str());
+    }
+    out.text("topic", record.topic())
+        .text("received_at", &record.received_at().rfc3339())
+        .value("late", record.is_late);
+    match &record.body {
+        Body::Report(report, _) => add_report(&mut out, report),
+        Body::Message(message) => add_message(&mut out, message),
+    }
+    out.end()
+}
+
+/// A `CloudEvents` 1.0 event in the structured mode, with our format as its data.
+pub(crate) fn cloud_event(record: &Record) -> String {
+    let (source, time) = match &record.body {
+        Body::Report(report, _) => (format!("/umbel/streams/{}", report.stream), report.at),
+        Body::Message(message) => ("/umbel/mqtt".to_owned(), message.received_at),
+    };
+    let mut out = Object::new();
+    out.text("specversion", "1.0")
+        .text("id", &record.id.to_string())
+        .text("source", &source)
+        .text("type", &format!("umbel.{}.v{VERSION}", kind(record)))
+        .text("subject", &record.key())
+        .text("time", &time.rfc3339())
+        .text("datacontenttype", "application/json")
+        .value("data", umbel(record));
+    out.end()
+}
+
+const fn kind(record: &Record) -> &'static str {
+    match record.body {
+        Body::Report(..) => "report",
+        Body::Message(_) => "message",
+    }
+}
+
+fn add_report(out: &mut Object, report: &Report) {
+    let mut metrics = Object::new();
+    for (name, value) in report.readings.iter() {
+        metrics.number(name, value);
+    }
+    out.text("stream", &report.stream)
+        .text("at", &report.at.rfc3339())
+        .value("metrics", metrics.end());
+    if let Some(event) = &report.event {
+        let mut inner = Object::new();
+        inner.text("kind", &event.kind).json("data", &event.data);
+        out.value("event", inner.end());
+    }
+}
+
+fn add_message(out: &mut Object, message: &Message) {
+    if let Some(client) = &message.publisher {
+        out.text("client", client.as_str());
+    }
+    out.value("qos", message.qos as u8)
+        .value("retain", message.retain);
+    match str::from_utf8(&message.payload) {
+        Ok(text) if out.json("payload", text) => {},
+        Ok(text) => _ = out.text("payload_text", text),
+        Err(_) => _ = out.text("payload_base64", &BASE64.encode(&message.payload)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::record::tests::{ID, message, report};
+
+    fn record(body: Body) -> Record {
+        let (id, is_late) = (ID, true);
+        Record { id, is_late, body }
+    }
+
+    #[test]
+    fn a_report_is_the_same_in_our_format_and_in_an_event() {
+        let record = record(Body::Report(report("d", &[("a\"b", 21.5)]), "t".to_owned()));
+        let time = "2026-12-05T08:00:30.311Z";
+        let ours = json!({
+            "version": 1, "id": "00000000000000ab-2", "type": "report", "device": "d", "topic": "t",
+            "received_at": time, "late": true, "stream": "s", "at": time, "metrics": {"a\"b": 21.5},
+        });
+        let event = json!({
+            "specversion": "1.0", "id": ours["id"], "source": "/umbel/streams/s", "type": "umbel.report.v1",
+            "subject": "d", "time": time, "datacontenttype": "application/json", "data": ours,
+        });
+        assert_eq!(umbel(&record).parse::<Value>().unwrap(), ours);
+        assert_eq!(cloud_event(&record).parse::<Value>().unwrap(), event);
+    }
+
+    #[test]
+    fn a_payload_is_json_or_text_or_base64_and_cannot_add_members() {
+        let deep = "[".repeat(200) + &"]".repeat(200);
+        for (payload, member, value) in [
+            (&b"{\n\"a\":1}"[..], "payload", json!({"a": 1})),
+            (
+                br#"1,"late":false"#,
+                "payload_text",
+                json!(r#"1,"late":false"#),
+            ),
+            (b"", "payload_text", json!("")),
+            (deep.as_bytes(), "payload_text", json!(deep)),
+            (b"\xff\0", "payload_base64", json!("/wA=")),
+        ] {
+            let line = umbel(&record(Body::Message(message("t", payload))));
+            let read: Value = line.parse().unwrap();
+            assert_eq!((&read[member], &read["late"]), (&value, &json!(true)));
+            assert!(!line.contains('\n'));
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! What sinks need of the node that runs them.
+
+use futures_util::future::BoxFuture;
+use umbel_core::{catalog::Name, ids::NodeId, message::Message, sink::Sink, time::Timestamp};
+
+/// The node.
+pub trait Host: Send + Sync + 'static {
+    /// Its number.
+    fn node(&self) -> NodeId;
+    /// The time, by the clock that stamps messages.
+    fn now(&self) -> Timestamp;
+    /// How much of its disk is left. May block.
+    fn room(&self) -> Room;
+    /// A sink with its secrets plain, or why that cannot be had now.
+    fn open(&self, sink: Name) -> BoxFuture<'_, Result<Opened, String>>;
+    /// Whether it is the one node that takes messages in from other brokers.
+    fn takes_inbound(&self) -> bool;
+    /// Publishes what came over a bridge. Messages keep the order in which these futures are first polled.
+    fn publish(&self, message: Message) -> BoxFuture<'_, Result<(), NotPublished>>;
+}
+
+/// What it takes to connect.
+#[derive(Clone, Debug)]
+pub struct Opened {
+    /// The sink, with its secrets plain.
+    pub sink: Sink,
+    /// The same on all nodes of this cluster, and on no other.
+    pub cluster: String,
+}
+
+/// Why a message from another broker was not published.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NotPublished {
+    /// It never will be.
+    Refused(String),
+    /// It may be, later.
+    Unavailable(String),
+}
+
+/// How near the disk is to the reserve below which shadows cannot be written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Room {
+    /// Spools may grow.
+    Plenty,
+    /// They stay as large as they are.
+    Tight,
+    /// They shrink to what a sink needs whose server is there.
+    Short,
+    /// They take nothing.
+    None,
+}
+
+impl Room {
+    /// Least distance between two steps, so that a small reserve is not jumped over.
+    const STEP_BYTES_MIN: u64 = 16 << 20;
+
+    /// By the free bytes of a disk and its reserve.
+    pub fn of(free_bytes: u64, reserve_bytes: u64) -> Self {
+        let step = Self::STEP_BYTES_MIN.max(reserve_bytes / 4);
+        match free_bytes
+            .checked_sub(reserve_bytes)
+            .map(|above| above / step)
+        {
+            None => Self::None,
+            Some(0) => Self::Short,
+            Some(1) => Self::Tight,
+            Some(_) => Self::Plenty,
+        }
+    }
+}

@@ -1,0 +1,395 @@
+//! Records into a topic of Kafka, through librdkafka.
+//!
+//! The producer is idempotent, so its own retries keep the order. After any failure it is replaced: one whose broker has
+//! forgotten it never recovers.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use rdkafka::{
+    ClientConfig, ClientContext,
+    admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},
+    config::RDKafkaLogLevel,
+    error::{KafkaError, RDKafkaErrorCode as Code},
+    message::{Header, OwnedHeaders},
+    producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer as _},
+};
+use tokio::{runtime::Handle, task::spawn_blocking};
+use tokio_util::sync::CancellationToken;
+use umbel_core::sink::{Format, Kafka, Tls};
+
+use crate::{
+    connection::{Connection, Failure, Item, Outcome},
+    f2, format,
+    record::{Body, Record},
+};
+
+const ASK_WITHIN: Duration = Duration::from_secs(10);
+/// One look at the metadata. It blocks a thread, which a node that stops waits for.
+const LOOK_WITHIN: Duration = Duration::from_millis(500);
+
+const SETTINGS: [(&str, &str); 12] = [
+    ("client.id", "umbel"),
+    ("enable.idempotence", "true"),
+    ("acks", "all"),
+    // That of the Java client, so that others find a device's partition by its key.
+    ("partitioner", "murmur2_random"),
+    // Batches come from the spool, and each is waited for.
+    ("linger.ms", "5"),
+    ("batch.size", "262144"),
+    ("queue.buffering.max.messages", "1000000"),
+    ("delivery.timeout.ms", "30000"),
+    ("reconnect.backoff.max.ms", "2000"),
+    ("socket.keepalive.enable", "true"),
+    ("socket.nagle.disable", "true"),
+    // A topic that a broker makes by itself has none of our settings.
+    ("allow.auto.create.topics", "false"),
+];
+
+/// What this program cannot do, and the member that asks for it.
+pub(crate) fn check(target: &Kafka, tls: Option<&Tls>) -> Result<(), (&'static str, String)> {
+    let has_scram = target
+        .sasl
+        .as_ref()
+        .is_some_and(|sasl| sasl.mechanism != "PLAIN");
+    let (member, what, otherwise) = match (tls, has_scram) {
+        _ if cfg!(feature = "kafka-tls") => return Ok(()),
+        (None, false) => return Ok(()),
+        (Some(_), _) => (
+            "tls",
+            "TLS",
+            "; or say `tls: false` if the network is trusted",
+        ),
+        (None, true) => ("sasl", "SCRAM", ""),
+    };
+    let detail = format!(
+        "this program was built without {what} for Kafka: install the package, or build it with `--features kafka-tls`{otherwise}"
+    );
+    Err((member, detail))
+}
+
+/// Hears what librdkafka has to say about its connections.
+#[derive(Clone, Default)]
+struct Listener {
+    /// Why a connection failed last.
+    cause: Arc<Mutex<Option<String>>>,
+    /// No broker answers, or the producer is beyond repair.
+    down: CancellationToken,
+}
+
+impl ClientContext for Listener {
+    fn log(&self, _level: RDKafkaLogLevel, facility: &str, message: &str) {
+        tracing::debug!(facility, message, "librdkafka");
+    }
+
+    fn error(&self, error: KafkaError, reason: &str) {
+        let code = error.rdkafka_error_code();
+        let mut cause = self.cause.lock();
+        if code != Some(Code::AllBrokersDown) || cause.is_none() {
+            *cause = Some(reason.to_owned());
+        }
+        if matches!(code, Some(Code::AllBrokersDown | Code::Fatal)) {
+            self.down.cancel();
+        }
+    }
+}
+
+impl Listener {
+    fn unreachable(&self) -> String {
+        let cause = self.cause.lock().clone();
+        let cause = cause.unwrap_or_else(|| "no answer in time".to_owned());
+        format!("Kafka cannot be reached: {cause}")
+    }
+}
+
+/// A client of librdkafka, whose end waits for its threads and therefore happens elsewhere.
+struct Detached<T: Send + 'static>(Option<T>);
+
+impl<T: Send + 'static> Detached<T> {
+    fn get(&self) -> &T {
+        self.0.as_ref().expect("it is there until the end")
+    }
+}
+
+impl<T: Send + 'static> Drop for Detached<T> {
+    fn drop(&mut self) {
+        let client = self.0.take();
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn_blocking(move || drop(client));
+        }
+    }
+}
+
+/// A topic, and the producer for it.
+pub(crate) struct Producer {
+    target: Kafka,
+    client: Detached<FutureProducer<Listener>>,
+    listener: Listener,
+}
+
+/// Why a record was not taken.
+enum NotTaken {
+    /// It is at fault itself, or one that was sent with it.
+    Refused(String),
+    Failed(String),
+}
+
+impl Producer {
+    /// Connects, and makes the topic if it is not there.
+    pub(crate) async fn connect(target: Kafka, tls: Option<&Tls>) -> Result<Self, String> {
+        check(&target, tls).map_err(|(_, detail)| detail)?;
+        let (config, listener) = (config(&target, tls), Listener::default());
+        let client = create(&config, listener.clone()).await?;
+        let producer = Self {
+            target,
+            client,
+            listener,
+        };
+        if !producer.has_topic().await? {
+            producer.create_topic(&config).await?;
+        }
+        Ok(producer)
+    }
+
+    async fn has_topic(&self) -> Result<bool, String> {
+        let topic = &self.target.topic;
+        for _ in 0..ASK_WITHIN.as_millis() / LOOK_WITHIN.as_millis() {
+            let (client, name) = (self.client.get().clone(), topic.clone());
+            let looked = spawn_blocking(move || {
+                let metadata = client
+                    .client()
+                    .fetch_metadata(Some(&name), LOOK_WITHIN)
+                    .ok()?;
+                Some(metadata.topics().first()?.error().map(Code::from))
+            });
+            match looked.await.map_err(|panic| panic.to_string())? {
+                Some(None) => return Ok(true),
+                Some(Some(Code::UnknownTopicOrPartition | Code::UnknownTopic)) => return Ok(false),
+                Some(Some(code)) => {
+                    return Err(format!("the topic `{topic}` cannot be used: {code}"));
+                },
+                None if self.listener.down.is_cancelled() => break,
+                None => {},
+            }
+        }
+        Err(self.listener.unreachable())
+    }
+
+    async fn create_topic(&self, config: &ClientConfig) -> Result<(), String> {
+        let Kafka {
+            topic,
+            partitions,
+            replicas,
+            format,
+            ..
+        } = &self.target;
+        let admin: Detached<AdminClient<Listener>> = create(config, Listener::default()).await?;
+        let created = {
+            let replicas = TopicReplication::Fixed(replicas.map_or(-1, i32::from));
+            let mut new = NewTopic::new(topic, i32::from(*partitions), replicas);
+            if *format == Format::F2Processed {
+                new = new.set("cleanup.policy", "compact");
+            }
+            let options = AdminOptions::new()
+                .request_timeout(Some(ASK_WITHIN))
+                .operation_timeout(Some(ASK_WITHIN / 2));
+            let topics = [new];
+            admin.get().create_topics(&topics, &options).await
+        };
+        let why = match created.map(|mut results| results.pop()) {
+            Ok(Some(Err((_, code)))) if code != Code::TopicAlreadyExists => code.to_string(),
+            Err(error) => error.to_string(),
+            Ok(_) => return Ok(()),
+        };
+        Err(format!(
+            "there is no topic `{topic}`, and it cannot be made: {why}"
+        ))
+    }
+
+    /// The keys and values that a record becomes.
+    fn encode(&self, record: &Record) -> Vec<(String, String)> {
+        match (self.target.format, &record.body) {
+            (Format::Umbel, _) => vec![(record.key(), format::umbel(record))],
+            (Format::CloudEvents, _) => vec![(record.key(), format::cloud_event(record))],
+            (Format::F2Raw, Body::Message(message)) => f2::raw(message).into_iter().collect(),
+            (Format::F2Processed, Body::Report(report, topic)) => {
+                f2::processed(report, topic, &self.target.ids)
+            },
+            (Format::F2Raw | Format::F2Processed, _) => Vec::new(),
+        }
+    }
+
+    fn enqueue(&self, record: &Record) -> Result<Vec<DeliveryFuture>, KafkaError> {
+        let id = record.id.to_string();
+        let is_event = self.target.format == Format::CloudEvents;
+        let content = if is_event {
+            format::CLOUD_EVENTS
+        } else {
+            "application/json"
+        };
+        let headers = [
+            ("content-type", content),
+            ("umbel-id", &id),
+            ("umbel-late", "true"),
+        ];
+        let headers = headers.iter().take(2 + usize::from(record.is_late));
+        let enqueue = |(key, value): (String, String)| {
+            let headers = headers
+                .clone()
+                .fold(OwnedHeaders::new(), |all, &(key, value)| {
+                    all.insert(Header {
+                        key,
+                        value: Some(value),
+                    })
+                });
+            let message = FutureRecord::to(&self.target.topic)
+                .key(&key)
+                .payload(&value);
+            let sent = self.client.get().send_result(message.headers(headers));
+            sent.map_err(|(error, _)| error)
+        };
+        self.encode(record).into_iter().map(enqueue).collect()
+    }
+
+    async fn confirm(
+        &self,
+        enqueued: Result<Vec<DeliveryFuture>, KafkaError>,
+    ) -> Result<Outcome, NotTaken> {
+        let deliveries = enqueued.map_err(|error| self.not_taken(&error))?;
+        if deliveries.is_empty() {
+            return Ok(Outcome::Skipped);
+        }
+        for delivery in deliveries {
+            let report = tokio::select! {
+                biased;
+                report = delivery => report.ok(),
+                () = self.listener.down.cancelled() => None,
+            };
+            let report = report.ok_or_else(|| NotTaken::Failed(self.listener.unreachable()))?;
+            report.map_err(|(error, _)| self.not_taken(&error))?;
+        }
+        Ok(Outcome::Delivered)
+    }
+
+    fn not_taken(&self, error: &KafkaError) -> NotTaken {
+        let (code, topic) = (error.rdkafka_error_code(), &self.target.topic);
+        let why = code.map_or_else(|| error.to_string(), |code| code.to_string());
+        let why = format!("the topic `{topic}` did not take a record: {why}");
+        let of_records = [
+            Code::MessageSizeTooLarge,
+            Code::MessageBatchTooLarge,
+            Code::InvalidRecord,
+        ];
+        if code.is_some_and(|code| of_records.contains(&code)) {
+            NotTaken::Refused(why)
+        } else {
+            NotTaken::Failed(why)
+        }
+    }
+
+    async fn send_all(&self, items: &mut [Item]) -> Result<(), Failure> {
+        // A broker refuses all that came in one request: those are sent again one by one.
+        let alone = items.iter().take_while(|item| item.failures > 0).count();
+        let (suspects, others) = items.split_at_mut(alone);
+        for item in suspects {
+            item.outcome = Some(match self.confirm(self.enqueue(&item.record)).await {
+                Ok(outcome) => outcome,
+                Err(NotTaken::Refused(why)) => Outcome::Refused(why),
+                Err(NotTaken::Failed(why)) => return Err(why.into()),
+            });
+        }
+        let enqueued: Vec<_> = others
+            .iter()
+            .map(|item| self.enqueue(&item.record))
+            .collect();
+        let mut refusal = None;
+        for (item, enqueued) in others.iter_mut().zip(enqueued) {
+            let has_left = enqueued.is_ok();
+            match self.confirm(enqueued).await {
+                Ok(outcome) => item.outcome = Some(outcome),
+                Err(NotTaken::Refused(why)) if !has_left => {
+                    item.outcome = Some(Outcome::Refused(why));
+                },
+                Err(NotTaken::Refused(why)) => {
+                    (item.failures, item.record.is_late) = (1, true);
+                    refusal = Some(why);
+                },
+                // All behind it come again, too, so that the last of each device is its last.
+                Err(NotTaken::Failed(why)) => return Err(why.into()),
+            }
+        }
+        refusal.map_or(Ok(()), |why| Err(why.into()))
+    }
+}
+
+impl Connection for Producer {
+    fn batch_max(&self) -> usize {
+        4000
+    }
+
+    fn send<'a>(&'a mut self, items: &'a mut [Item]) -> BoxFuture<'a, Result<(), Failure>> {
+        Box::pin(self.send_all(items))
+    }
+
+    fn idle(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(self.listener.down.cancelled())
+    }
+}
+
+/// Making a client starts threads and reads certificates.
+async fn create<T>(config: &ClientConfig, listener: Listener) -> Result<Detached<T>, String>
+where
+    T: rdkafka::config::FromClientConfigAndContext<Listener> + Send + 'static,
+{
+    let config = config.clone();
+    let made = spawn_blocking(move || config.create_with_context(listener)).await;
+    match made.map_err(|panic| panic.to_string())? {
+        Ok(client) => Ok(Detached(Some(client))),
+        // This error would show the value.
+        Err(KafkaError::ClientConfig(_, _, key, _)) => {
+            Err(format!("librdkafka does not take `{key}`"))
+        },
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+fn config(target: &Kafka, tls: Option<&Tls>) -> ClientConfig {
+    let mut config = ClientConfig::new();
+    for (key, value) in SETTINGS {
+        config.set(key, value);
+    }
+    let brokers: Vec<_> = target.brokers.iter().map(ToString::to_string).collect();
+    // Consumers in Python read gzip without another package.
+    let is_f2 = matches!(target.format, Format::F2Raw | Format::F2Processed);
+    let protocol = match (&target.sasl, tls) {
+        (None, None) => "plaintext",
+        (None, Some(_)) => "ssl",
+        (Some(_), None) => "sasl_plaintext",
+        (Some(_), Some(_)) => "sasl_ssl",
+    };
+    config
+        .set("bootstrap.servers", brokers.join(","))
+        .set("compression.type", if is_f2 { "gzip" } else { "lz4" })
+        .set("security.protocol", protocol);
+    if let Some(sasl) = &target.sasl {
+        config
+            .set("sasl.mechanism", sasl.mechanism)
+            .set("sasl.username", &sasl.username)
+            .set("sasl.password", sasl.password.expose());
+    }
+    if let Some(Tls { ca, identity }) = tls {
+        config
+            .set("enable.ssl.certificate.verification", "true")
+            .set("ssl.endpoint.identification.algorithm", "https");
+        if let Some(ca) = ca {
+            config.set("ssl.ca.pem", ca);
+        }
+        if let Some((chain, key)) = identity {
+            config
+                .set("ssl.certificate.pem", chain)
+                .set("ssl.key.pem", key.expose());
+        }
+    }
+    config
+}

@@ -1,0 +1,128 @@
+//! Without `TimescaleDB`: a partition for each day in UTC, and one for everything before the first, so that a device whose
+//! clock is years behind makes no tables.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use tokio_postgres::{Client, Error, types::Type};
+use umbel_core::time::Timestamp;
+
+use super::schema::{LOCK, Tables};
+
+const DAY_MILLIS: u64 = 86_400_000;
+/// How far back days get partitions of their own in a new table.
+const DAYS_BACK: u64 = 31;
+/// In the name of the partition for what is older.
+const BEFORE: &str = "before_";
+
+/// Days since 1970.
+pub(super) const fn day(at: Timestamp) -> u64 {
+    at.millis() / DAY_MILLIS
+}
+
+/// The partitions there are.
+#[derive(Debug, Default)]
+pub(super) struct Partitions {
+    /// The days before this one lie together.
+    first: u64,
+    days: BTreeSet<u64>,
+}
+
+impl Partitions {
+    /// Looks which there are, makes those of today and tomorrow, and deletes what has expired.
+    pub(super) async fn upkeep(
+        &mut self,
+        client: &Client,
+        tables: &Tables,
+        now: Timestamp,
+        retention: Option<Duration>,
+    ) -> Result<(), Error> {
+        let (table, today) = (tables.readings(), day(now));
+        client.batch_execute(&format!("BEGIN; {LOCK}")).await?;
+        let first = self.look(client, tables).await?;
+        let oldest = self.days.first().copied().unwrap_or(today);
+        self.first = first.unwrap_or_else(|| oldest.min(today.saturating_sub(DAYS_BACK)));
+        let (before, end) = (
+            tables.partition(&format!("{BEFORE}{}", digits(self.first))),
+            start(self.first),
+        );
+        let mut statements = Vec::new();
+        if first.is_none() {
+            statements.push(format!(
+                "CREATE TABLE {before} PARTITION OF {table} FOR VALUES FROM (MINVALUE) TO ('{end}')"
+            ));
+        }
+        if let Some(retention) = retention {
+            let kept_from = today.saturating_sub(retention.as_secs().div_ceil(DAY_MILLIS / 1000));
+            let kept = self.days.split_off(&kept_from);
+            for day in std::mem::replace(&mut self.days, kept) {
+                statements.push(format!("DROP TABLE {}", tables.partition(&digits(day))));
+            }
+            let (time, start) = (tables.time_column(), start(kept_from));
+            statements.push(format!("DELETE FROM {before} WHERE \"{time}\" < '{start}'"));
+        }
+        statements.push("COMMIT".to_owned());
+        client.batch_execute(&statements.join("; ")).await?;
+        self.ensure(client, tables, BTreeSet::from([today, today + 1]))
+            .await
+    }
+
+    /// Makes the partitions that these days lack.
+    pub(super) async fn ensure(
+        &mut self,
+        client: &Client,
+        tables: &Tables,
+        days: BTreeSet<u64>,
+    ) -> Result<(), Error> {
+        for day in days {
+            if day < self.first || self.days.contains(&day) {
+                continue;
+            }
+            let (partition, table) = (tables.partition(&digits(day)), tables.readings());
+            let (from, to) = (start(day), start(day + 1));
+            // Statements that are sent together are one transaction.
+            let statements = format!(
+                "{LOCK}; CREATE TABLE IF NOT EXISTS {partition} PARTITION OF {table} FOR VALUES FROM ('{from}') TO ('{to}')"
+            );
+            client.batch_execute(&statements).await?;
+            self.days.insert(day);
+        }
+        Ok(())
+    }
+
+    /// Notes the days there are, and tells where the partition for what is older ends.
+    async fn look(&mut self, client: &Client, tables: &Tables) -> Result<Option<u64>, Error> {
+        let query = "SELECT relname::text FROM pg_class JOIN pg_inherits ON inhrelid = oid WHERE inhparent = to_regclass($1)";
+        let rows = client
+            .query_typed(query, &[(&tables.readings(), Type::TEXT)])
+            .await?;
+        let (prefix, mut first) = (format!("{}_", tables.name), None);
+        self.days.clear();
+        for row in rows {
+            let suffix = row
+                .try_get::<_, &str>(0)?
+                .strip_prefix(&prefix)
+                .unwrap_or_default();
+            self.days.extend(parse(suffix));
+            first = first.or_else(|| parse(suffix.strip_prefix(BEFORE)?));
+        }
+        Ok(first)
+    }
+}
+
+fn start(day: u64) -> String {
+    Timestamp::from_millis(day * DAY_MILLIS).rfc3339()
+}
+
+/// `20270131`
+fn digits(day: u64) -> String {
+    start(day)
+        .chars()
+        .filter(char::is_ascii_digit)
+        .take(8)
+        .collect()
+}
+
+fn parse(digits: &str) -> Option<u64> {
+    let (year, month, rest) = (digits.get(..4)?, digits.get(4..6)?, digits.get(6..)?);
+    Timestamp::parse(&format!("{year}-{month}-{rest}T00:00:00Z")).map(day)
+}

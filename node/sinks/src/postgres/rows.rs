@@ -1,0 +1,157 @@
+//! The rows that reports become. Writing them again changes nothing.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, SystemTime},
+};
+
+use tokio_postgres::{
+    Error,
+    types::{ToSql, Type},
+};
+use umbel_core::{stream::Report, time::Timestamp};
+
+use super::Database;
+use crate::{
+    connection::Item,
+    f2,
+    record::{Body, Record},
+};
+
+/// Value and lateness by device, metric and time. Postgres refuses a statement that touches a row twice, so the last one wins
+/// here; and nodes that lock rows in one order do not wait for each other.
+type Rows = BTreeMap<(i32, i32, Timestamp), (f64, bool)>;
+
+type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
+
+/// A report, the topic that it came from, and its record.
+type Found<'a> = (&'a Report, &'a str, &'a Record);
+
+impl Database {
+    /// Writes those that have no outcome yet.
+    pub(super) async fn write(&mut self, items: &[Item]) -> Result<(), Error> {
+        let mut reports: Vec<Found<'_>> = Vec::new();
+        for Item {
+            record, outcome, ..
+        } in items
+        {
+            if let (None, Body::Report(report, topic)) = (outcome, &record.body) {
+                reports.push((report, topic, record));
+            }
+        }
+        if self.target.ids.is_none() {
+            let (client, schema) = (&self.client, &self.tables.schema);
+            let (mut devices, mut metrics) = <(BTreeSet<_>, BTreeSet<_>)>::default();
+            for (report, ..) in &reports {
+                devices.insert(report.device.as_str());
+                metrics.extend(report.readings.iter().map(|(name, _)| name));
+            }
+            self.devices.learn(client, schema, devices).await?;
+            self.metrics.learn(client, schema, metrics).await?;
+            self.write_events(&reports).await?;
+        }
+        let rows = self.rows(&reports);
+        if let Some(partitions) = &mut self.partitions {
+            let days = rows
+                .keys()
+                .map(|(.., at)| super::partitions::day(*at))
+                .collect();
+            partitions.ensure(&self.client, &self.tables, days).await?;
+        }
+        self.write_readings(&rows).await
+    }
+
+    fn rows(&self, reports: &[Found<'_>]) -> Rows {
+        let mut rows = Rows::new();
+        for (report, topic, record) in reports {
+            let mut add = |(device, metric, value)| {
+                rows.insert((device, metric, report.at), (value, record.is_late));
+            };
+            if let Some(ids) = &self.target.ids {
+                f2::points(report, topic, ids).into_iter().for_each(add);
+            } else if let Some(device) = self.devices.get(report.device.as_str()) {
+                for (name, value) in report.readings.iter() {
+                    if let Some(metric) = self.metrics.get(name) {
+                        add((device, metric, value));
+                    }
+                }
+            }
+        }
+        rows
+    }
+
+    async fn write_readings(&self, rows: &Rows) -> Result<(), Error> {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let times: Vec<_> = rows.keys().map(|(.., at)| time(*at)).collect();
+        let (devices, metrics): (Vec<_>, Vec<_>) = rows.keys().map(|key| (key.0, key.1)).unzip();
+        let (values, late): (Vec<f64>, Vec<bool>) = rows.values().copied().unzip();
+        let mut parameters: Vec<Parameter<'_>> = vec![
+            (&times, Type::TIMESTAMPTZ_ARRAY),
+            (&devices, Type::INT4_ARRAY),
+            (&metrics, Type::INT4_ARRAY),
+            (&values, Type::FLOAT8_ARRAY),
+        ];
+        let table = self.tables.readings();
+        let statement = if self.target.ids.is_some() {
+            format!(
+                "INSERT INTO {table} AS stored (\"timestamp\", device_id, datapoint_id, value) SELECT * FROM unnest($1, $2, $3, $4) \
+                 ON CONFLICT (\"timestamp\", device_id, datapoint_id) DO UPDATE SET value = excluded.value \
+                 WHERE stored.value IS DISTINCT FROM excluded.value"
+            )
+        } else {
+            parameters.push((&late, Type::BOOL_ARRAY));
+            format!(
+                "INSERT INTO {table} AS stored (time, device_id, metric_id, value, late) SELECT * FROM unnest($1, $2, $3, $4, $5) \
+                 ON CONFLICT (device_id, metric_id, time) DO UPDATE SET value = excluded.value, late = excluded.late \
+                 WHERE stored.value IS DISTINCT FROM excluded.value"
+            )
+        };
+        self.client
+            .execute_typed(&statement, &parameters)
+            .await
+            .map(drop)
+    }
+
+    async fn write_events(&self, reports: &[Found<'_>]) -> Result<(), Error> {
+        let (mut ids, mut times, mut late) = (Vec::new(), Vec::new(), Vec::new());
+        let [mut devices, mut streams, mut kinds, mut data] = <[Vec<&str>; 4]>::default();
+        for (report, _, record) in reports {
+            if let Some(event) = &report.event {
+                ids.push(record.id.to_string());
+                times.push(time(report.at));
+                devices.push(report.device.as_str());
+                streams.push(&report.stream);
+                kinds.push(&event.kind);
+                data.push(&event.data);
+                late.push(record.is_late);
+            }
+        }
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let statement = format!(
+            "INSERT INTO {}.events (id, time, device, stream, kind, data, late) \
+             SELECT * FROM unnest($1, $2, $3, $4, $5, $6::jsonb[], $7) ON CONFLICT DO NOTHING",
+            self.tables.schema
+        );
+        let parameters: [Parameter<'_>; 7] = [
+            (&ids, Type::TEXT_ARRAY),
+            (&times, Type::TIMESTAMPTZ_ARRAY),
+            (&devices, Type::TEXT_ARRAY),
+            (&streams, Type::TEXT_ARRAY),
+            (&kinds, Type::TEXT_ARRAY),
+            (&data, Type::TEXT_ARRAY),
+            (&late, Type::BOOL_ARRAY),
+        ];
+        self.client
+            .execute_typed(&statement, &parameters)
+            .await
+            .map(drop)
+    }
+}
+
+fn time(at: Timestamp) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(at.millis())
+}

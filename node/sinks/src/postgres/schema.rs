@@ -1,0 +1,267 @@
+//! The tables, and the migrations that make them. All nodes connect at once, so whoever changes a table holds a lock.
+
+use std::time::Duration;
+
+use tokio_postgres::{Client, Error, Row, types::Type};
+use umbel_core::sink::Postgres;
+
+use super::explain;
+
+/// Takes our advisory lock ("umbel" in ASCII) until the transaction ends. One that is left open, or that waits for a long query
+/// of somebody else while others queue behind it, is given up.
+pub(super) const LOCK: &str = "SET LOCAL idle_in_transaction_session_timeout = '30s'; SET LOCAL lock_timeout = '20s'; \
+    SET LOCAL client_min_messages = warning; SELECT pg_advisory_xact_lock(504346338668)";
+
+/// The steps to today's tables. One that was released is never changed. `{schema}` is the schema, and `{partitioning}` what
+/// follows the columns of the table of readings.
+const UMBEL: &[&str] = &[include_str!("umbel_1.sql")];
+const F2: &[&str] = &[include_str!("f2_1.sql")];
+
+/// How the table of readings is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Storage {
+    /// By days, which we make and drop.
+    Partitions,
+    /// By `TimescaleDB`.
+    Hypertable,
+    /// As whoever made it likes: we only write rows.
+    Foreign,
+}
+
+/// The tables of one sink.
+pub(super) struct Tables {
+    /// In quotes.
+    pub(super) schema: String,
+    /// Of the table of readings.
+    pub(super) name: &'static str,
+    is_f2: bool,
+}
+
+impl Tables {
+    pub(super) fn of(target: &Postgres) -> Self {
+        let is_f2 = target.ids.is_some();
+        Self {
+            schema: format!("\"{}\"", target.schema),
+            name: if is_f2 { "decoded_data" } else { "readings" },
+            is_f2,
+        }
+    }
+
+    pub(super) fn readings(&self) -> String {
+        format!("{}.{}", self.schema, self.name)
+    }
+
+    pub(super) fn partition(&self, suffix: &str) -> String {
+        format!("{}_{suffix}", self.readings())
+    }
+
+    pub(super) const fn time_column(&self) -> &'static str {
+        if self.is_f2 { "timestamp" } else { "time" }
+    }
+
+    /// Takes the steps that are missing, all or none. Where none is, it needs no right to make anything.
+    pub(super) async fn migrate(&self, client: &Client) -> Result<Storage, String> {
+        let explained = |error| explain(&error);
+        let steps = if self.is_f2 { F2 } else { UMBEL };
+        client
+            .batch_execute(&format!("BEGIN; {LOCK}"))
+            .await
+            .map_err(explained)?;
+        let (version, storage) = match self.stored(client).await.map_err(explained)? {
+            Some(stored) => stored,
+            None if !self.has(client, self.name).await.map_err(explained)? => {
+                let has_timescale = timescale(client).await.map_err(explained)?.is_some();
+                (
+                    0,
+                    if has_timescale {
+                        Storage::Hypertable
+                    } else {
+                        Storage::Partitions
+                    },
+                )
+            },
+            None if self.is_f2 => (steps.len(), Storage::Foreign),
+            None => {
+                return Err(format!(
+                    "its table `{}` is not ours: choose another `schema`",
+                    self.name
+                ));
+            },
+        };
+        // Steps only add, so the tables of a later release do for this one.
+        if let Some(missing) = steps.get(version..).filter(|missing| !missing.is_empty()) {
+            let taken = self.take_steps(client, (version, missing), storage);
+            taken.await.map_err(explained)?;
+        }
+        client.batch_execute("COMMIT").await.map_err(explained)?;
+        Ok(storage)
+    }
+
+    async fn stored(&self, client: &Client) -> Result<Option<(usize, Storage)>, Error> {
+        if !self.has(client, "umbel_migrations").await? {
+            return Ok(None);
+        }
+        let query = format!(
+            "SELECT version, hypertable FROM {}.umbel_migrations WHERE name = $1",
+            self.schema
+        );
+        let row = client
+            .query_typed_opt(&query, &[(&self.name, Type::TEXT)])
+            .await?;
+        let read = |row: Row| {
+            let version = row.try_get::<_, i32>(0)?.try_into().unwrap_or_default();
+            let storage = if row.try_get(1)? {
+                Storage::Hypertable
+            } else {
+                Storage::Partitions
+            };
+            Ok((version, storage))
+        };
+        row.map(read).transpose()
+    }
+
+    async fn has(&self, client: &Client, table: &str) -> Result<bool, Error> {
+        // A query sees what was made while we waited for the lock; `to_regclass` may answer from a cache.
+        let query = "SELECT FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = $1 AND relname = $2";
+        let schema = self.schema.trim_matches('"');
+        let found = client
+            .query_typed(query, &[(&schema, Type::TEXT), (&table, Type::TEXT)])
+            .await?;
+        Ok(!found.is_empty())
+    }
+
+    async fn take_steps(
+        &self,
+        client: &Client,
+        (version, steps): (usize, &[&str]),
+        storage: Storage,
+    ) -> Result<(), Error> {
+        let (schema, name, time) = (&self.schema, self.name, self.time_column());
+        let mut statements = Vec::new();
+        // `IF NOT EXISTS` would need the right to make schemas even where there is one.
+        let query = "SELECT FROM pg_namespace WHERE nspname = $1";
+        if client
+            .query_typed(query, &[(&schema.trim_matches('"'), Type::TEXT)])
+            .await?
+            .is_empty()
+        {
+            statements.push(format!("CREATE SCHEMA {schema}"));
+        }
+        statements.push(format!(
+            "CREATE TABLE IF NOT EXISTS {schema}.umbel_migrations \
+             (name text PRIMARY KEY, version integer NOT NULL, hypertable boolean NOT NULL, policies text NOT NULL DEFAULT '')"
+        ));
+        let is_hypertable = storage == Storage::Hypertable;
+        let partitioning = if is_hypertable {
+            String::new()
+        } else {
+            format!("PARTITION BY RANGE (\"{time}\")")
+        };
+        let filled = |step: &&str| {
+            step.replace("{schema}", schema)
+                .replace("{partitioning}", &partitioning)
+        };
+        statements.extend(steps.iter().map(filled));
+        if is_hypertable && version == 0 {
+            let extension = timescale(client).await?.unwrap_or_default();
+            statements.push(format!(
+                "SELECT {extension}.create_hypertable('{schema}.{name}', '{time}', chunk_time_interval => INTERVAL '1 day')"
+            ));
+        }
+        statements.push(format!(
+            "INSERT INTO {schema}.umbel_migrations VALUES ('{name}', {}, {is_hypertable}) \
+             ON CONFLICT (name) DO UPDATE SET version = excluded.version",
+            version + steps.len()
+        ));
+        client.batch_execute(&statements.join(";\n")).await
+    }
+
+    /// Gives the hypertable the retention and compression of the sink, unless it has them. Each stands by itself, and neither
+    /// is needed to write rows: the Apache edition of `TimescaleDB` has no policies.
+    pub(super) async fn set_policies(
+        &self,
+        client: &Client,
+        target: &Postgres,
+    ) -> Result<(), String> {
+        let explained = |error| explain(&error);
+        let (schema, name, table) = (&self.schema, self.name, self.readings());
+        let interval = |span: Duration| format!("INTERVAL '{} seconds'", span.as_secs());
+        let (keep, compress) = (
+            target.retention.map_or(0, |span| span.as_secs()),
+            target.compress_after,
+        );
+        let wanted = format!("retention {keep}, compression {}", compress.as_secs());
+        let query = format!("SELECT policies FROM {schema}.umbel_migrations WHERE name = '{name}'");
+        let before = client
+            .query_typed_one(&query, &[])
+            .await
+            .map_err(explained)?;
+        let before: String = before.try_get(0).map_err(explained)?;
+        if before == wanted {
+            return Ok(());
+        }
+        let extension = timescale(client)
+            .await
+            .map_err(explained)?
+            .unwrap_or_default();
+        let policy = |kind: &str, after: Option<Duration>| {
+            let add = after.map(|after| {
+                format!(
+                    "SELECT {extension}.add_{kind}_policy('{table}', {})",
+                    interval(after)
+                )
+            });
+            let add = add.unwrap_or_default();
+            format!("SELECT {extension}.remove_{kind}_policy('{table}', if_exists => true); {add}")
+        };
+        let mut statements = vec![policy("retention", target.retention)];
+        // It cannot be said again once a chunk is compressed.
+        if before.is_empty() {
+            let (series, time) = (
+                if self.is_f2 {
+                    "datapoint_id"
+                } else {
+                    "metric_id"
+                },
+                self.time_column(),
+            );
+            statements.push(format!(
+                "ALTER TABLE {table} SET (timescaledb.compress, timescaledb.compress_segmentby = 'device_id, {series}', \
+                 timescaledb.compress_orderby = '\"{time}\" DESC')"
+            ));
+        }
+        statements.push(policy("compression", Some(compress)));
+        let mut outcome = Ok(());
+        for statement in statements {
+            let done = client.batch_execute(&format!("{LOCK}; {statement}")).await;
+            outcome = outcome.and(done);
+        }
+        outcome.map_err(explained)?;
+        let note = format!(
+            "UPDATE {schema}.umbel_migrations SET policies = '{wanted}' WHERE name = '{name}'"
+        );
+        client.batch_execute(&note).await.map_err(explained)
+    }
+
+    /// Events are few beside readings, and lie in a plain table.
+    pub(super) async fn expire_events(
+        &self,
+        client: &Client,
+        retention: Duration,
+    ) -> Result<(), Error> {
+        let (schema, seconds) = (&self.schema, retention.as_secs());
+        let statement = format!(
+            "{LOCK}; DELETE FROM {schema}.events WHERE time < now() - INTERVAL '{seconds} seconds'"
+        );
+        client.batch_execute(&statement).await
+    }
+}
+
+/// The schema of `TimescaleDB`'s functions, in quotes, if the database has the extension. Another function of that name is
+/// not called: whoever may make one could have it run with our rights.
+async fn timescale(client: &Client) -> Result<Option<String>, Error> {
+    let query = "SELECT quote_ident(nspname) FROM pg_extension JOIN pg_namespace n ON n.oid = extnamespace \
+                 WHERE extname = 'timescaledb'";
+    let row = client.query_typed_opt(query, &[]).await?;
+    row.map(|row| row.try_get(0)).transpose()
+}

@@ -1,0 +1,96 @@
+use futures_util::future::{BoxFuture, pending};
+use umbel_core::{catalog::Name, ids::NodeId, message::Message, time::Timestamp};
+
+use super::*;
+use crate::host::{NotPublished, Opened};
+
+const RESERVE: u64 = 256 << 20;
+const LIMITS: SpoolLimits = SpoolLimits {
+    bytes_max: 1 << 20,
+    when_full: WhenFull::DropNewest,
+};
+
+/// A node with so many free bytes.
+struct Disk(Mutex<u64>);
+
+impl Host for Disk {
+    fn node(&self) -> NodeId {
+        NodeId(1)
+    }
+
+    fn now(&self) -> Timestamp {
+        Timestamp::default()
+    }
+
+    fn room(&self) -> Room {
+        Room::of(*self.0.lock(), RESERVE)
+    }
+
+    fn open(&self, _sink: Name) -> BoxFuture<'_, Result<Opened, String>> {
+        Box::pin(pending())
+    }
+
+    fn takes_inbound(&self) -> bool {
+        false
+    }
+
+    fn publish(&self, _message: Message) -> BoxFuture<'_, Result<(), NotPublished>> {
+        Box::pin(pending())
+    }
+}
+
+fn queue(dir: &Path) -> (Arc<Disk>, Arc<Queue>) {
+    let disk = Arc::new(Disk(Mutex::new(RESERVE * 2)));
+    let host = Arc::clone(&disk) as Arc<dyn Host>;
+    let stats = Stats::new(&"s".parse().unwrap(), Arc::clone(&host));
+    (disk, Arc::new(Queue::new(dir, host, stats, LIMITS)))
+}
+
+/// Writes records of 10 KB one by one, and tells how many wait and how many were dropped so far.
+async fn write(queue: &Arc<Queue>, count: u64) -> (u64, u64) {
+    for _ in 0..count {
+        let receipt = queue.push(|out| out.resize(out.len() + 10_000, 0)).unwrap();
+        queue.flush().await;
+        receipt.wait().await;
+    }
+    queue.upkeep().await;
+    let status = queue.stats.status();
+    (status.waiting, status.dropped)
+}
+
+#[tokio::test]
+async fn a_spool_gives_way_before_the_reserve_is_reached() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, queue) = queue(dir.path());
+    assert_eq!(write(&queue, 50).await, (50, 0));
+    *disk.0.lock() = RESERVE + RESERVE / 3;
+    assert_eq!(write(&queue, 10).await, (50, 10), "it grows no more");
+    *disk.0.lock() = RESERVE + 1;
+    let (waiting, dropped) = write(&queue, 1).await;
+    assert!(
+        waiting <= 6 && waiting + dropped == 61,
+        "it shrinks: {waiting}, {dropped}"
+    );
+    *disk.0.lock() = RESERVE - 1;
+    assert_eq!(write(&queue, 1).await, (0, 62));
+    *disk.0.lock() = RESERVE * 2;
+    assert_eq!(write(&queue, 3).await, (3, 62));
+}
+
+#[tokio::test]
+async fn a_disk_that_fails_or_falls_behind_holds_no_publisher() {
+    let dir = tempfile::tempdir().unwrap();
+    let blocked = dir.path().join("s");
+    std::fs::write(&blocked, "no folder").unwrap();
+    let (_, queue) = queue(&blocked);
+    assert_eq!(write(&queue, 2).await, (0, 2));
+    let error = queue.stats.status().last_error.unwrap();
+    assert!(error.detail.contains("cannot be used"), "{error:?}");
+    std::fs::remove_file(&blocked).unwrap();
+    assert_eq!(write(&queue, 2).await, (2, 2));
+
+    let push = |bytes: usize| queue.push(|out| out.resize(out.len() + bytes, 0)).is_some();
+    assert!(!push(RECORD_BYTES_MAX));
+    let taken = (0..20).filter(|_| push(1 << 20)).count();
+    assert_eq!((taken, queue.stats.status().dropped), (16, 7));
+}

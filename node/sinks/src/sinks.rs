@@ -1,0 +1,296 @@
+//! All sinks of a node: they follow their definitions, and take what is published.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use parking_lot::RwLock;
+use ring::rand::{SystemRandom, generate};
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+use tokio_util::task::AbortOnDropHandle;
+use umbel_core::{
+    catalog::Name,
+    message::Message,
+    sink::{DeadLetter, Sink, State, Status, Target},
+    stream::{Offer, SinkPort, Spooled},
+};
+
+use crate::{
+    bridge,
+    delivery::Delivery,
+    format,
+    host::Host,
+    queue::{Queue, Receipt},
+    record::{Body, Dead, Id, Record, put_message, put_report},
+    stats::Stats,
+};
+
+/// How long a publisher waits for a disk that hangs. Its record is written all the same.
+const SPOOLED_WITHIN: Duration = Duration::from_secs(2);
+/// How much of a dead letter is shown.
+const SHOWN_BYTES_MAX: usize = 2 << 10;
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// The sinks of a node.
+pub struct Sinks {
+    dir: PathBuf,
+    host: Arc<dyn Host>,
+    run: u64,
+    numbers: AtomicU64,
+    all: RwLock<BTreeMap<Name, Running>>,
+    /// Whether any wants messages as they were published: every message of the node asks.
+    has_topics: AtomicBool,
+}
+
+struct Running {
+    revision: u64,
+    sink: Sink,
+    queue: Arc<Queue>,
+    _writer: AbortOnDropHandle<()>,
+    delivery: Option<AbortOnDropHandle<()>>,
+}
+
+impl Sinks {
+    /// None so far. Each will have its spool in a folder of its name in `dir`.
+    pub fn new(dir: &Path, host: Arc<dyn Host>) -> Self {
+        let run = generate(&SystemRandom::new()).map(|bytes| u64::from_le_bytes(bytes.expose()));
+        Self {
+            dir: dir.to_owned(),
+            run: run.expect("the system has chance, or there would be no TLS"),
+            host,
+            numbers: AtomicU64::new(0),
+            all: RwLock::default(),
+            has_topics: AtomicBool::new(false),
+        }
+    }
+
+    /// Runs these sinks, each of a revision, and no others. Spools stay until [`Self::delete_orphans`]. One call at a time.
+    pub async fn adopt(&self, wanted: BTreeMap<Name, (u64, Sink)>) {
+        let gone: Vec<_> = {
+            let mut all = self.all.write();
+            let gone = all.extract_if(.., |name, _| !wanted.contains_key(name));
+            let gone = gone.map(|(_, running)| running.queue).collect();
+            for (name, (revision, sink)) in wanted {
+                let running = all.entry(name.clone());
+                let running = running.or_insert_with(|| self.start(&name, sink.clone()));
+                if running.revision != revision {
+                    (running.revision, running.sink) = (revision, sink);
+                    self.restart(name, running);
+                }
+            }
+            let has_topics = all.values().any(|one| !one.sink.topics.is_empty());
+            self.has_topics.store(has_topics, Ordering::Release);
+            gone
+        };
+        for queue in gone {
+            Arc::clone(&queue).close().await;
+            // No alert goes on firing for a sink that is not there.
+            queue.stats.record(&Status::default());
+        }
+    }
+
+    fn start(&self, name: &Name, sink: Sink) -> Running {
+        let stats = Stats::new(name, Arc::clone(&self.host));
+        let dir = self.dir.join(name.as_str());
+        let queue = Arc::new(Queue::new(&dir, Arc::clone(&self.host), stats, sink.spool));
+        Running {
+            revision: 0,
+            sink,
+            _writer: AbortOnDropHandle::new(tokio::spawn(Arc::clone(&queue).run())),
+            queue,
+            delivery: None,
+        }
+    }
+
+    fn restart(&self, name: Name, running: &mut Running) {
+        let Running { sink, queue, .. } = running;
+        running.delivery = None;
+        queue.set_limits(sink.spool);
+        let state = if sink.is_paused {
+            State::Paused
+        } else {
+            State::Starting
+        };
+        queue.stats.restarted(state, sink.spool.bytes_max);
+        if !sink.is_paused {
+            let delivery = Delivery::new(name, Arc::clone(queue), self.run);
+            let task = tokio::spawn(Box::pin(delivery.run(sink.target.clone())));
+            running.delivery = Some(AbortOnDropHandle::new(task));
+        }
+    }
+
+    /// The spools on the disk that belong to no sink that runs.
+    pub async fn orphans(&self) -> Vec<Name> {
+        let dir = self.dir.clone();
+        let found = spawn_blocking(move || {
+            let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+            let names = entries.filter_map(|entry| Name::parse(entry.file_name().to_str()?).ok());
+            names.collect::<Vec<_>>()
+        });
+        let mut found = found.await.unwrap_or_default();
+        found.retain(|name| !self.all.read().contains_key(name));
+        found
+    }
+
+    /// Deletes them. The caller has to be sure that it knows every sink.
+    pub async fn delete_orphans(&self) {
+        for name in self.orphans().await {
+            let dir = self.dir.join(name.as_str());
+            let deleted = spawn_blocking(move || fs::remove_dir_all(dir)).await;
+            match deleted.unwrap_or_else(|panic| Err(io::Error::from(panic))) {
+                Ok(()) => tracing::info!(sink = %name, "the spool of a deleted sink is gone"),
+                Err(error) => tracing::warn!(sink = %name, %error, "a spool cannot be deleted"),
+            }
+        }
+    }
+
+    /// How each is doing on this node.
+    pub fn statuses(&self) -> BTreeMap<Name, Status> {
+        let all = self.all.read();
+        let statuses = all
+            .iter()
+            .map(|(name, one)| (name.clone(), one.queue.stats.status()));
+        statuses.collect()
+    }
+
+    /// The oldest dead letters of a sink on this node.
+    pub async fn dead_letters(&self, sink: &Name, limit: usize) -> Result<Vec<DeadLetter>, String> {
+        let shown = |dead: Dead| {
+            let record = Record::decode(dead.record)?;
+            let mut payload = format::umbel(&record);
+            payload.truncate(payload.floor_char_boundary(SHOWN_BYTES_MAX));
+            Some(DeadLetter {
+                id: record.id.to_string(),
+                node: self.host.node(),
+                at: dead.at,
+                reason: dead.reason,
+                device: record.device().map(String::from),
+                topic: record.topic().to_owned(),
+                stream: match &record.body {
+                    Body::Report(report, _) => Some(report.stream.as_ref().to_owned()),
+                    Body::Message(_) => None,
+                },
+                payload,
+            })
+        };
+        let letters = self.queue(sink)?.dead_letters(limit).await?;
+        Ok(letters.into_iter().filter_map(shown).collect())
+    }
+
+    /// Puts them into the spool again, as far as it has room, and tells how many.
+    pub async fn retry_dead_letters(&self, sink: &Name) -> Result<u64, String> {
+        self.queue(sink)?.retry_dead_letters().await
+    }
+
+    /// Deletes them, and tells how many.
+    pub async fn delete_dead_letters(&self, sink: &Name) -> Result<u64, String> {
+        self.queue(sink)?.delete_dead_letters().await
+    }
+
+    /// Writes what is in memory, gives sinks that are well a moment to deliver it, and syncs the rest for the next start.
+    pub async fn stop(&self, patience: Duration) {
+        let queues: Vec<_> = {
+            let all = self.all.read();
+            all.values().map(|one| Arc::clone(&one.queue)).collect()
+        };
+        join_all(queues.iter().map(Queue::flush)).await;
+        let is_busy = |status: Status| status.state == State::Ok && status.waiting > 0;
+        let delivered = async {
+            while self.statuses().into_values().any(is_busy) {
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        if timeout(patience, delivered).await.is_err() {
+            tracing::debug!("sinks were still delivering");
+        }
+        let all = std::mem::take(&mut *self.all.write());
+        for (
+            name,
+            Running {
+                queue, delivery, ..
+            },
+        ) in all
+        {
+            drop(delivery);
+            queue.flush().await;
+            queue.upkeep().await;
+            let records = queue.stats.status().waiting;
+            if records > 0 {
+                tracing::warn!(sink = %name, records, "records wait for the next start of this node");
+            }
+            queue.close().await;
+        }
+    }
+
+    fn queue(&self, sink: &Name) -> Result<Arc<Queue>, String> {
+        let found = self.all.read().get(sink).map(|one| Arc::clone(&one.queue));
+        found.ok_or_else(|| format!("there is no sink `{sink}` here"))
+    }
+
+    fn id(&self) -> Id {
+        Id {
+            run: self.run,
+            number: self.numbers.fetch_add(1, Ordering::Relaxed),
+        }
+    }
+}
+
+impl SinkPort for Sinks {
+    fn offer(&self, offer: Offer<'_>) -> Option<Spooled> {
+        let mut receipts = Vec::new();
+        let all = self.all.read();
+        for (name, Running { sink, queue, .. }) in all.iter() {
+            let is_named = offer.sinks.iter().any(|named| named == name.as_str());
+            if sink.takes_stream(offer.stream, is_named) {
+                let pushed = offer.reports.iter().filter_map(|report| {
+                    queue.push(|out| put_report(out, self.id(), &offer.message.topic, report))
+                });
+                receipts.extend(pushed.fold(None, |_, later| Some(later)));
+            }
+        }
+        spooled(receipts)
+    }
+
+    fn tap(&self, message: &Message) -> Option<Spooled> {
+        if !self.has_topics.load(Ordering::Acquire) {
+            return None;
+        }
+        let mut receipts = Vec::new();
+        let all = self.all.read();
+        for (name, Running { sink, queue, .. }) in all.iter() {
+            let goes_back =
+                || matches!(sink.target, Target::Mqtt(_)) && bridge::came_over(name, message);
+            if sink.takes_topic(&message.topic) && !goes_back() {
+                receipts.extend(queue.push(|out| put_message(out, self.id(), message)));
+            }
+        }
+        spooled(receipts)
+    }
+}
+
+fn spooled(receipts: Vec<Receipt>) -> Option<Spooled> {
+    if receipts.is_empty() {
+        return None;
+    }
+    Some(Box::pin(async move {
+        let written = async {
+            for receipt in receipts {
+                receipt.wait().await;
+            }
+        };
+        if timeout(SPOOLED_WITHIN, written).await.is_err() {
+            tracing::debug!("a message is acknowledged before it is in its spool");
+        }
+    }))
+}

@@ -1,0 +1,142 @@
+//! The files of a spool: segments, each named by the number of its first record, and the cursor.
+
+use std::{
+    fs::{self, DirBuilder, File, OpenOptions},
+    io,
+    os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use super::{Position, Segment, frame};
+
+/// Begins every segment; the last byte is the version of the format, of frames and of records.
+const HEADER: &[u8; 8] = b"UMBSPOL\x01";
+pub(super) const HEADER_BYTES: u64 = HEADER.len() as u64;
+const ENDING: &str = ".seg";
+const CURSOR: &str = "cursor";
+
+pub(super) fn path(dir: &Path, first: u64) -> PathBuf {
+    dir.join(format!("{first:020}{ENDING}"))
+}
+
+/// What devices send is nobody else's to read.
+fn open(dir: &Path, path: &Path) -> io::Result<File> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).truncate(false);
+    options.mode(0o600).open(path)
+}
+
+/// The segments there are, in order.
+pub(super) fn list(dir: &Path) -> io::Result<Vec<Segment>> {
+    let mut segments = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        let first = name
+            .to_str()
+            .and_then(|name| name.strip_suffix(ENDING)?.parse().ok());
+        if let Some(first) = first.filter(|first| path(dir, *first) == entry.path()) {
+            let bytes = entry.metadata()?.len();
+            segments.push(Segment { first, bytes });
+        }
+    }
+    segments.sort_unstable_by_key(|segment| segment.first);
+    Ok(segments)
+}
+
+/// The segment that is written to.
+pub(super) struct Head {
+    pub(super) file: File,
+    pub(super) bytes: u64,
+    pub(super) records: u64,
+    /// Whether something was cut off that was no whole record.
+    pub(super) was_torn: bool,
+}
+
+/// Opens or makes a segment to write to, behind its last whole record.
+pub(super) fn open_head(dir: &Path, first: u64) -> io::Result<Head> {
+    let path = path(dir, first);
+    let file = open(dir, &path)?;
+    let content = fs::read(&path)?;
+    let name = HEADER.split_at(HEADER.len() - 1).0;
+    if content.starts_with(name) && content.len() > name.len() && !content.starts_with(HEADER) {
+        let why = format!("{} was written by a later release", path.display());
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    }
+    let frames = content.get(HEADER.len()..).unwrap_or_default();
+    let (mut rest, mut records) = (frames, 0);
+    while let Some((_, next)) = frame::take(rest) {
+        (rest, records) = (next, records + 1);
+    }
+    let bytes = HEADER_BYTES + (frames.len() - rest.len()) as u64;
+    let written = file
+        .write_all_at(HEADER, 0)
+        .and_then(|()| file.set_len(bytes));
+    if written.is_err() && content.is_empty() {
+        // Its name would claim numbers that the segment before it goes on with.
+        remove(&path)?;
+    }
+    written?;
+    Ok(Head {
+        file,
+        bytes,
+        records,
+        was_torn: !rest.is_empty(),
+    })
+}
+
+/// Deletes a file, unless somebody has.
+pub(super) fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Up to so many bytes from an offset on; fewer if the file is shorter or gone.
+pub(super) fn read(path: &Path, offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
+    use io::{Read as _, Seek as _};
+    let mut file = match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        opened => opened?,
+    };
+    file.seek(io::SeekFrom::Start(offset))?;
+    let mut content = Vec::with_capacity(usize::try_from(bytes).unwrap_or_default());
+    file.take(bytes).read_to_end(&mut content)?;
+    Ok(content)
+}
+
+/// Where the first record is that still waits. It is written in place and not synced: an old or a broken one repeats records,
+/// and loses none.
+pub(super) struct Cursor(File);
+
+impl Cursor {
+    pub(super) fn open(dir: &Path) -> io::Result<(Self, Option<Position>)> {
+        let path = dir.join(CURSOR);
+        let file = open(dir, &path)?;
+        let content = read(&path, 0, 64)?;
+        let position = frame::take(&content).and_then(|(record, _)| {
+            let (number, offset) = record.split_first_chunk()?;
+            Some(Position {
+                number: u64::from_le_bytes(*number),
+                offset: u64::from_le_bytes(*offset.first_chunk()?),
+            })
+        });
+        Ok((Self(file), position))
+    }
+
+    pub(super) fn save(&self, position: Position) -> io::Result<()> {
+        let mut content = Vec::new();
+        frame::put(&mut content, |out| {
+            out.extend(position.number.to_le_bytes());
+            out.extend(position.offset.to_le_bytes());
+        });
+        self.0.write_all_at(&content, 0)
+    }
+
+    /// At a start: a cursor from before a tail was lost must not come back, and skip what is written in its place.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+}

@@ -1,0 +1,52 @@
+//! A record in a file: its length, a checksum over length and record, the record. Numbers are little-endian.
+
+/// Bytes before each record.
+pub(super) const OVERHEAD: usize = 8;
+
+/// Appends the frame of the record that `write` appends. Records are far below 4 GiB.
+pub(crate) fn put(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len();
+    out.extend_from_slice(&[0; OVERHEAD]);
+    write(out);
+    let (head, record) = out.split_at_mut(start).1.split_at_mut(OVERHEAD);
+    let length = u32::try_from(record.len())
+        .unwrap_or(u32::MAX)
+        .to_le_bytes();
+    head.copy_from_slice([length, checksum(length, record)].as_flattened());
+}
+
+/// The bytes that the first frame says it has, its own included.
+pub(super) fn length(frames: &[u8]) -> Option<usize> {
+    let length = u32::from_le_bytes(*frames.first_chunk()?);
+    usize::try_from(length).ok()?.checked_add(OVERHEAD)
+}
+
+/// The first record and what follows it, if it is whole.
+pub(super) fn take(frames: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (frame, rest) = frames.split_at_checked(length(frames)?)?;
+    let (length, frame) = frame.split_first_chunk::<4>()?;
+    let (sum, record) = frame.split_first_chunk::<4>()?;
+    (*sum == checksum(*length, record)).then_some((record, rest))
+}
+
+/// Splits whole frames of about so many bytes off, one at least, and tells how many they are.
+pub(super) fn split(frames: &[u8], bytes_max: usize) -> (&[u8], u64, &[u8]) {
+    let (mut end, mut count) = (0, 0);
+    while let Some(next) = frames.get(end..).and_then(length) {
+        if count > 0 && end + next > bytes_max {
+            break;
+        }
+        (end, count) = (end + next, count + 1);
+    }
+    let split = frames.split_at_checked(end).filter(|_| count > 0);
+    let (first, rest) = split.unwrap_or((frames, &[]));
+    (first, count, rest)
+}
+
+/// With the length in it, zeros are no frame.
+fn checksum(length: [u8; 4], record: &[u8]) -> [u8; 4] {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(&length);
+    hasher.update(record);
+    hasher.finalize().to_le_bytes()
+}

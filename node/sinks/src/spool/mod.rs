@@ -1,0 +1,369 @@
+//! A bounded queue of records on disk. Every call blocks.
+//!
+//! Records are numbered, and lie in segments that are only appended to and are deleted whole. The names of the segments tell
+//! how many records wait, so a start reads the last one only.
+//!
+//! # Laws
+//! * What was appended is read in order, after a restart too, until it is committed or counted as lost.
+//! * An append leaves the files no larger than its limit.
+//! * Damage costs the rest of one segment, and stops nothing.
+
+mod files;
+pub(crate) mod frame;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::VecDeque,
+    fs::File,
+    io,
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use umbel_core::sink::WhenFull;
+
+use self::files::{Cursor, HEADER_BYTES};
+
+/// A full spool loses a sixteenth of itself at once, within these bounds.
+const SEGMENT_BYTES_MIN: u64 = 64 << 10;
+const SEGMENT_BYTES_MAX: u64 = 4 << 20;
+/// What is written, or refused, at once.
+const WRITE_BYTES: usize = 32 << 10;
+/// Files that are kept open until they are synced.
+const UNSYNCED_MAX: usize = 64;
+
+/// A place between two records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Position {
+    /// The number of the record behind it.
+    number: u64,
+    /// In the segment that it was read from.
+    offset: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Segment {
+    first: u64,
+    bytes: u64,
+}
+
+/// The records that have waited longest.
+#[derive(Debug)]
+pub(crate) struct Oldest {
+    /// The number of the first.
+    pub(crate) first: u64,
+    pub(crate) records: Vec<Bytes>,
+    /// What to commit when they are done with.
+    pub(crate) end: Position,
+}
+
+/// Records that were lost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Losses {
+    pub(crate) for_room: u64,
+    pub(crate) unwritten: u64,
+    pub(crate) damaged: u64,
+}
+
+/// The queue in one folder.
+pub(crate) struct Spool {
+    dir: PathBuf,
+    /// Those before the head. The cursor is in the first of all.
+    closed: VecDeque<Segment>,
+    head: Segment,
+    file: Arc<File>,
+    /// Of all segments.
+    bytes: u64,
+    /// The number of the next record.
+    next: u64,
+    cursor: Position,
+    saved: Cursor,
+    unsynced: Vec<Arc<File>>,
+    losses: Losses,
+}
+
+/// How large segments are under a limit.
+pub(crate) fn segment_bytes(limit: u64) -> u64 {
+    (limit / 16).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)
+}
+
+impl Spool {
+    /// Opens or makes it. What a crash left of a last record is cut off.
+    pub(crate) fn open(dir: &Path) -> io::Result<Self> {
+        let (saved, cursor) = Cursor::open(dir)?;
+        let mut closed = VecDeque::from(files::list(dir)?);
+        let first = closed.pop_back().map_or(0, |last| last.first);
+        let head = files::open_head(dir, first)?;
+        let mut spool = Self {
+            dir: dir.to_owned(),
+            bytes: head.bytes + closed.iter().map(|one| one.bytes).sum::<u64>(),
+            cursor: start_of(closed.front().map_or(first, |front| front.first)),
+            closed,
+            head: Segment {
+                first,
+                bytes: head.bytes,
+            },
+            file: Arc::new(head.file),
+            next: first + head.records,
+            saved,
+            unsynced: Vec::new(),
+            losses: Losses {
+                damaged: u64::from(head.was_torn),
+                ..Losses::default()
+            },
+        };
+        let end = Position {
+            number: spool.next,
+            offset: spool.head.bytes,
+        };
+        if let Some(cursor) = cursor {
+            spool.commit(if cursor.number < end.number {
+                cursor
+            } else {
+                end
+            })?;
+        }
+        spool.saved.save(spool.cursor)?;
+        spool.saved.sync()?;
+        Ok(spool)
+    }
+
+    /// Appends [frames](frame::put), so that the files stay within `limit`. What does not fit or cannot be written is counted.
+    pub(crate) fn append(
+        &mut self,
+        mut frames: &[u8],
+        limit: u64,
+        when_full: WhenFull,
+    ) -> io::Result<()> {
+        let mut outcome = Ok(());
+        while !frames.is_empty() {
+            let (some, count, rest) = frame::split(frames, WRITE_BYTES);
+            frames = rest;
+            if outcome.is_ok() {
+                outcome = self.write(some, count, (limit, when_full));
+            }
+            if outcome.is_err() {
+                self.losses.unwritten += count;
+            }
+        }
+        outcome
+    }
+
+    fn write(
+        &mut self,
+        frames: &[u8],
+        count: u64,
+        (limit, when_full): (u64, WhenFull),
+    ) -> io::Result<()> {
+        let length = frames.len() as u64;
+        // Room for the header of one more segment is kept.
+        let needed = length + HEADER_BYTES;
+        let fits = needed + HEADER_BYTES <= limit && self.shrink(limit - needed, when_full)?;
+        if !fits {
+            self.losses.for_room += count;
+            return Ok(());
+        }
+        if self.head.bytes >= segment_bytes(limit) {
+            self.roll()?;
+        }
+        if let Err(error) = self.file.write_all_at(frames, self.head.bytes) {
+            self.file.set_len(self.head.bytes)?;
+            return Err(error);
+        }
+        self.head.bytes += length;
+        self.bytes += length;
+        self.next += count;
+        let is_noted = self
+            .unsynced
+            .last()
+            .is_some_and(|last| Arc::ptr_eq(last, &self.file));
+        if !is_noted && self.unsynced.len() < UNSYNCED_MAX {
+            self.unsynced.push(Arc::clone(&self.file));
+        }
+        Ok(())
+    }
+
+    /// Deletes the oldest segments until the files have so many bytes at most, and tells whether they have. Records that wait
+    /// go only with [`WhenFull::DropOldest`].
+    pub(crate) fn shrink(&mut self, bytes_max: u64, when_full: WhenFull) -> io::Result<bool> {
+        while self.bytes > bytes_max {
+            let waiting = self.end_of(0) - self.cursor.number;
+            let is_empty = self.closed.is_empty() && self.next == self.head.first;
+            if is_empty || waiting > 0 && when_full == WhenFull::DropNewest {
+                return Ok(false);
+            }
+            self.delete_front()?;
+            self.losses.for_room += waiting;
+        }
+        Ok(true)
+    }
+
+    /// The oldest records, of about so many bytes; none only if none waits.
+    pub(crate) fn read(&mut self, records_max: usize, bytes_max: u64) -> io::Result<Oldest> {
+        loop {
+            let oldest = self.read_at(0, self.cursor, records_max, bytes_max)?;
+            if !oldest.records.is_empty() || self.cursor.number == self.next {
+                return Ok(oldest);
+            }
+            let unreadable = self.end_of(0) - self.cursor.number;
+            self.delete_front()?;
+            self.losses.damaged += unreadable;
+        }
+    }
+
+    /// The oldest records, of about so many bytes, through all segments: to be looked at only.
+    pub(crate) fn peek(&self, records_max: usize, mut bytes_max: u64) -> io::Result<Vec<Bytes>> {
+        let mut records = Vec::new();
+        for (at, segment) in self.closed.iter().chain([&self.head]).enumerate() {
+            if records.len() == records_max || bytes_max == 0 {
+                break;
+            }
+            let from = if at == 0 {
+                self.cursor
+            } else {
+                start_of(segment.first)
+            };
+            let more = self.read_at(at, from, records_max - records.len(), bytes_max)?;
+            bytes_max = bytes_max.saturating_sub(segment.bytes.saturating_sub(from.offset));
+            records.extend(more.records);
+        }
+        Ok(records)
+    }
+
+    /// Reads in one segment.
+    fn read_at(
+        &self,
+        at: usize,
+        from: Position,
+        records_max: usize,
+        bytes_max: u64,
+    ) -> io::Result<Oldest> {
+        let (segment, mut end) = (self.closed.get(at).unwrap_or(&self.head), from);
+        let (path, mut records) = (files::path(&self.dir, segment.first), Vec::new());
+        let left = segment.bytes.saturating_sub(end.offset);
+        let mut content = Vec::new();
+        if left > 0 {
+            content = files::read(&path, end.offset, left.min(bytes_max))?;
+        }
+        if let Some(length) = frame::length(&content).filter(|length| *length > content.len()) {
+            content = files::read(&path, end.offset, left.min(length as u64))?;
+        }
+        let content = Bytes::from(content);
+        let mut rest = content.as_ref();
+        while records.len() < records_max
+            && end.number < self.end_of(at)
+            && let Some((record, next)) = frame::take(rest)
+        {
+            records.push(content.slice_ref(record));
+            end.number += 1;
+            end.offset += (frame::OVERHEAD + record.len()) as u64;
+            rest = next;
+        }
+        Ok(Oldest {
+            first: from.number,
+            records,
+            end,
+        })
+    }
+
+    /// Forgets the records before a position, unless they are gone already.
+    pub(crate) fn commit(&mut self, end: Position) -> io::Result<()> {
+        while !self.closed.is_empty() && self.end_of(0) <= end.number {
+            self.delete_front()?;
+        }
+        if end.number > self.cursor.number {
+            self.cursor = end;
+        }
+        self.saved.save(self.cursor)
+    }
+
+    /// Forgets all records.
+    pub(crate) fn clear(&mut self) -> io::Result<()> {
+        while self.cursor.number < self.next {
+            self.delete_front()?;
+        }
+        Ok(())
+    }
+
+    /// The number of the first record that waits.
+    pub(crate) const fn first(&self) -> u64 {
+        self.cursor.number
+    }
+
+    /// How many records wait, and their bytes.
+    pub(crate) fn waiting(&self) -> (u64, u64) {
+        let headers = self.closed.len() as u64 * HEADER_BYTES;
+        let bytes = self.bytes.saturating_sub(self.cursor.offset + headers);
+        (self.next - self.cursor.number, bytes)
+    }
+
+    /// The bytes of all its segments.
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// What was lost since this was asked last.
+    pub(crate) fn take_losses(&mut self) -> Losses {
+        std::mem::take(&mut self.losses)
+    }
+
+    /// What makes everything appended so far survive a power cut. It needs no hold on the spool, because it may take long.
+    pub(crate) fn take_sync(&mut self) -> impl FnOnce() -> io::Result<()> + use<> {
+        let (files, dir) = (std::mem::take(&mut self.unsynced), self.dir.clone());
+        move || {
+            if files.is_empty() {
+                return Ok(());
+            }
+            files.iter().try_for_each(|file| file.sync_data())?;
+            File::open(dir)?.sync_all()
+        }
+    }
+
+    fn front(&self) -> Segment {
+        self.closed.front().copied().unwrap_or(self.head)
+    }
+
+    /// The number behind the last record of a segment.
+    fn end_of(&self, at: usize) -> u64 {
+        if at < self.closed.len() {
+            self.closed.get(at + 1).unwrap_or(&self.head).first
+        } else {
+            self.next
+        }
+    }
+
+    /// Begins a new segment. The head must have a record: its name would be the same.
+    fn roll(&mut self) -> io::Result<()> {
+        let head = files::open_head(&self.dir, self.next)?;
+        self.closed.push_back(self.head);
+        self.head = Segment {
+            first: self.next,
+            bytes: head.bytes,
+        };
+        self.file = Arc::new(head.file);
+        self.bytes += head.bytes;
+        Ok(())
+    }
+
+    fn delete_front(&mut self) -> io::Result<()> {
+        if self.closed.is_empty() {
+            self.roll()?;
+        }
+        let front = self.front();
+        files::remove(&files::path(&self.dir, front.first))?;
+        self.closed.pop_front();
+        self.bytes -= front.bytes;
+        self.cursor = start_of(self.front().first);
+        Ok(())
+    }
+}
+
+const fn start_of(first: u64) -> Position {
+    Position {
+        number: first,
+        offset: HEADER_BYTES,
+    }
+}

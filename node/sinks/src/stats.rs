@@ -1,0 +1,241 @@
+//! How one sink is doing on this node: for the API, the metrics and the log.
+
+use std::{sync::Arc, time::Duration};
+
+use metrics::{counter, gauge};
+use parking_lot::Mutex;
+use umbel_core::{
+    catalog::Name,
+    sink::{LastError, State, Status},
+    time::Timestamp,
+};
+
+use crate::{host::Host, metrics as names};
+
+/// How often the log hears of the same trouble.
+const LOG_EVERY: Duration = Duration::from_mins(1);
+/// Longest text of an error, in characters: servers say what they like.
+const DETAIL_MAX: usize = 500;
+
+/// Why records were lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Loss {
+    SpoolFull,
+    DiskFull,
+    DiskSlow,
+    DiskError,
+    Damaged,
+    TooLarge,
+    DeadLettersFull,
+    InboundRefused,
+}
+
+impl Loss {
+    const ALL: [Self; 8] = [
+        Self::SpoolFull,
+        Self::DiskFull,
+        Self::DiskSlow,
+        Self::DiskError,
+        Self::Damaged,
+        Self::TooLarge,
+        Self::DeadLettersFull,
+        Self::InboundRefused,
+    ];
+
+    const fn label(self) -> &'static str {
+        match self {
+            Self::SpoolFull => "spool_full",
+            Self::DiskFull => "disk_full",
+            Self::DiskSlow => "disk_slow",
+            Self::DiskError => "disk_error",
+            Self::Damaged => "damaged",
+            Self::TooLarge => "too_large",
+            Self::DeadLettersFull => "dead_letters_full",
+            Self::InboundRefused => "inbound_refused",
+        }
+    }
+}
+
+/// The two ways of a sink, which fail by themselves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Out,
+    In,
+}
+
+/// Counts and state of one sink.
+pub(crate) struct Stats {
+    name: String,
+    host: Arc<dyn Host>,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Default)]
+struct Inner {
+    status: Status,
+    outbound: State,
+    inbound: State,
+    oldest: Option<Timestamp>,
+    error_logged_at: Timestamp,
+    loss_logged_at: Timestamp,
+}
+
+impl Stats {
+    pub(crate) fn new(name: &Name, host: Arc<dyn Host>) -> Self {
+        let stats = Self {
+            name: name.to_string(),
+            host,
+            inner: Mutex::default(),
+        };
+        // A rate needs a value to rise from.
+        for name in [
+            names::DELIVERED,
+            names::RECEIVED,
+            names::RETRIES,
+            names::SKIPPED,
+        ] {
+            stats.count(name, 0);
+        }
+        for loss in Loss::ALL {
+            stats.count_loss(loss, 0);
+        }
+        stats
+    }
+
+    /// The sink begins anew, with another definition.
+    pub(crate) fn restarted(&self, state: State, spool_bytes_max: u64) {
+        let mut inner = self.inner.lock();
+        (inner.outbound, inner.inbound) = (state, State::Ok);
+        inner.status.spool_bytes_max = spool_bytes_max;
+        inner.error_logged_at = Timestamp::default();
+    }
+
+    pub(crate) fn succeeded(&self, direction: Direction) {
+        if self.set(direction, State::Ok) == State::Failing {
+            tracing::info!(sink = self.name, "the sink does not fail any more");
+        }
+    }
+
+    pub(crate) fn failed(&self, direction: Direction, detail: &str) {
+        self.set(direction, State::Failing);
+        self.inner.lock().status.retries += 1;
+        self.count(names::RETRIES, 1);
+        self.note(detail);
+    }
+
+    /// Something went wrong that does not stop the sink.
+    pub(crate) fn note(&self, detail: &str) {
+        let (at, node, detail) = (self.host.now(), self.host.node(), one_line(detail));
+        let mut inner = self.inner.lock();
+        if is_due(&mut inner.error_logged_at, at) {
+            tracing::warn!(sink = self.name, error = detail, "a sink has trouble");
+        }
+        inner.status.last_error = Some(LastError { at, node, detail });
+    }
+
+    pub(crate) fn delivered(&self, count: u64) {
+        self.inner.lock().status.delivered += count;
+        self.count(names::DELIVERED, count);
+    }
+
+    pub(crate) fn received(&self) {
+        self.inner.lock().status.received += 1;
+        self.count(names::RECEIVED, 1);
+    }
+
+    pub(crate) fn skipped(&self, count: u64) {
+        self.inner.lock().status.skipped += count;
+        self.count(names::SKIPPED, count);
+    }
+
+    pub(crate) fn lost(&self, loss: Loss, count: u64) {
+        if count == 0 {
+            return;
+        }
+        self.count_loss(loss, count);
+        let now = self.host.now();
+        let mut inner = self.inner.lock();
+        inner.status.dropped += count;
+        inner.status.last_drop_at = Some(now);
+        if is_due(&mut inner.loss_logged_at, now) {
+            let (reason, so_far) = (loss.label(), inner.status.dropped);
+            tracing::warn!(sink = self.name, reason, so_far, "a sink drops records");
+        }
+    }
+
+    /// What lies on the disk now.
+    pub(crate) fn spooled(&self, (waiting, bytes): (u64, u64), dead_letters: u64) {
+        let mut inner = self.inner.lock();
+        (inner.status.waiting, inner.status.waiting_bytes) = (waiting, bytes);
+        inner.status.dead_letters = dead_letters;
+        inner.oldest = inner.oldest.filter(|_| waiting > 0);
+    }
+
+    /// When the record came that is first in the spool.
+    pub(crate) fn oldest(&self, received_at: Option<Timestamp>) {
+        self.inner.lock().oldest = received_at;
+    }
+
+    pub(crate) fn status(&self) -> Status {
+        let now = self.host.now();
+        let inner = self.inner.lock();
+        Status {
+            state: inner.outbound.max(inner.inbound),
+            lag: inner.oldest.map(|at| now.since(at)).unwrap_or_default(),
+            ..inner.status.clone()
+        }
+    }
+
+    /// Sets the gauges.
+    #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
+    pub(crate) fn record(&self, status: &Status) {
+        let last_error = status.last_error.as_ref();
+        for (name, value) in [
+            (names::FAILING, u64::from(status.state == State::Failing)),
+            (names::PAUSED, u64::from(status.state == State::Paused)),
+            (names::WAITING, status.waiting),
+            (names::WAITING_BYTES, status.waiting_bytes),
+            (names::SPOOL_MAX, status.spool_bytes_max),
+            (names::DEAD_LETTERS, status.dead_letters),
+            (names::LAST_ERROR, last_error.map_or(0, |e| e.at.seconds())),
+        ] {
+            gauge!(name, "sink" => self.name.clone()).set(value as f64);
+        }
+        gauge!(names::LAG, "sink" => self.name.clone()).set(status.lag.as_secs_f64());
+    }
+
+    /// Tells the state before.
+    fn set(&self, direction: Direction, state: State) -> State {
+        let mut inner = self.inner.lock();
+        let known = match direction {
+            Direction::Out => &mut inner.outbound,
+            Direction::In => &mut inner.inbound,
+        };
+        std::mem::replace(known, state)
+    }
+
+    fn count(&self, name: &'static str, count: u64) {
+        counter!(name, "sink" => self.name.clone()).increment(count);
+    }
+
+    fn count_loss(&self, loss: Loss, count: u64) {
+        counter!(names::DROPPED, "sink" => self.name.clone(), "reason" => loss.label())
+            .increment(count);
+    }
+}
+
+fn is_due(logged_at: &mut Timestamp, now: Timestamp) -> bool {
+    let is_due = now.since(*logged_at) >= LOG_EVERY;
+    if is_due {
+        *logged_at = now;
+    }
+    is_due
+}
+
+/// What a server said, fit for a log and a table.
+pub(crate) fn one_line(text: &str) -> String {
+    let characters = text.trim().chars().take(DETAIL_MAX);
+    characters
+        .map(|c| if c.is_control() { ' ' } else { c })
+        .collect()
+}

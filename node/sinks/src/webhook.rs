@@ -1,0 +1,181 @@
+//! One signed request for each record, in the structured mode of `CloudEvents`.
+
+use std::{
+    collections::BTreeMap,
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::{BoxFuture, join_all, pending};
+use http_body_util::Full;
+use hyper::{
+    Request, StatusCode,
+    header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT},
+};
+use rustls::{ClientConfig, RootCertStore};
+use umbel_core::sink::Webhook;
+use umbel_web::{Answer, Bounds, Web, webhook::SigningKey};
+
+use crate::{
+    connection::{Connection, Failure, Item, Outcome},
+    format::{CLOUD_EVENTS, cloud_event},
+    host::Host,
+    record::Record,
+};
+
+/// Requests at once. Those of one device take their turns.
+const LANES: u64 = 8;
+const BOUNDS: Bounds = Bounds {
+    bytes: 200,
+    time: Duration::from_secs(15),
+};
+
+/// An HTTP endpoint.
+pub(crate) struct Endpoint {
+    target: Webhook,
+    web: Web,
+    key: Option<SigningKey>,
+    host: Arc<dyn Host>,
+}
+
+/// What an answer says about its record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Taken,
+    /// The record is at fault.
+    Refused,
+    /// The record or the server.
+    Suspect,
+    /// The server or the sink, whatever the record is.
+    Unavailable,
+}
+
+impl Verdict {
+    const fn of(status: StatusCode) -> Self {
+        match status.as_u16() {
+            200..=299 => Self::Taken,
+            300..=399 | 401 | 403 | 407 | 408 | 429 | 503 => Self::Unavailable,
+            404 | 405 | 410 | 500.. => Self::Suspect,
+            _ => Self::Refused,
+        }
+    }
+}
+
+impl Endpoint {
+    pub(crate) fn new(
+        target: Webhook,
+        tls: Option<ClientConfig>,
+        host: Arc<dyn Host>,
+    ) -> Result<Self, String> {
+        let key = target
+            .secret
+            .as_ref()
+            .map(|secret| SigningKey::parse(secret.expose()));
+        let plain = || Web::new(Some(RootCertStore::empty())).allowing_http();
+        Ok(Self {
+            key: key
+                .transpose()
+                .map_err(|error| format!("`secret` {error}"))?,
+            web: tls.map_or_else(plain, Web::with_tls),
+            target,
+            host,
+        })
+    }
+
+    /// Stops at the first record that is to be tried again.
+    async fn send_in_order(&self, items: Vec<&mut Item>) -> Result<(), Failure> {
+        for item in items {
+            let request = self.request(&item.record)?;
+            let (verdict, failure) = match self.web.call(request, BOUNDS).await {
+                Ok(answer) => (Verdict::of(answer.status), self.failure(&answer)),
+                Err(silence) => {
+                    let failure = format!("the endpoint does not answer: {silence}").into();
+                    let verdict = if silence.was_sent {
+                        Verdict::Suspect
+                    } else {
+                        Verdict::Unavailable
+                    };
+                    (verdict, failure)
+                },
+            };
+            match verdict {
+                Verdict::Taken => item.outcome = Some(Outcome::Delivered),
+                Verdict::Refused => item.outcome = Some(Outcome::Refused(failure.detail)),
+                Verdict::Suspect => {
+                    item.suspect(&failure.detail, self.target.attempts);
+                    return Err(failure);
+                },
+                Verdict::Unavailable => return Err(failure),
+            }
+        }
+        Ok(())
+    }
+
+    fn request(&self, record: &Record) -> Result<Request<Full<bytes::Bytes>>, String> {
+        let body = cloud_event(record);
+        let mut request = Request::post(&self.target.url)
+            .header(CONTENT_TYPE, CLOUD_EVENTS)
+            .header(USER_AGENT, concat!("umbel/", env!("CARGO_PKG_VERSION")));
+        if let Some(authorization) = &self.target.authorization {
+            request = request.header(AUTHORIZATION, authorization.expose());
+        }
+        if let Some(key) = &self.key {
+            let (id, now) = (record.id.to_string(), self.host.now().seconds());
+            for (name, value) in key.headers(&id, now, body.as_bytes()) {
+                request = request.header(name, value);
+            }
+        }
+        let request = request.body(Full::from(body));
+        request.map_err(|error| format!("no request can be made: {error}"))
+    }
+
+    /// A server that refuses a login may quote it, so what it says then is not kept.
+    fn failure(&self, answer: &Answer) -> Failure {
+        let mut said = String::from_utf8_lossy(&answer.body).trim().to_owned();
+        if let Some(authorization) = &self.target.authorization {
+            let token = authorization
+                .expose()
+                .rsplit(' ')
+                .next()
+                .unwrap_or_default();
+            let beginning = token.get(..6).unwrap_or(token);
+            said.truncate(said.find(beginning).unwrap_or(said.len()));
+        }
+        if [401, 403].contains(&answer.status.as_u16()) {
+            said.clear();
+        }
+        let colon = if said.is_empty() { "" } else { ": " };
+        Failure {
+            detail: format!("the endpoint answered {}{colon}{said}", answer.status),
+            retry_after: answer.retry_after,
+        }
+    }
+}
+
+impl Connection for Endpoint {
+    fn batch_max(&self) -> usize {
+        256
+    }
+
+    fn send<'a>(&'a mut self, items: &'a mut [Item]) -> BoxFuture<'a, Result<(), Failure>> {
+        let mut lanes = BTreeMap::<u64, Vec<_>>::new();
+        for item in items {
+            let mut hasher = DefaultHasher::new();
+            item.record.key().hash(&mut hasher);
+            lanes.entry(hasher.finish() % LANES).or_default().push(item);
+        }
+        let this = &*self;
+        let sent = join_all(lanes.into_values().map(|lane| this.send_in_order(lane)));
+        Box::pin(async move {
+            let failures = sent.await.into_iter().filter_map(Result::err);
+            failures
+                .max_by_key(|failure| failure.retry_after)
+                .map_or(Ok(()), Err)
+        })
+    }
+
+    fn idle(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(pending())
+    }
+}

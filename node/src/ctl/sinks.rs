@@ -1,0 +1,152 @@
+//! How sinks are doing, and their dead letters.
+
+use clap::Subcommand;
+use serde_json::Value;
+
+use super::{
+    Printed, args,
+    client::{Client, Method},
+    failure::Failure,
+    show::{Style, cell, items, text},
+    table::{Cell, Color, columns},
+};
+
+/// What can be done with the records that the server of a sink refused.
+#[derive(Clone, Debug, Subcommand)]
+pub enum SinkCommand {
+    /// List the oldest dead letters, each with the reason; `--json` shows the records.
+    DeadLetters {
+        /// The sink.
+        name: String,
+        /// Most to list.
+        #[arg(long, default_value_t = 100, value_parser = args::limit)]
+        limit: usize,
+    },
+    /// Send all dead letters again.
+    Retry {
+        /// The sink.
+        name: String,
+    },
+    /// Delete all dead letters.
+    Purge {
+        /// The sink.
+        name: String,
+    },
+}
+
+pub(super) async fn run(
+    client: &Client,
+    command: SinkCommand,
+    style: Style,
+) -> Result<Printed, Failure> {
+    let (body, out) = match &command {
+        SinkCommand::DeadLetters { name, limit } => {
+            let query = [("limit", limit.min(&1000).to_string())];
+            let body = client.get(&path(name), &query).await?;
+            let out = style.value(&body, dead_letters);
+            (body, out)
+        },
+        SinkCommand::Retry { name } => {
+            let path = [&path(name)[..], &["retry"]].concat();
+            let body = client.send(Method::POST, &path, &[], None, None).await?;
+            let out = style.value(&body, |body, _| counted(body, "to be sent again"));
+            (body, out)
+        },
+        SinkCommand::Purge { name } => {
+            let body = client
+                .send(Method::DELETE, &path(name), &[], None, None)
+                .await?;
+            let out = style.value(&body, |body, _| counted(body, "deleted"));
+            (body, out)
+        },
+    };
+    let note = missing(&body);
+    Ok(Printed { out, note })
+}
+
+const fn path(name: &str) -> [&str; 5] {
+    ["api", "v1", "sinks", name, "dead-letters"]
+}
+
+fn counted(body: &Value, done: &str) -> String {
+    let plural = if body["count"] == 1 { "" } else { "s" };
+    format!("{} dead letter{plural} {done}\n", body["count"])
+}
+
+/// Says which nodes did not answer, if any.
+fn missing(body: &Value) -> String {
+    let nodes: Vec<_> = items(body, "missing_nodes").map(text).collect();
+    if nodes.is_empty() {
+        return String::new();
+    }
+    format!("without node {}, which did not answer\n", nodes.join(", "))
+}
+
+fn dead_letters(body: &Value, style: Style) -> String {
+    let members = ["at", "node", "device", "topic", "reason"];
+    let rows =
+        items(body, "items").map(|one| members.iter().map(|member| cell(one, member)).collect());
+    columns(
+        &["AT", "NODE", "DEVICE", "TOPIC", "REASON"],
+        rows.collect(),
+        style.is_colored,
+    )
+}
+
+/// All sinks, summed over the nodes.
+pub(super) fn table(body: &Value, style: Style) -> String {
+    let head = [
+        "NAME",
+        "TYPE",
+        "STATE",
+        "WAITING",
+        "LAG",
+        "OUT",
+        "IN",
+        "RETRIES",
+        "DROPPED",
+        "SKIPPED",
+        "DEAD",
+        "LAST ERROR",
+    ];
+    let row = |one: &Value| {
+        let status = &one["status"];
+        let color = match status["state"].as_str() {
+            Some("ok") => Color::Good,
+            Some("failing") => Color::Bad,
+            _ => Color::Warning,
+        };
+        let lag = status["lag_seconds"].as_f64().unwrap_or_default();
+        let mut cells = vec![
+            cell(one, "name"),
+            cell(&one["spec"], "type"),
+            cell(status, "state").colored(color),
+            cell(status, "waiting"),
+            Cell::new(&format!("{lag:.0}s")),
+        ];
+        let counts = [
+            "delivered",
+            "received",
+            "retries",
+            "dropped",
+            "skipped",
+            "dead_letters",
+        ];
+        cells.extend(counts.iter().map(|member| cell(status, member)));
+        let error = status.get("last_error").map(|error| {
+            let (at, detail) = (text(&error["at"]), text(&error["detail"]));
+            format!("{at} node {}: {detail}", error["node"])
+        });
+        cells.push(Cell::new(&error.unwrap_or_default()));
+        cells
+    };
+    let first = items(body, "items").next();
+    let note = first
+        .map(|first| missing(&first["status"]))
+        .unwrap_or_default();
+    columns(
+        &head,
+        items(body, "items").map(row).collect(),
+        style.is_colored,
+    ) + &note
+}

@@ -1,0 +1,214 @@
+//! Between the catalog, where sinks are defined, and [`umbel_sinks`], which runs them on this node.
+
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use ring::hmac;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+use umbel_actors::ports::{BoxFuture, Clock};
+use umbel_cluster::meta::CatalogStore;
+use umbel_core::{
+    catalog::{Change, Decision, Kind, Name, Rejected, decide},
+    ids::{NodeId, ShardId},
+    message::Message,
+    sink::Sink,
+    time::Timestamp,
+};
+use umbel_mqtt::broker::{Broker, PublishRefused};
+use umbel_sinks::{Host, NotPublished, Opened, Room, Sinks};
+use umbel_storage::{
+    nodes::Nodes,
+    space::{Probe, probe_of},
+};
+
+use crate::{config::Config, secrets};
+
+/// In the data folder.
+const SPOOLS: &str = "spool";
+/// Its owner takes messages in from other brokers.
+const INBOUND: ShardId = ShardId(0);
+/// How often a node that has a spool too many asks whether it knows all sinks.
+const ASK_AGAIN_EVERY: Duration = Duration::from_secs(10);
+/// How long sinks that are well may go on delivering when the node ends.
+const DELIVERED_WITHIN: Duration = Duration::from_secs(2);
+const STOPPING: &str = "the node is stopping";
+
+/// The sinks of this node, and what has them follow the catalog.
+pub(crate) struct Running {
+    pub(crate) sinks: Arc<Sinks>,
+    follower: AbortOnDropHandle<()>,
+}
+
+impl Running {
+    /// When it returns, every sink that this node knows takes records.
+    pub(crate) async fn start(
+        config: &Config,
+        (catalog, nodes): (&Arc<CatalogStore>, &Arc<dyn Nodes>),
+        broker: &Arc<Broker>,
+        clock: &Arc<dyn Clock>,
+    ) -> Self {
+        let data: &Path = &config.node.data_dir;
+        let host = ThisNode {
+            me: nodes.me(),
+            nodes: Arc::downgrade(nodes),
+            catalog: Arc::downgrade(catalog),
+            broker: Arc::downgrade(broker),
+            clock: Arc::clone(clock),
+            free_bytes: probe_of(data),
+            reserve_bytes: config.storage.reserve,
+        };
+        let sinks = Arc::new(Sinks::new(&data.join(SPOOLS), Arc::new(host)));
+        sinks.adopt(defined(catalog)).await;
+        let follower = tokio::spawn(follow(Arc::clone(catalog), Arc::clone(&sinks)));
+        Self {
+            sinks,
+            follower: AbortOnDropHandle::new(follower),
+        }
+    }
+
+    /// What is not delivered by then waits on the disk for the next start.
+    pub(crate) async fn stop(self, patience: Duration) {
+        drop(self.follower);
+        let stopped = self.sinks.stop(DELIVERED_WITHIN.min(patience / 2));
+        if timeout(patience.max(DELIVERED_WITHIN), stopped)
+            .await
+            .is_err()
+        {
+            tracing::warn!("the disk does not answer: spools may lack their last records");
+        }
+    }
+}
+
+async fn follow(catalog: Arc<CatalogStore>, sinks: Arc<Sinks>) {
+    let mut heard = catalog.watch();
+    // None before the first look.
+    let (mut known, mut has_orphans) = (None, false);
+    loop {
+        heard.mark_unchanged();
+        let revisions = catalog.read(|catalog| {
+            let all = catalog.list(Kind::Sink, None);
+            Some(all.map(|(_, one)| one.revision).collect::<Vec<_>>())
+        });
+        if known != revisions {
+            known = revisions;
+            sinks.adopt(defined(&catalog)).await;
+            has_orphans = !sinks.orphans().await.is_empty();
+        }
+        // After a start this node may not have heard yet of a sink whose spool it has.
+        if has_orphans && catalog.catch_up().await.is_ok() {
+            sinks.adopt(defined(&catalog)).await;
+            sinks.delete_orphans().await;
+            has_orphans = false;
+        }
+        if let Ok(Err(_closed)) = timeout(ASK_AGAIN_EVERY, heard.changed()).await {
+            return;
+        }
+    }
+}
+
+/// Every sink with its revision; its secrets stay sealed until it connects.
+fn defined(catalog: &CatalogStore) -> BTreeMap<Name, (u64, Sink)> {
+    catalog.read(|catalog| {
+        let all = catalog.list(Kind::Sink, None);
+        all.filter_map(|(name, resource)| match Sink::of(resource) {
+            Ok(sink) => Some((name.clone(), (resource.revision, sink))),
+            Err(fault) => {
+                let (member, why) = (fault.pointer, fault.detail);
+                tracing::error!(sink = %name, member, why, "this release cannot run a sink");
+                None
+            },
+        })
+        .collect()
+    })
+}
+
+/// Whether this program can run the sink that a change makes. To be asked while the secrets that it brings are plain.
+pub(crate) fn check(catalog: &CatalogStore, change: &Change) -> Result<(), Rejected> {
+    if change.kind != Kind::Sink {
+        return Ok(());
+    }
+    match catalog.read(|catalog| decide(catalog, change, 0, Timestamp::default())) {
+        Ok(Decision::Put(made)) => {
+            let checked = Sink::of(&made).and_then(|sink| umbel_sinks::check(&sink));
+            checked.map_err(Rejected::Invalid)
+        },
+        // Whoever decides it says why not.
+        _ => Ok(()),
+    }
+}
+
+/// The broker holds the sinks, so these must not hold the broker.
+struct ThisNode {
+    me: NodeId,
+    nodes: Weak<dyn Nodes>,
+    catalog: Weak<CatalogStore>,
+    broker: Weak<Broker>,
+    clock: Arc<dyn Clock>,
+    free_bytes: Probe,
+    reserve_bytes: u64,
+}
+
+impl Host for ThisNode {
+    fn node(&self) -> NodeId {
+        self.me
+    }
+
+    fn now(&self) -> Timestamp {
+        self.clock.shared()
+    }
+
+    fn room(&self) -> Room {
+        Room::of((self.free_bytes)().unwrap_or_default(), self.reserve_bytes)
+    }
+
+    fn open(&self, sink: Name) -> BoxFuture<'_, Result<Opened, String>> {
+        Box::pin(async move {
+            let catalog = self.catalog.upgrade().ok_or(STOPPING)?;
+            let key = catalog
+                .sealing_key()
+                .await
+                .map_err(|error| error.to_string())?;
+            let stored = catalog.read(|catalog| catalog.get(Kind::Sink, &sink).cloned());
+            let stored = stored.ok_or("the sink was deleted")?;
+            let opened = secrets::opened(catalog.as_ref(), Kind::Sink, &sink, &stored);
+            let opened = opened.map_err(|unopened| unopened.to_string())?;
+            // A node that is alone has no id of a cluster, and every cluster has a key of its own.
+            let key = hmac::Key::new(hmac::HMAC_SHA256, key.expose());
+            let name = hmac::sign(&key, b"the name of this cluster for bridges");
+            let digits = name
+                .as_ref()
+                .iter()
+                .take(6)
+                .map(|byte| format!("{byte:02x}"));
+            Ok(Opened {
+                sink: Sink::of(&opened).map_err(|fault| fault.detail)?,
+                cluster: digits.collect::<Vec<_>>().concat(),
+            })
+        })
+    }
+
+    fn takes_inbound(&self) -> bool {
+        let owner = self.nodes.upgrade().and_then(|nodes| nodes.owner(INBOUND));
+        owner.is_some_and(|owner| owner.node == self.me)
+    }
+
+    fn publish(&self, message: Message) -> BoxFuture<'_, Result<(), NotPublished>> {
+        Box::pin(async move {
+            let broker = self.broker.upgrade();
+            let broker = broker.ok_or_else(|| NotPublished::Unavailable(STOPPING.to_owned()))?;
+            let published = broker.publish_external(message).await;
+            published.map_err(|refused| match refused {
+                PublishRefused::Unavailable => NotPublished::Unavailable(refused.to_string()),
+                PublishRefused::Topic(_)
+                | PublishRefused::Retain
+                | PublishRefused::QuotaExceeded
+                | PublishRefused::TooLarge => NotPublished::Refused(refused.to_string()),
+            })
+        })
+    }
+}

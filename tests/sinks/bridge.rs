@@ -1,0 +1,149 @@
+//! Three nodes and a real mosquitto, with mutual TLS and a password.
+
+use std::{fs, net::SocketAddr, path::Path, process::Command};
+
+use rustix::process::Signal;
+use serde_json::json;
+use umbel_testbed::{free_addresses, good};
+use umbel_tests::{Authority, Cluster, PATIENCE, Session};
+
+use crate::support::{Api, Server, client, pem, publish};
+
+/// The bridge comes in at `secure`, where it may not publish below `site/forbidden`; the test at `open`.
+fn mosquitto(folder: &Path, open: SocketAddr, secure: SocketAddr) -> Server {
+    Authority::create(folder).issue("bridge");
+    let mut passwords = Command::new("mosquitto_passwd");
+    good(
+        passwords
+            .args(["-cb", "passwords", "umbel", "open sesame"])
+            .current_dir(folder),
+    )
+    .unwrap();
+    fs::write(
+        folder.join("rights"),
+        "user umbel\ntopic deny site/forbidden\ntopic readwrite #\n",
+    )
+    .unwrap();
+    let (open, port) = (open.port(), secure.port());
+    let config = format!(
+        "user root\nper_listener_settings true\nmax_packet_size 10000\n\
+         listener {open} 127.0.0.1\nallow_anonymous true\n\
+         listener {port} 127.0.0.1\ncafile ca/ca.pem\ncertfile ca/server.pem\nkeyfile ca/server.key\nrequire_certificate true\n\
+         password_file passwords\nacl_file rights\n"
+    );
+    fs::write(folder.join("mosquitto.conf"), config).unwrap();
+    let mut command = Command::new("/usr/sbin/mosquitto");
+    command.args(["-c", "mosquitto.conf"]).current_dir(folder);
+    Server::start(command, secure, folder.join("log"), Signal::KILL)
+}
+
+/// The next messages, as `topic payload`.
+fn next(session: &mut Session, count: usize) -> Vec<String> {
+    let messages = (0..count).map(|_| session.message(PATIENCE).expect("a message"));
+    messages
+        .map(|one| format!("{} {}", one.topic, one.payload))
+        .collect()
+}
+
+fn listener(server: SocketAddr, filter: &str) -> Session {
+    let mut session = client(server, "listener");
+    assert_eq!(session.subscribe(filter, 1), 1);
+    session
+}
+
+#[test]
+fn messages_cross_the_bridge_once_in_both_directions_whoever_dies() {
+    let (mut cluster, folder) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let (folder, [open, secure]) = (folder.path(), free_addresses().unwrap());
+    let mut broker = mosquitto(folder, open, secure);
+    let receiver = cluster.index_of(cluster.shards(0).unwrap()[0]["owner"].as_u64().unwrap());
+    let witness = cluster.others(receiver)[0];
+    let api = Api(cluster.node(witness).at("http"));
+    // Each topic goes both ways, which would be a loop.
+    let spec = json!({
+        "type": "mqtt", "url": format!("mqtts://{secure}"), "username": "umbel", "password": "not this one",
+        "ca": pem(folder, "ca.pem"), "certificate": pem(folder, "bridge.pem"), "key": pem(folder, "bridge.key"),
+        "out": [{"filter": "plant/#", "strip": "plant/", "prefix": "site/"}],
+        "in": [{"filter": "site/#", "strip": "site/", "prefix": "plant/"}],
+    });
+    api.put("sinks/hub", &spec);
+    api.failing("hub", "refuses the connection");
+    api.patch("hub", &json!({"password": "open sesame"}));
+    api.until("hub", |status| {
+        status["state"] == "ok" && status["spool_bytes_max"] == 3_u64 << 30
+    });
+
+    let mut here = listener(cluster.node(witness).at("mqtt"), "plant/#");
+    let (mut there, mut far) = (listener(open, "site/#"), client(open, "far"));
+    for n in cluster.indices() {
+        publish(
+            &mut client(cluster.node(n).at("mqtt"), &format!("d{n}")),
+            "plant/up",
+            &json!(n),
+        );
+        assert_eq!(next(&mut there, 1), [format!("site/up {n}")]);
+        assert_eq!(next(&mut here, 1), [format!("plant/up {n}")]);
+    }
+    for n in 0..3 {
+        publish(&mut far, "site/down", &json!(n));
+        assert_eq!(next(&mut here, 1), [format!("plant/down {n}")]);
+        assert_eq!(next(&mut there, 1), [format!("site/down {n}")]);
+    }
+    api.until("hub", |status| {
+        status["received"] == 3 && status["skipped"] == 3
+    });
+    api.delivered("hub", 3);
+
+    let mut device = client(cluster.node(witness).at("mqtt"), "device");
+    publish(&mut device, "plant/forbidden", &json!(0));
+    publish(&mut device, "plant/large", &json!("x".repeat(20_000)));
+    publish(&mut device, "plant/after", &json!(0));
+    assert_eq!(next(&mut there, 1), ["site/after 0"]);
+    api.delivered("hub", 4);
+    assert_eq!(
+        Api(cluster.node(receiver).at("http"))
+            .dead_letters("hub")
+            .len(),
+        2
+    );
+
+    broker.kill();
+    for n in 0..50 {
+        publish(&mut device, "plant/held", &json!(n));
+    }
+    api.failing("hub", &secure.to_string());
+    api.patch("hub", &json!({"paused": true}));
+    api.until("hub", |status| status["state"] == "paused");
+    broker.start_again();
+    let mut there = listener(open, "site/held");
+    api.patch("hub", &json!({"paused": false}));
+    assert_eq!(
+        next(&mut there, 50),
+        (0..50)
+            .map(|n| format!("site/held {n}"))
+            .collect::<Vec<_>>()
+    );
+    api.delivered("hub", 54);
+
+    // The other broker keeps what comes until another node receives.
+    drop(here);
+    let mut here = listener(cluster.node(witness).at("mqtt"), "plant/kept");
+    let gone = cluster.id(receiver);
+    cluster.node_mut(receiver).kill();
+    let mut far = client(open, "far");
+    for n in 0..5 {
+        publish(&mut far, "site/kept", &json!(n));
+    }
+    let mut came = Vec::new();
+    while came.len() < 5 {
+        let one = next(&mut here, 1).remove(0);
+        came.extend((!came.contains(&one)).then_some(one));
+    }
+    assert_eq!(
+        came,
+        (0..5)
+            .map(|n| format!("plant/kept {n}"))
+            .collect::<Vec<_>>()
+    );
+    api.until("hub", |status| status["missing_nodes"] == json!([gone]));
+}

@@ -1,0 +1,360 @@
+//! Against the Postgres of the machine, with TLS and a password.
+
+use std::{
+    fs,
+    os::unix::process::CommandExt as _,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use rustix::process::{Signal, geteuid};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use umbel_core::time::Timestamp;
+use umbel_testbed::{free_addresses, good};
+use umbel_tests::{Authority, Node, eventually, outcome};
+
+use crate::support::{Api, F2_FRAME, F2_TOPIC, Server, client, pem, publish, telemetry};
+
+const DAY: u64 = 86_400_000;
+
+struct Postgres {
+    server: Server,
+    port: u16,
+    folder: TempDir,
+}
+
+/// A program of the newest Postgres there is, for a user who is not root.
+fn program(name: &str, folder: &Path) -> Command {
+    let versions = fs::read_dir("/usr/lib/postgresql").expect("run `bash .ci/setup`");
+    let newest: Option<PathBuf> = versions.map(|version| version.unwrap().path()).max();
+    let mut command = Command::new(newest.unwrap().join("bin").join(name));
+    if geteuid().is_root() {
+        let id = |of| {
+            outcome(Command::new("id").args([of, "postgres"]), "")
+                .out
+                .trim()
+                .parse()
+                .unwrap()
+        };
+        good(Command::new("chown").args(["-R", "postgres:"]).arg(folder)).unwrap();
+        command.uid(id("-u")).gid(id("-g"));
+    }
+    command.current_dir(folder);
+    command
+}
+
+/// The rows of a query, one on each line.
+fn psql(database: &str, sql: &str) -> Result<String, String> {
+    let mut command = Command::new("psql");
+    let done = outcome(
+        command.args(["-XqAt", "-v", "ON_ERROR_STOP=1", database, "-c", sql]),
+        "",
+    );
+    if done.code == Some(0) {
+        Ok(done.out.trim().to_owned())
+    } else {
+        Err(done.error)
+    }
+}
+
+impl Postgres {
+    /// With a database `fleet` of the user `umbel`, who has no other right and must use TLS.
+    fn start() -> Self {
+        let (folder, [at]) = (tempfile::tempdir().unwrap(), free_addresses().unwrap());
+        let home = folder.path();
+        Authority::create(home);
+        good(program("initdb", home).args([
+            "-D",
+            "data",
+            "-U",
+            "postgres",
+            "-E",
+            "UTF8",
+            "--no-sync",
+            "--no-locale",
+        ]))
+        .unwrap();
+        let doors =
+            "host all postgres 127.0.0.1/32 trust\nhostssl all umbel 127.0.0.1/32 scram-sha-256\n";
+        fs::write(home.join("data/pg_hba.conf"), doors).unwrap();
+        let mut command = program("postgres", home);
+        command.args([
+            "-D",
+            "data",
+            "-F",
+            "-h",
+            "127.0.0.1",
+            "-k",
+            "",
+            "-p",
+            &at.port().to_string(),
+        ]);
+        command.args([
+            "--ssl=on",
+            "--ssl_cert_file=../ca/server.pem",
+            "--ssl_key_file=../ca/server.key",
+        ]);
+        // At this signal all its processes end where they are, and the next start recovers from a crash.
+        let server = Server::start(command, at, home.join("log"), Signal::QUIT);
+        let port = at.port();
+        let first = format!("postgres://postgres@127.0.0.1:{port}/postgres");
+        eventually("Postgres answers", || {
+            psql(&first, "CREATE USER umbel PASSWORD 'open sesame'").ok()
+        });
+        psql(&first, "CREATE DATABASE fleet OWNER umbel").unwrap();
+        Self {
+            server,
+            port,
+            folder,
+        }
+    }
+
+    #[track_caller]
+    fn sql(&self, sql: &str) -> String {
+        psql(
+            &format!("postgres://postgres@127.0.0.1:{}/fleet", self.port),
+            sql,
+        )
+        .unwrap()
+    }
+
+    fn sink(&self, more: &Value) -> Value {
+        let mut spec = json!({
+            "type": "postgres", "url": format!("postgres://umbel@127.0.0.1:{}/fleet", self.port),
+            "password": "open sesame", "ca": pem(self.folder.path(), "ca.pem"), "streams": ["*"],
+        });
+        spec.as_object_mut()
+            .unwrap()
+            .extend(more.as_object().unwrap().clone());
+        spec
+    }
+
+    fn now(&self) -> u64 {
+        self.sql("SELECT (extract(epoch FROM now()) * 1000)::bigint")
+            .parse()
+            .unwrap()
+    }
+}
+
+#[test]
+fn rows_outlast_a_crash_of_postgres_and_a_record_that_it_refuses_blocks_nothing() {
+    let (node, mut postgres) = (Node::start(), Postgres::start());
+    let (api, now) = (Api(node.at.http), postgres.now());
+    api.put(
+        "sinks/db",
+        &postgres.sink(&json!({"ca": fs::read_to_string(&node.at.ca).unwrap()})),
+    );
+    api.failing("db", "invalid peer certificate");
+    api.put(
+        "sinks/db",
+        &postgres.sink(&json!({"password": "not this one"})),
+    );
+    api.failing("db", "password authentication failed");
+    api.patch("db", &json!({"password": "open sesame"}));
+    // Both find no tables, as the nodes of a cluster do.
+    for twin in ["one", "other"] {
+        api.put(
+            &format!("sinks/{twin}"),
+            &postgres.sink(&json!({"schema": "user"})),
+        );
+    }
+    let mut app = client(node.at.mqtt, "gateway");
+    let odd = "x'); DROP TABLE umbel.readings; --";
+    publish(&mut app, &telemetry("odd"), &json!({ odd: 1.5 }));
+    api.delivered("db", 1);
+    assert_eq!(
+        postgres.sql("SELECT device, metric, value, late FROM umbel.telemetry"),
+        format!("odd|{odd}|1.5|f")
+    );
+    assert!(
+        ["one", "other"]
+            .iter()
+            .all(|twin| api.delivered(twin, 1)["retries"] == 0)
+    );
+
+    postgres.sql("ALTER TABLE umbel.readings ADD CONSTRAINT lucky CHECK (value <> 13)");
+    api.put(
+        "streams/doors",
+        &json!({"topics": ["door/{device}"], "metrics": [], "event": {"kind": "opened"}}),
+    );
+    postgres.server.kill();
+    for n in 0..100 {
+        publish(
+            &mut app,
+            &telemetry("d"),
+            &json!({"n": n, "timestamp": now - n * DAY}),
+        );
+    }
+    publish(&mut app, "door/d", &json!({"by": "\0"}));
+    publish(&mut app, "door/d", &json!({"by": "a badge"}));
+    api.failing("db", "Postgres");
+    postgres.server.start_again();
+    assert_eq!(api.delivered("db", 101)["dead_letters"], 2);
+    let sum = "SELECT count(*), sum(value) FROM umbel.telemetry WHERE device = 'd'";
+    assert_eq!(postgres.sql(sum), "99|4937");
+    assert_eq!(
+        postgres.sql("SELECT device, kind, data->>'by' FROM umbel.events"),
+        "d|opened|a badge"
+    );
+    let partitions =
+        "SELECT count(*) FROM pg_inherits WHERE inhparent = 'umbel.readings'::regclass";
+    assert!(
+        postgres.sql(partitions).parse::<u32>().unwrap() <= 35,
+        "old days share one"
+    );
+    assert!(
+        api.dead_letters("db")[0]["reason"]
+            .as_str()
+            .unwrap()
+            .contains("lucky")
+    );
+
+    postgres.sql("ALTER TABLE umbel.readings DROP CONSTRAINT lucky");
+    assert_eq!(
+        api.ctl(&["sink", "retry", "db"]),
+        "2 dead letters to be sent again\n"
+    );
+    assert_eq!(api.delivered("db", 102)["dead_letters"], 1);
+    assert_eq!(
+        postgres.sql("SELECT late FROM umbel.telemetry WHERE value = 13"),
+        "t"
+    );
+
+    api.patch("db", &json!({"retention": "10d"}));
+    publish(
+        &mut app,
+        &telemetry("d"),
+        &json!({"n": 1000, "timestamp": now - 12 * DAY}),
+    );
+    api.until("db", |status| {
+        status["state"] == "ok" && status["skipped"] == 1
+    });
+    // The day in which the retention ends stays whole.
+    assert!(
+        ["11|55", "10|45"].contains(&postgres.sql(sum).as_str()),
+        "{}",
+        postgres.sql(sum)
+    );
+}
+
+#[test]
+fn a_point_that_comes_twice_is_one_row_with_the_later_value() {
+    let (node, postgres) = (Node::start(), Postgres::start());
+    let api = Api(node.at.http);
+    let ids = api.f2_stream(Some("/timestamp"));
+    postgres.sql(
+        "SET ROLE umbel; CREATE TABLE decoded_data (timestamp timestamptz NOT NULL, device_id integer NOT NULL, \
+         datapoint_id integer NOT NULL, value double precision, PRIMARY KEY (timestamp, device_id, datapoint_id))",
+    );
+    // One table was there before, and one is made.
+    let schemas = ["public", "made"];
+    for schema in schemas {
+        let more = json!({"format": "f2-processed", "ids": ids, "schema": schema, "paused": true});
+        api.put(&format!("sinks/{schema}"), &postgres.sink(&more));
+        api.until(schema, |status| status["state"] == "paused");
+    }
+    let (mut app, time) = (
+        client(node.at.mqtt, "app"),
+        Timestamp::from_millis(postgres.now()).rfc3339(),
+    );
+    let rows = |schema| {
+        postgres.sql(&format!(
+            "SELECT device_id, datapoint_id, value FROM {schema}.decoded_data ORDER BY 2"
+        ))
+    };
+    for _ in 0..2 {
+        publish(
+            &mut app,
+            F2_TOPIC,
+            &json!({"timestamp": time, "data": F2_FRAME}),
+        );
+    }
+    for schema in schemas {
+        api.until(schema, |status| status["waiting"] == 2);
+        api.patch(schema, &json!({"paused": false}));
+        api.delivered(schema, 2);
+        assert_eq!(rows(schema), "5|1|24.5\n5|2|45.1\n5|3|680");
+    }
+    publish(
+        &mut app,
+        F2_TOPIC,
+        &json!({"timestamp": time, "data": "01 03 06 FD F3 1F BD 01 9C A6 84"}),
+    );
+    for schema in schemas {
+        assert_eq!(api.delivered(schema, 3)["retries"], 0);
+        assert_eq!(rows(schema), "5|1|-5.25\n5|2|81.25\n5|3|412");
+    }
+    let hourly = "SELECT avg, min, max, count FROM made.decoded_data_hourly WHERE datapoint_id = 3";
+    assert_eq!(postgres.sql(hourly), "412|412|412|1");
+}
+
+/// Shows which calls are made, and not that `TimescaleDB` takes them: the stand-in only notes them.
+#[test]
+fn with_timescale_the_table_is_a_hypertable_with_policies() {
+    let (node, postgres) = (Node::start(), Postgres::start());
+    let api = Api(node.at.http);
+    postgres.sql(include_str!("timescale_stand_in.sql"));
+    api.put("sinks/db", &postgres.sink(&json!({"retention": "90d"})));
+    publish(
+        &mut client(node.at.mqtt, "d"),
+        &telemetry("d"),
+        &json!({"n": 1}),
+    );
+    let status = api.delivered("db", 1);
+    let calls = "create_hypertable readings time 1 day\n\
+                 remove_retention_policy readings\nadd_retention_policy readings 90 days\n\
+                 remove_compression_policy readings\nadd_compression_policy readings 7 days";
+    assert_eq!(
+        postgres.sql("SELECT call FROM calls ORDER BY number"),
+        calls
+    );
+    assert_eq!(
+        postgres.sql("SELECT relkind FROM pg_class WHERE relname = 'readings'"),
+        "r"
+    );
+    // No function can stand in for this one; that it fails is told, and stops nothing.
+    assert!(
+        postgres
+            .server
+            .log()
+            .contains("timescaledb.compress_segmentby = 'device_id, metric_id'")
+    );
+    assert!(
+        status["last_error"]["detail"]
+            .as_str()
+            .unwrap()
+            .contains("did not take a policy"),
+        "{status}"
+    );
+}
+
+#[test]
+#[ignore = "needs TIMESCALE_URL and PGPASSWORD of a database with the extension"]
+fn real_timescale_takes_the_hypertable_and_its_policies() {
+    let said = |name| std::env::var_os(name).map(|value| value.into_string().unwrap());
+    let (url, node) = (said("TIMESCALE_URL").expect("TIMESCALE_URL"), Node::start());
+    let (api, schema) = (Api(node.at.http), format!("umbel_test_{}", node.pid()));
+    let spec = json!({
+        "type": "postgres", "url": url, "password": said("PGPASSWORD"), "schema": schema, "streams": "*", "retention": "90d",
+    });
+    api.put("sinks/db", &spec);
+    api.delivered("db", 0);
+    publish(
+        &mut client(node.at.mqtt, "d"),
+        &telemetry("d"),
+        &json!({"n": 1}),
+    );
+    let status = api.delivered("db", 1);
+    let jobs = format!(
+        "SELECT proc_name FROM timescaledb_information.jobs WHERE hypertable_schema = '{schema}' ORDER BY 1"
+    );
+    let (jobs, value) = (
+        psql(&url, &jobs),
+        psql(&url, &format!("SELECT value FROM {schema}.telemetry")),
+    );
+    psql(&url, &format!("DROP SCHEMA {schema} CASCADE")).unwrap();
+    assert_eq!(status.get("last_error"), None);
+    assert_eq!(jobs.as_deref(), Ok("policy_compression\npolicy_retention"));
+    assert_eq!(value.as_deref(), Ok("1"));
+}

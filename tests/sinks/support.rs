@@ -1,0 +1,215 @@
+//! What the tests of this binary share.
+
+use std::{
+    fs::{self, File},
+    net::{SocketAddr, TcpStream},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use umbel_testbed::until;
+use umbel_tests::{Answer, PATIENCE, Session, eventually, request, umbel};
+
+/// The frame of a climate sensor: 24.5 °C, 45.1 %, 680 ppm.
+pub(crate) const F2_FRAME: &str = "01 03 06 09 92 11 9E 02 A8 FC 3D";
+pub(crate) const F2_TOPIC: &str = "tele/f2-02005e1000a1/sensor-mode/J1/sensor-1";
+
+/// The API of a node.
+#[derive(Clone, Copy)]
+pub(crate) struct Api(pub(crate) SocketAddr);
+
+impl Api {
+    pub(crate) fn send(self, method: &str, path: &str, spec: &Value) -> Answer {
+        let content = if method == "PATCH" {
+            "application/merge-patch+json"
+        } else {
+            "application/json"
+        };
+        let (path, body) = (
+            format!("/api/v1/{path}"),
+            json!({ "spec": spec }).to_string(),
+        );
+        request(
+            self.0,
+            method,
+            &path,
+            &[("content-type", content)],
+            body.as_bytes(),
+        )
+        .unwrap()
+    }
+
+    pub(crate) fn get(self, path: &str) -> Value {
+        let answer = request(self.0, "GET", &format!("/api/v1/{path}"), &[], b"").unwrap();
+        assert_eq!(answer.status, 200, "{}", answer.text());
+        answer.json()
+    }
+
+    pub(crate) fn put(self, path: &str, spec: &Value) {
+        let answer = self.send("PUT", path, spec);
+        assert!(answer.status < 300, "{}", answer.text());
+    }
+
+    pub(crate) fn patch(self, sink: &str, spec: &Value) {
+        let answer = self.send("PATCH", &format!("sinks/{sink}"), spec);
+        assert_eq!(answer.status, 200, "{}", answer.text());
+    }
+
+    /// The status of a sink, once it is as wanted.
+    #[track_caller]
+    pub(crate) fn until(self, sink: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+        let mut last = Value::Null;
+        let came = until(PATIENCE, "the status", || {
+            last = self.get(&format!("sinks/{sink}"))["status"].take();
+            Ok(is_so(&last).then_some(()))
+        });
+        assert!(came.is_ok(), "{sink} stays {last}");
+        last
+    }
+
+    /// Waits until a sink is well, has delivered so many records, and has no more.
+    #[track_caller]
+    pub(crate) fn delivered(self, sink: &str, count: u64) -> Value {
+        self.until(sink, |status| {
+            status["state"] == "ok" && status["waiting"] == 0 && status["delivered"] == count
+        })
+    }
+
+    /// Waits until a sink fails, and says so with these words.
+    #[track_caller]
+    pub(crate) fn failing(self, sink: &str, words: &str) {
+        self.until(sink, |status| {
+            let detail = status["last_error"]["detail"].as_str().unwrap_or_default();
+            status["state"] == "failing" && detail.contains(words)
+        });
+    }
+
+    pub(crate) fn dead_letters(self, sink: &str) -> Vec<Value> {
+        let letters = self.get(&format!("sinks/{sink}/dead-letters"));
+        letters["items"].as_array().unwrap().clone()
+    }
+
+    pub(crate) fn ctl(self, arguments: &[&str]) -> String {
+        let server = format!("http://{}", self.0);
+        let done = umbel(&[&["ctl", "--server", &server], arguments].concat());
+        assert_eq!(done.code, Some(0), "{done:?}");
+        done.out
+    }
+
+    /// Defines the stream `climate` for F2 controllers, and gives the `ids` of a sink for it.
+    pub(crate) fn f2_stream(self, time_pointer: Option<&str>) -> Value {
+        let mut spec = json!({
+            "topics": ["tele/{device}/sensor-mode/+/+"], "format": "hex", "frame_pointer": "/data",
+            "metrics": [
+                {"name": "Temperature", "offset": 3, "type": "int16", "scale": 0.01},
+                {"name": "Humidity", "offset": 5, "type": "uint16", "scale": 0.01},
+                {"name": "CO2", "offset": 7, "type": "uint16"},
+            ],
+        });
+        spec["time_pointer"] = json!(time_pointer);
+        self.put("streams/climate", &spec);
+        json!({
+            "devices": {"f2-02005e1000a1": 1, "f2-02005e1000a1/J1/sensor-1": 5},
+            "datapoints": {"Temperature": 1, "Humidity": 2, "CO2": 3},
+        })
+    }
+}
+
+/// A client that is connected.
+pub(crate) fn client(server: SocketAddr, id: &str) -> Session {
+    let mut session = Session::new(id);
+    assert_eq!(session.try_open(server), Some(0));
+    session
+}
+
+/// Publishes with QoS 1, which must be acknowledged without an error.
+#[track_caller]
+pub(crate) fn publish(client: &mut Session, topic: &str, payload: &Value) {
+    let code = client.publish(topic, &payload.to_string());
+    assert!(code < 0x80, "{topic}: {code:#x}");
+}
+
+pub(crate) fn telemetry(device: &str) -> String {
+    format!("umbel/devices/{device}/telemetry")
+}
+
+/// The PEM text of a file of the authority in this folder.
+pub(crate) fn pem(folder: &Path, file: &str) -> String {
+    fs::read_to_string(folder.join("ca").join(file)).unwrap()
+}
+
+/// The Python of `.ci/requirements.txt`.
+pub(crate) fn venv() -> PathBuf {
+    let usual = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/venv");
+    option_env!("UMBEL_VENV").map_or_else(usual, PathBuf::from)
+}
+
+/// Somebody else's server as a process, ended without warning when dropped.
+pub(crate) struct Server {
+    command: Command,
+    at: SocketAddr,
+    log: PathBuf,
+    signal: Signal,
+    child: Option<Child>,
+}
+
+impl Server {
+    /// Starts it and waits until it listens. `signal` is what ends it at once.
+    pub(crate) fn start(command: Command, at: SocketAddr, log: PathBuf, signal: Signal) -> Self {
+        let child = None;
+        let mut server = Self {
+            command,
+            at,
+            log,
+            signal,
+            child,
+        };
+        server.start_again();
+        server
+    }
+
+    pub(crate) fn start_again(&mut self) {
+        eventually(
+            format!("{:?} listens; run `bash .ci/setup`", self.command),
+            || {
+                // The port of one that was killed may be taken for a while.
+                if self
+                    .child
+                    .as_mut()
+                    .is_none_or(|child| child.try_wait().unwrap().is_some())
+                {
+                    let log = File::options()
+                        .create(true)
+                        .append(true)
+                        .open(&self.log)
+                        .unwrap();
+                    let command = self
+                        .command
+                        .stdin(Stdio::null())
+                        .stdout(log.try_clone().unwrap());
+                    self.child = command.stderr(log).spawn().ok();
+                }
+                TcpStream::connect(self.at).ok()
+            },
+        );
+    }
+
+    pub(crate) fn kill(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            kill_process(Pid::from_child(&child), self.signal).unwrap();
+            child.wait().unwrap();
+        }
+    }
+
+    pub(crate) fn log(&self) -> String {
+        fs::read_to_string(&self.log).unwrap()
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}

@@ -1,0 +1,311 @@
+//! Against an HTTP endpoint of the test's own.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::{BufRead as _, BufReader, Read as _, Write as _},
+    net::{SocketAddr, TcpListener, TcpStream},
+    sync::{Arc, Mutex},
+    thread,
+};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use ring::hmac;
+use serde_json::{Value, json};
+use umbel_tests::{Node, compare, eventually, umbel};
+
+use crate::support::{Api, client, publish, telemetry};
+
+/// A request that was answered with 200.
+#[derive(Clone, Debug)]
+struct Taken {
+    headers: BTreeMap<String, String>,
+    body: String,
+    /// Our record in the event.
+    data: Value,
+}
+
+#[derive(Default)]
+struct State {
+    /// Answers everything so; without it a record is answered with its metric `status`, or 200.
+    status: Option<u16>,
+    taken: Vec<Taken>,
+}
+
+struct Endpoint {
+    at: SocketAddr,
+    state: Arc<Mutex<State>>,
+}
+
+impl Endpoint {
+    fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (at, state) = (
+            listener.local_addr().unwrap(),
+            Arc::<Mutex<State>>::default(),
+        );
+        let shared = Arc::clone(&state);
+        thread::spawn(move || {
+            for stream in listener.incoming() {
+                let (mut stream, state) = (BufReader::new(stream.unwrap()), Arc::clone(&shared));
+                thread::spawn(move || while answer(&mut stream, &state).is_some() {});
+            }
+        });
+        Self { at, state }
+    }
+
+    fn url(&self) -> String {
+        format!("http://{}/hook", self.at)
+    }
+
+    fn answer_with(&self, status: Option<u16>) {
+        self.state.lock().unwrap().status = status;
+    }
+
+    fn take(&self) -> Vec<Taken> {
+        std::mem::take(&mut self.state.lock().unwrap().taken)
+    }
+}
+
+fn answer(stream: &mut BufReader<TcpStream>, state: &Mutex<State>) -> Option<()> {
+    let lines = stream.by_ref().lines().map_while(Result::ok).skip(1);
+    let header = |line: String| {
+        line.split_once(": ")
+            .map(|(a, b)| (a.to_owned(), b.to_owned()))
+    };
+    let headers: BTreeMap<_, _> = lines.map_while(header).collect();
+    let mut body = vec![0; headers.get("content-length")?.parse().ok()?];
+    stream.read_exact(&mut body).ok()?;
+    let body = String::from_utf8(body).ok()?;
+    let data = body.parse::<Value>().ok()?["data"].take();
+    let wanted = data["metrics"]["status"].as_f64().unwrap_or(200.0);
+    let mut state = state.lock().ok()?;
+    let status = state.status.map_or(wanted, f64::from).to_string();
+    // As a careless server does.
+    let said = format!(
+        "no, {}",
+        headers.get("authorization").map_or("", String::as_str)
+    );
+    if status == "200" {
+        state.taken.push(Taken {
+            headers,
+            body,
+            data,
+        });
+    }
+    let answer = format!(
+        "HTTP/1.1 {status} So\r\ncontent-length: {}\r\n\r\n{said}",
+        said.len()
+    );
+    stream.get_mut().write_all(answer.as_bytes()).ok()
+}
+
+fn is_signed(taken: &Taken, key: &[u8]) -> bool {
+    let Taken { headers, body, .. } = taken;
+    let signed = format!(
+        "{}.{}.{body}",
+        headers["webhook-id"], headers["webhook-timestamp"]
+    );
+    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), signed.as_bytes());
+    headers["webhook-signature"] == format!("v1,{}", BASE64.encode(signature))
+}
+
+fn numbers(taken: &[Taken]) -> Vec<f64> {
+    let numbers = taken
+        .iter()
+        .map(|one| one.data["metrics"]["n"].as_f64().unwrap());
+    numbers.collect()
+}
+
+#[test]
+fn requests_are_signed_and_retried_and_dead_letters_can_be_sent_again() {
+    let (node, endpoint) = (Node::start(), Endpoint::start());
+    let api = Api(node.at.http);
+    let secret = format!("whsec_{}", BASE64.encode("the key of the test"));
+    let spec = json!({
+        "type": "webhook", "url": endpoint.url(), "secret": secret, "authorization": "Bearer hush-hush",
+        "attempts": 3, "streams": ["telemetry"],
+    });
+    api.put("sinks/hook", &spec);
+    // One that takes connections and never answers holds nobody up.
+    let mute = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", mute.local_addr().unwrap());
+    api.put(
+        "sinks/mute",
+        &json!({"type": "webhook", "url": url, "streams": "*"}),
+    );
+    api.delivered("mute", 0);
+
+    endpoint.answer_with(Some(429));
+    let mut device = client(node.at.mqtt, "d");
+    for (n, status) in [(0, 200), (1, 400), (2, 200), (3, 500), (4, 200)] {
+        publish(
+            &mut device,
+            &telemetry("d"),
+            &json!({"n": n, "status": status}),
+        );
+    }
+    api.failing("hook", "429");
+    api.until("hook", |status| {
+        status["retries"].as_u64() > Some(3) && status["dead_letters"] == 0
+    });
+    endpoint.answer_with(None);
+    assert_eq!(api.delivered("hook", 3)["dead_letters"], 2);
+    let taken = endpoint.take();
+    assert_eq!(numbers(&taken), [0.0, 2.0, 4.0]);
+    assert!(
+        taken
+            .iter()
+            .all(|one| is_signed(one, b"the key of the test"))
+    );
+    assert_eq!(taken[0].headers["authorization"], "Bearer hush-hush");
+
+    let letters = api.dead_letters("hook");
+    let shown = api.ctl(&["sink", "dead-letters", "hook"]) + &api.ctl(&["get", "sinks"]);
+    assert!(
+        shown.contains("400 Bad Request") && shown.contains("(tried 3 times)"),
+        "{shown}"
+    );
+    assert!(!(shown + &node.log()).contains("hush"));
+    endpoint.answer_with(Some(200));
+    api.ctl(&["sink", "retry", "hook"]);
+    assert_eq!(api.delivered("hook", 5)["dead_letters"], 0);
+    for (again, letter) in endpoint.take().iter().zip(&letters) {
+        assert_eq!(
+            (&again.data["id"], &again.data["late"]),
+            (&letter["id"], &json!(true))
+        );
+    }
+    endpoint.answer_with(Some(422));
+    publish(&mut device, &telemetry("d"), &json!({"n": 5}));
+    api.until("hook", |status| status["dead_letters"] == 1);
+    assert_eq!(
+        api.ctl(&["sink", "purge", "hook"]),
+        "1 dead letter deleted\n"
+    );
+    assert_eq!(api.dead_letters("hook"), [] as [Value; 0]);
+
+    let page = eventually("the gauges are set", || {
+        let page = node.http("GET", "/metrics", &[], b"").text();
+        page.contains("umbel_sink_spool_records{sink=\"mute\"} 6\n")
+            .then_some(page)
+    });
+    assert!(page.contains("umbel_sink_delivered_total{sink=\"hook\"} 5\n"));
+    let (_, unseen) = compare(&page);
+    assert!(
+        !unseen.iter().any(|name| name.starts_with("umbel_sink_")),
+        "{unseen:?}"
+    );
+}
+
+#[test]
+fn a_node_that_is_killed_with_full_spools_delivers_what_they_held() {
+    const SENT: u64 = 300;
+    let (mut node, endpoint) = (Node::start(), Endpoint::start());
+    let api = Api(node.at.http);
+    endpoint.answer_with(Some(503));
+    let choices = ["drop_oldest", "drop_newest"];
+    for choice in choices {
+        let spool = json!({"size": "1MiB", "when_full": choice});
+        let spec =
+            json!({"type": "webhook", "url": endpoint.url(), "topics": [choice], "spool": spool});
+        api.put(&format!("sinks/{choice}"), &spec);
+        api.delivered(choice, 0);
+    }
+    let mut device = client(node.at.mqtt, "d");
+    for (n, choice) in (0..SENT).flat_map(|n| choices.map(|choice| (n, choice))) {
+        publish(
+            &mut device,
+            choice,
+            &json!({"n": n + 1000, "padding": "x".repeat(8000)}),
+        );
+    }
+    let dropped = choices.map(|choice| api.until(choice, |_| true)["dropped"].as_u64().unwrap());
+    assert!(
+        dropped.iter().all(|count| (150..200).contains(count)),
+        "{dropped:?}"
+    );
+    node.kill();
+    endpoint.answer_with(None);
+    node.restart();
+    let api = Api(node.at.http);
+    for (choice, dropped) in choices.into_iter().zip(dropped) {
+        api.delivered(choice, SENT - dropped);
+    }
+    let taken = endpoint.take();
+    assert!(taken.iter().all(|one| one.data["late"] == true));
+    for (choice, kept) in choices
+        .into_iter()
+        .zip([dropped[0]..SENT, 0..SENT - dropped[1]])
+    {
+        let its = taken.iter().filter(|one| one.data["topic"] == choice);
+        let came: Vec<_> = its
+            .map(|one| one.data["payload"]["n"].as_u64().unwrap() - 1000)
+            .collect();
+        assert_eq!(came, kept.collect::<Vec<_>>(), "{choice}");
+    }
+
+    let spool = node.folder().join("data/state/spool/drop_oldest");
+    assert!(spool.exists());
+    api.ctl(&["delete", "sink", "drop_oldest"]);
+    eventually("the spool goes with its sink", || {
+        (!spool.exists()).then_some(())
+    });
+}
+
+#[test]
+fn a_secret_is_never_shown_or_stored_plain_and_goes_nowhere_else() {
+    let (node, ours, theirs) = (Node::start(), Endpoint::start(), Endpoint::start());
+    let (api, file) = (Api(node.at.http), node.folder().join("sink.yaml"));
+    let text = format!(
+        "kind: sink\nname: hook\nspec:\n  type: webhook\n  url: {}\n  streams: [telemetry]\n  authorization: Bearer hush-hush\n",
+        ours.url()
+    );
+    fs::write(&file, &text).unwrap();
+    let (path, server) = (file.to_str().unwrap(), format!("http://{}", api.0));
+    let diff = umbel(&["ctl", "--server", &server, "diff", "-f", path]);
+    assert_eq!(diff.code, Some(3), "{diff:?}");
+    assert_eq!(api.ctl(&["apply", "-f", path]), "sink hook created\n");
+    assert_eq!(api.ctl(&["apply", "-f", path]), "sink hook unchanged\n");
+    let shown = api.ctl(&["get", "sink", "hook"]);
+    assert!(shown.contains("authorization: set"), "{shown}");
+
+    for change in [
+        json!({"url": theirs.url()}),
+        json!({"url": theirs.url(), "authorization": "set"}),
+    ] {
+        let refused = api.send("PATCH", "sinks/hook", &change);
+        assert!(
+            refused.text().contains("give `authorization` again"),
+            "{}",
+            refused.text()
+        );
+    }
+    let refused = api.send("PATCH", "sinks/hook", &json!({"secret": "whsec_hush!"}));
+    assert!(refused.text().contains("Base64"), "{}", refused.text());
+    fs::write(&file, shown.replace("telemetry", "'*'")).unwrap();
+    assert_eq!(api.ctl(&["apply", "-f", path]), "sink hook changed\n");
+    publish(
+        &mut client(node.at.mqtt, "d"),
+        &telemetry("d"),
+        &json!({"n": 1}),
+    );
+    let taken = eventually("it is delivered", || ours.take().pop());
+    assert_eq!(taken.headers["authorization"], "Bearer hush-hush");
+
+    let backup = node.http("GET", "/api/v1/cluster/backup", &[], b"").text();
+    let revisions = api.get("sinks/hook/revisions").to_string();
+    for text in [diff.out, refused.text(), revisions, backup, node.log()] {
+        assert!(!text.contains("hush"), "{text}");
+    }
+    let mut grep = std::process::Command::new("grep");
+    let found = grep
+        .args(["-rq", "hush-hush"])
+        .arg(node.folder().join("data"))
+        .status();
+    assert_eq!(
+        found.unwrap().code(),
+        Some(1),
+        "in no file, that of the audit log included"
+    );
+}
