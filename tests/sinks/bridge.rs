@@ -15,7 +15,7 @@ fn mosquitto(folder: &Path, open: SocketAddr, secure: SocketAddr) -> Server {
     let mut passwords = Command::new("mosquitto_passwd");
     good(
         passwords
-            .args(["-cb", "passwords", "umbel", "open sesame"])
+            .args(["-c", "-b", "passwords", "umbel", "open sesame"])
             .current_dir(folder),
     )
     .unwrap();

@@ -154,7 +154,8 @@ fn what_comes_while_kafka_is_dead_arrives_later_in_the_order_of_each_device() {
 
 #[test]
 fn consumers_of_the_f2_pipeline_and_of_cloud_events_get_their_formats() {
-    let (node, [at]) = (Node::start(), free_addresses().unwrap());
+    let node = Node::with(&[("UMBEL__MQTT__MAX_PACKET_SIZE", "256KiB")]);
+    let [at] = free_addresses().unwrap();
     let (api, _kafka) = (Api(node.at.http), tansu(node.folder(), at, at));
     let ids = api.f2_stream(None);
     for (name, more) in [
