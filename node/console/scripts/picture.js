@@ -21,7 +21,7 @@ try {
   page.setDefaultTimeout(300_000);
   await page.goto(cluster.link);
   await page.getByText('Their side').first().waitFor();
-  const url = `http://${cluster.nodes[0]?.http ?? ''}/api/v1/rollouts/thermostats-v1.1`;
+  const url = `http://${cluster.nodes[0]?.http ?? ''}/api/v1/rollouts/thermostats-v1-1`;
   const put = {
     method: 'PUT',
     headers: { 'Content-Type': 'application/json' },

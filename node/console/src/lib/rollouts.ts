@@ -82,7 +82,8 @@ export function stageSizes(stages: Stage[], counts: Counts): { size: number; rel
 }
 
 export function gateWords(gate: Gate = {}): string[] {
-  const said = [
+  return [
+    !gate.max_failed && !gate.min_succeeded && 'all succeeded',
     gate.max_failed && `at most ${gate.max_failed} failed`,
     gate.min_succeeded && `at least ${gate.min_succeeded} succeeded`,
     gate.wait && `wait ${gate.wait}`,
@@ -91,7 +92,6 @@ export function gateWords(gate: Gate = {}): string[] {
     gate.webhook && 'a webhook agrees',
     gate.approval && 'somebody approves',
   ].filter((one) => typeof one === 'string');
-  return said.length > 0 ? said : ['all succeeded'];
 }
 
 /** A name that says what and when, like `reboot-20270131-220000`. */
@@ -99,8 +99,8 @@ export function rolloutName(what: string, now: number): string {
   const time = new Date(now).toISOString().slice(0, 19).replace(/[-:]/g, '').replace('T', '-');
   return `${
     what
-      .replace(/[^\w.-]+/g, '-')
+      .replace(/[^\w-]+/g, '-')
       .replace(/^\W+/, '')
-      .slice(0, 100) || 'rollout'
+      .slice(0, 48) || 'rollout'
   }-${time}`;
 }

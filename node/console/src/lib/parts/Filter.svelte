@@ -19,5 +19,11 @@
     {#each Object.entries(options) as [value, text] (value)}<option {value}>{text}</option>{/each}
   </select>
 {:else}
-  <input aria-label={label} placeholder={label} value={router.param(name)} size="16" spellcheck="false" {onchange} />
+  <input aria-label={label} placeholder={label} value={router.param(name)} spellcheck="false" {onchange} />
 {/if}
+
+<style>
+  input {
+    width: 128px;
+  }
+</style>

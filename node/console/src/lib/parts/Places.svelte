@@ -11,7 +11,7 @@
   <thead>
     <tr>
       <th>{heading}</th>
-      <th class="bar"><span class="sr-only">By state</span></th>
+      <th class="bar wide-only"><span class="sr-only">By state</span></th>
       <th class="num" colspan="2">Down</th>
       <th class="num">Devices</th>
     </tr>
@@ -21,10 +21,10 @@
       <tr>
         <th scope="row">
           <span class="name">
-            <Status bare {...health(devices)} /><a href={href(name)} class="truncate" title={name}><bdi>{name}</bdi></a>
+            <Status bare {...health(devices)} /><a href={href(name)} class="truncate" title={name} dir="auto">{name}</a>
           </span>
         </th>
-        <td><Bar parts={parts(devices)} /></td>
+        <td class="wide-only"><Bar parts={parts(devices)} /></td>
         <td class={['num', health(devices).tone === 'bad' ? 'bad toned' : 'muted']}>
           {down(devices) > 0 ? percent(down(devices), expected(devices)) : ''}
         </td>
@@ -54,5 +54,11 @@
   .table a {
     max-width: none;
     color: inherit;
+  }
+
+  @media (max-width: 760px) {
+    tbody th {
+      width: 56%;
+    }
   }
 </style>

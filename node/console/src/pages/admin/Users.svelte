@@ -45,7 +45,7 @@
                     {#each spec.roles ?? [] as role (role)}<span class="chip">{role}</span>{/each}
                   </span>
                 </td>
-                <td class="wide-only"><span class="truncate" title={spec.email}><bdi>{spec.full_name}</bdi></span></td>
+                <td class="wide-only"><span class="truncate" title={spec.email} dir="auto">{spec.full_name}</span></td>
                 <td class="muted wide-only">{spec.issuer ? 'single sign-on' : spec.password ? 'password' : '–'}</td>
                 <td class="num">
                   {#if mayWrite}<Button

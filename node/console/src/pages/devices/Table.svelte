@@ -55,9 +55,9 @@
             {:else if column.isTime}
               <td class="muted"><Time at={text} /></td>
             {:else if name === 'site' && text}
-              <td title={text}><a class="site" href={link.site(text)} tabindex="-1"><bdi>{text}</bdi></a></td>
+              <td title={text}><a class="site truncate" dir="auto" href={link.site(text)} tabindex="-1">{text}</a></td>
             {:else}
-              <td title={text} class={{ muted: name === 'reason' && device.state === 'online' }}><bdi>{text}</bdi></td>
+              <td title={text} class={{ muted: name === 'reason' && device.state === 'online' }}><bdi class="truncate">{text}</bdi></td>
             {/if}
           {/each}
         </tr>
@@ -100,7 +100,7 @@
     background: var(--surface);
   }
 
-  .site {
+  .table .site {
     color: inherit;
   }
 </style>

@@ -31,11 +31,14 @@
   const cluster = load(
     async (signal) => {
       if (!session.may('cluster')) return undefined;
-      const [whole, nodes] = await Promise.all([
+      const [whole, nodes, readiness, quarantine] = await Promise.all([
         ok(api.GET('/api/v1/cluster', { signal })),
         ok(api.GET('/api/v1/cluster/nodes', { signal })),
+        // If these are refused, the nodes say why.
+        api.GET('/readyz', { params: { query: { verbose: '' } }, signal }),
+        session.may('devices') ? api.GET('/api/v1/quarantine', { signal }) : undefined,
       ]);
-      return { ...whole, items: nodes.items };
+      return { ...whole, items: nodes.items, warnings: readiness.data?.warnings, quarantined: quarantine?.data?.items };
     },
     { every: 10 },
   );
@@ -56,6 +59,8 @@
       fleet: fleet.value,
       cluster: cluster.value,
       nodes: cluster.value?.items,
+      warnings: cluster.value?.warnings,
+      quarantined: cluster.value?.quarantined,
       rollouts: rollouts.value?.items,
     }),
   );

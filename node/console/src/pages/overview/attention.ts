@@ -27,6 +27,9 @@ export interface Known {
   fleet?: Schemas['FleetSummary'];
   cluster?: Schemas['Cluster'];
   nodes?: Schemas['Node'][];
+  /** What the node that serves the console says of itself. */
+  warnings?: string[];
+  quarantined?: Schemas['Quarantined'][];
   rollouts?: Schemas['RolloutStatus'][];
 }
 
@@ -43,6 +46,8 @@ export function concerns(known: Known): Concern[] {
     ...alerts.map(ofAlert),
     ...(known.fleet?.sites ?? []).filter((site) => !isTold('site', site.name)).flatMap(ofSite),
     ...ofFleet(known.fleet, alerts),
+    ...(known.warnings ?? []).map(ofWarning),
+    ...ofQuarantine(known.quarantined ?? []),
     ...(known.rollouts ?? []).filter((rollout) => !isTold('rollout', rollout.name)).flatMap(ofRollout),
   ];
   const rank = ({ tone, handled }: Concern) => ORDER.indexOf(tone) + (handled ? ORDER.length : 0);
@@ -76,6 +81,17 @@ function ofNode({ id, state, why }: Schemas['Node']): Concern[] {
   const tone = state === 'down' || state === 'unreachable' ? 'bad' : state === 'degraded' ? 'warn' : 'info';
   const [title, detail] = [`Node ${id} is ${state}`, capital(why.join('; '))];
   return [{ key: `node ${id}`, tone, title, detail, side: 'ours', href: '/cluster', button: 'Open cluster' }];
+}
+
+function ofWarning(text: string): Concern {
+  return { key: text, tone: 'warn', title: capital(text), side: 'ours', href: '/cluster', button: 'Open cluster' };
+}
+
+function ofQuarantine([first, ...others]: Schemas['Quarantined'][]): Concern[] {
+  if (!first) return [];
+  const title = others.length > 0 ? `${first.id} and ${count(others.length)} more are quarantined` : `${first.id} is quarantined`;
+  const about = { detail: capital(first.reason), since: first.since, href: link.device(first.id) };
+  return [{ key: 'quarantine', tone: 'warn', title, side: 'ours', ...about, button: 'Open device' }];
 }
 
 function ofSite({ name, devices }: Schemas['PlaceCounts']): Concern[] {

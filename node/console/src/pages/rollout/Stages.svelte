@@ -15,7 +15,7 @@
     if (number > status.stage || status.state.startsWith('roll')) return 'idle';
     if (number < status.stage) return 'ok';
     if (status.state === 'running') return 'info';
-    return hasFailures ? 'bad' : 'ok';
+    return hasFailures ? (isStoppedByGate ? 'bad' : 'warn') : 'ok';
   }
 
   function gate(number: number): { tone: Tone; label: string } {
@@ -32,7 +32,7 @@
     {const released = $derived(hasBegun ? (devices?.released ?? 0) : 0)}
     <li aria-current={isLive && at + 1 === status.stage ? 'step' : undefined}>
       <div class="row head">
-        <strong>Stage {at + 1} <span class="muted">· {stage.size}</span></strong>
+        <strong>Stage {at + 1} {#if String(stage.size).endsWith('%') || !devices}<span class="muted">to {stage.size}</span>{/if}</strong>
         {#if devices}<span class="muted num">{count(released)} of {count(devices.size)}</span>{/if}
       </div>
       <div class="track {tone(at + 1)}">

@@ -17,9 +17,9 @@
   let { onclose }: { onclose: () => void } = $props();
 
   const ACTIONS = {
-    configuration: 'Give a configuration',
+    configuration: 'Configure',
     command: 'Send a command',
-    shadow: 'Set the desired state of the shadow',
+    shadow: 'Set desired state',
     job: 'Run a job',
     renew_certificate: 'Renew certificates',
   };
@@ -125,7 +125,7 @@
   <StageForm bind:rows />
   <div class="fields">
     <Field label="Name"><input bind:value={called} placeholder={suggested} spellcheck="false" /></Field>
-    <Field label="Time that a device may take"><input bind:value={timeout} placeholder="for ever" /></Field>
+    <Field label="Timeout for a device"><input bind:value={timeout} placeholder="for ever" /></Field>
   </div>
   <label class="row">
     <input type="checkbox" bind:checked={draft} /> As a draft, to add a schedule, a rate or other gates first

@@ -35,7 +35,7 @@
 <table aria-label="Stages">
   <thead>
     <tr>
-      <th>Stage</th><th>Devices up to</th><th>Stop if more failed than</th><th>Wait first</th><th>Approval</th>
+      <th>#</th><th>Devices up to</th><th>Max. failed</th><th>Wait first</th><th>Approval</th>
       <td>
         <Button
           small
