@@ -250,9 +250,7 @@ fn described() -> OpenApiRouter<Context> {
         .routes(routes!(clients::list))
         .routes(routes!(clients::get, clients::kick))
         .merge(of_new_and_broken_devices())
-        .routes(routes!(events::stream))
-        .routes(routes!(events::digest::stream))
-        .routes(routes!(fleet::get))
+        .merge(of_the_fleet())
         .merge(catalog::routes())
         .merge(sinks::routes())
         .merge(streams::routes())
@@ -283,6 +281,13 @@ fn of_certificates() -> OpenApiRouter<Context> {
         .routes(routes!(device_certificates::list))
         .routes(routes!(device_certificates::revoke))
         .routes(routes!(device_certificates::readmit))
+}
+
+fn of_the_fleet() -> OpenApiRouter<Context> {
+    OpenApiRouter::new()
+        .routes(routes!(events::stream))
+        .routes(routes!(events::digest::stream))
+        .routes(routes!(fleet::get))
 }
 
 fn of_sites() -> OpenApiRouter<Context> {

@@ -14,7 +14,11 @@ use axum::{
     },
 };
 use futures_util::{FutureExt, StreamExt, stream};
-use tokio::{sync::OwnedSemaphorePermit, task::unconstrained, time::sleep};
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    task::unconstrained,
+    time::{sleep, timeout},
+};
 use umbel_actors::Counted;
 use umbel_core::access::Area;
 
@@ -33,6 +37,8 @@ use crate::{
 const EVERY: Duration = Duration::from_secs(1);
 /// After so many looks without a change there is a digest all the same: the reader knows that the link is well.
 const QUIET_LOOKS_MAX: u32 = 5;
+/// Another node that hangs must not make this one look silent.
+const COUNTED_WITHIN: Duration = Duration::from_secs(1);
 /// Events that one look goes through, and those that it tells.
 const SCANNED_MAX: usize = 20_000;
 const TOLD_MAX: usize = 100;
@@ -143,7 +149,8 @@ impl Watcher {
         } else {
             let scope = self.reader.sees(Area::Devices);
             let states = self.context.summaries.states(backend.as_ref(), &scope);
-            let states = states.await.ok();
+            let states = timeout(COUNTED_WITHIN, states).await;
+            let states = states.ok().and_then(Result::ok);
             if states != self.states {
                 changed.insert("presence");
             }
