@@ -3,7 +3,7 @@
 //! It sees a server only from outside. `run` plays a load shape against one that is there; `compare` starts Umbel and other
 //! brokers and gives all the same work in one run, because on a shared machine only ratios mean anything; `million` starts a
 //! cluster for a million devices and kills some of it; `cluster` starts three nodes, and beside them a cluster of one where
-//! the ratio is what counts; `enrol` has a node give certificates to new devices.
+//! the ratio is what counts; `enrol` has a node give certificates to new devices; `ingest` prices the stages of a report.
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -69,6 +69,8 @@ enum Command {
     Million(Box<million::MillionArgs>),
     /// Start a node, and have it give certificates to new devices as fast as it can.
     Enrol(enrol::EnrolArgs),
+    /// Measure what a report costs from MQTT to history, beside mosquitto and a bare insert.
+    Ingest(compare::ingest::IngestArgs),
     /// Start a cluster of three nodes and measure it.
     #[command(subcommand)]
     Cluster(cluster::Verb),
@@ -91,6 +93,7 @@ fn main() -> Result<ExitCode> {
             Command::Million(args) => return until_interrupted(million::run(*args)).await,
             Command::Compare(args) => return until_interrupted(compare::run(*args)).await,
             Command::Enrol(args) => until_interrupted(enrol::run(args)).await?,
+            Command::Ingest(args) => until_interrupted(compare::ingest::run(args)).await?,
             Command::Shapes { name } => shape::show(name.as_deref())?,
             Command::Cluster(verb) => until_interrupted(cluster::run(verb)).await?,
             Command::Worker => {},

@@ -36,5 +36,6 @@ mod rollouts;
 mod sessions;
 mod settings;
 mod slow;
+mod streams;
 mod support;
 mod team;

@@ -36,3 +36,4 @@ mod reload;
 mod rollouts;
 mod start;
 mod stop;
+mod streams;

@@ -114,7 +114,7 @@ fn each_library_stays_in_its_room() {
         ("ractor", &["umbel-actors"]),
         ("rmqtt-codec", &["umbel-mqtt"]),
         ("axum", &["umbel-http"]),
-        ("rusqlite", &["umbel-history"]),
+        ("rusqlite", &["umbel-history", "umbel-loadtest"]),
         ("rdkafka", &["umbel-sinks"]),
         ("tokio-postgres", &["umbel-sinks"]),
         ("lettre", &["umbel-notify"]),

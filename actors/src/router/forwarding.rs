@@ -101,7 +101,8 @@ impl Queues {
         }
         lane.again = again;
         lane.is_under_way = false;
-        if lane.has_work() {
+        // Also when nothing waits: the gauge has to say so.
+        if lane.has_work() || self.is_empty() {
             self.has_work.notify_one();
         }
     }

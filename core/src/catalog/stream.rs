@@ -62,10 +62,9 @@ enum Word {
     Encoded(Encoding),
     SenmlJson,
     SenmlCbor,
-    Raw,
 }
 
-const FORMATS: [(&str, Word); 8] = [
+const FORMATS: [(&str, Word); 7] = [
     ("json", Word::Json),
     ("number", Word::Number),
     ("bytes", Word::Bytes),
@@ -73,7 +72,6 @@ const FORMATS: [(&str, Word); 8] = [
     ("base64", Word::Encoded(Encoding::Base64)),
     ("senml-json", Word::SenmlJson),
     ("senml-cbor", Word::SenmlCbor),
-    ("raw", Word::Raw),
 ];
 
 const TYPES: [(&str, (NumberType, usize)); 10] = [
@@ -172,7 +170,7 @@ impl Stream {
 
     fn check_sources(&self, spec: &Spec<'_>) -> Result<(), Fault> {
         let any = |names: fn(&Pattern) -> bool| self.topics.iter().any(names);
-        let is_json = matches!(self.decoder.0, Format::Json { .. } | Format::Raw);
+        let is_json = matches!(self.decoder.0, Format::Json { .. });
         let (member, detail) =
             if self.topics.is_empty() && !self.takes_heartbeats && !self.takes_basic_ingest {
                 (
@@ -221,7 +219,12 @@ fn format(spec: &Spec<'_>) -> Result<Format, Fault> {
         None => Ok(()),
     };
     let is_senml = matches!(word, Word::SenmlJson | Word::SenmlCbor);
-    if !is_senml {
+    if is_senml {
+        refuse(
+            &["metrics"],
+            "means nothing for SenML, whose records have names",
+        )?;
+    } else {
         refuse(&["base_name"], "is for SenML")?;
     }
     if !matches!(word, Word::Encoded(_)) {
@@ -229,9 +232,6 @@ fn format(spec: &Spec<'_>) -> Result<Format, Fault> {
     }
     if word != Word::Json && !has("frame_pointer") {
         refuse(&OF_JSON, "is for payloads in JSON")?;
-    }
-    if is_senml || word == Word::Raw {
-        refuse(&["metrics"], "means nothing for this format")?;
     }
     let base_name = spec
         .choice("base_name", &BASE_NAMES)?
@@ -246,7 +246,6 @@ fn format(spec: &Spec<'_>) -> Result<Format, Fault> {
         Word::Number => number(spec)?,
         Word::SenmlJson => Format::SenmlJson(base_name),
         Word::SenmlCbor => Format::SenmlCbor(base_name),
-        Word::Raw => Format::Raw,
     })
 }
 

@@ -18,8 +18,6 @@ pub struct Decoder(pub(crate) Format);
 /// What payloads are.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Format {
-    /// Anything. Only sinks get it.
-    Raw,
     /// One number, with the name that it has unless the topic says one.
     Number(String, Scale),
     /// Packed numbers, as they are or as text.
@@ -75,7 +73,6 @@ impl Decoder {
     ) -> Result<(), DecodeError> {
         let mut sample = Sample::default();
         match &self.0 {
-            Format::Raw => return Ok(()),
             Format::Number(name, scale) => {
                 let name = metric.unwrap_or(name);
                 let value = scale.apply(number(&text(payload)?)?);

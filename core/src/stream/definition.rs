@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{DecodeError, Decoder, Format, Pattern, Report, Sample, error::Flaw, pattern::Levels};
+use super::{DecodeError, Decoder, Pattern, Report, Sample, error::Flaw, pattern::Levels};
 use crate::{
     ids::{ClientId, DeviceId},
     json::shown,
@@ -143,8 +143,7 @@ impl Stream {
         };
         let (payload, now) = (&message.payload, message.received_at);
         let error = self.decoder.decode(payload, levels.metric, now, &mut take);
-        let is_empty = reports.is_empty() && !matches!(self.decoder.0, Format::Raw);
-        let empty = is_empty.then_some(DecodeError::Empty);
+        let empty = reports.is_empty().then_some(DecodeError::Empty);
         let first = || Some(reports.first()?.device.clone());
         Decoded {
             device: sender.and_then(Result::ok).or_else(first),

@@ -96,6 +96,10 @@ impl Readings {
 
     /// Adds a reading. If the name is there already, the later value stays.
     pub fn push(&mut self, name: &str, value: f64) -> Result<(), ReadingError> {
+        // First, so that the rest of a payload with thousands of numbers costs no search.
+        if self.values.len() >= READINGS_MAX {
+            return Err(ReadingError::TooMany);
+        }
         if !is_metric_name(name) {
             return Err(ReadingError::Name);
         }
@@ -105,9 +109,6 @@ impl Readings {
         if let Some(before) = position(&self.names, name).and_then(|at| self.values.get_mut(at)) {
             *before = value;
             return Ok(());
-        }
-        if self.values.len() >= READINGS_MAX {
-            return Err(ReadingError::TooMany);
         }
         self.names.push_str(name);
         self.names.push(END);

@@ -54,14 +54,14 @@ pub(super) struct Basics {
 
 /// A wave of connections: what its clients are called, and which source addresses are theirs.
 #[derive(Clone, Copy)]
-enum Wave {
+pub(super) enum Wave {
     Warm,
     Idle,
     Publishers,
 }
 
 impl Wave {
-    const fn prefix(self) -> &'static str {
+    pub(super) const fn prefix(self) -> &'static str {
         match self {
             Self::Warm => "warm-",
             Self::Idle => "idle-",
@@ -177,7 +177,7 @@ fn spent(before: Usage, after: Usage) -> Duration {
     after.cpu.saturating_sub(before.cpu)
 }
 
-async fn connect_all(target: &Target, wave: Wave, count: usize) -> Result<Vec<Client>> {
+pub(super) async fn connect_all(target: &Target, wave: Wave, count: usize) -> Result<Vec<Client>> {
     // Not those of the broker before: the kernel would search its resting ports for each connection.
     let run = rand::random();
     let permits = Arc::new(Semaphore::new(CONNECTING_MAX));

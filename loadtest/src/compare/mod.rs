@@ -5,6 +5,7 @@
 
 mod basics;
 mod brokers;
+pub(crate) mod ingest;
 mod running;
 mod shapes;
 mod table;

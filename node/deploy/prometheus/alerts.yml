@@ -274,6 +274,12 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} refuses {{ $value | humanize }} commands a second for want of room'
           action: 'see which commands (`umbel_actors_command_seconds`), and whether CPU or disk is at its limit'
+      - alert: UmbelReportsDropped
+        expr: sum by (instance, reason) (increase(umbel_stream_reports_dropped_total[15m])) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: '{{ $labels.instance }} drops reports of devices: {{ $labels.reason }}'
+          action: '`umbel ctl stream status` names the stream, a device and the cause'
       - alert: UmbelPanics
         expr: sum by (instance) (increase(umbel_actors_panics_total[15m]) + increase(umbel_http_panics_total[15m])) > 0
         labels: { severity: ticket }

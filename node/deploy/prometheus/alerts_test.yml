@@ -316,3 +316,17 @@ tests:
             exp_annotations:
               summary: 'b: the link certificate two has ended'
               action: 'the other nodes refuse this one: `umbel ctl remove --force`, then join with an empty data folder'
+
+  - name: reports that are dropped are told of with their reason
+    interval: 1m
+    input_series:
+      - { series: 'umbel_stream_reports_dropped_total{job="umbel", instance="a", reason="queue_full"}', values: '0x5 40x5' }
+    alert_rule_test:
+      - { alertname: UmbelReportsDropped, eval_time: 4m, exp_alerts: [] }
+      - alertname: UmbelReportsDropped
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a, reason: queue_full }
+            exp_annotations:
+              summary: 'a drops reports of devices: queue_full'
+              action: '`umbel ctl stream status` names the stream, a device and the cause'

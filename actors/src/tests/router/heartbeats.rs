@@ -131,7 +131,7 @@ async fn any_node_shows_what_a_device_said() {
     }
 }
 
-fn hex(message: &impl serde::Serialize) -> String {
+pub(super) fn hex(message: &impl serde::Serialize) -> String {
     let bytes = codec::encode(1, message).expect("encodes");
     bytes.iter().skip(1).fold(String::new(), |mut text, byte| {
         write!(text, "{byte:02x}").expect("text");

@@ -8,6 +8,7 @@ mod index;
 mod large_shards;
 mod net;
 mod presence;
+mod reports;
 mod routing;
 mod schedule;
 mod stale_connections;

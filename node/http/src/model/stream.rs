@@ -80,7 +80,7 @@ pub(crate) struct StreamSpec {
     disabled: bool,
 }
 
-/// What payloads are. `raw` ones are not decoded, and only sinks get them.
+/// What payloads are.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum StreamFormat {
@@ -91,7 +91,6 @@ pub(crate) enum StreamFormat {
     Base64,
     SenmlJson,
     SenmlCbor,
-    Raw,
 }
 
 /// It begins the names of metrics, is left out, or names the device.

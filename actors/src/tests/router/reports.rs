@@ -1,0 +1,256 @@
+//! Reports on their way from a gateway to owners that move, lose answers, or are not there.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use umbel_core::{
+    cluster::Release,
+    device::Admission,
+    ids::{NodeId, ShardId},
+    message::{Message, Qos},
+    query::Query,
+    stream::{Author, Event, Failure, HistoryPort, Latest, Readings, Report, Status, TELEMETRY},
+    time::Timestamp,
+};
+
+use super::{
+    super::{device, eventually, quick},
+    heartbeats::hex,
+    net::{Net, shard},
+};
+use crate::{
+    Filter,
+    ports::Clock as _,
+    remote::{
+        RequestId,
+        reports::{Ask, Batch, Forwarded, Told},
+    },
+};
+
+/// The history of all nodes.
+#[derive(Default)]
+struct History(Mutex<Vec<Report>>);
+
+impl HistoryPort for History {
+    fn append(&self, reports: Vec<Report>) {
+        self.0.lock().extend(reports);
+    }
+}
+
+impl History {
+    fn of(net: &Net, nodes: u64) -> Arc<Self> {
+        let history = Arc::new(Self::default());
+        for node in 1..=nodes {
+            net.router(node)
+                .local()
+                .record_to(Arc::clone(&history) as _);
+        }
+        history
+    }
+
+    /// The values of `n`, once there are so many reports.
+    async fn values(&self, count: usize) -> Vec<f64> {
+        eventually("history has them", || self.0.lock().len() >= count).await;
+        let reports = self.0.lock();
+        reports
+            .iter()
+            .filter_map(|report| report.readings.get("n"))
+            .collect()
+    }
+}
+
+fn publish(net: &Net, node: u64, id: &str, payload: String) {
+    let topic = format!("umbel/devices/{id}/telemetry");
+    let message = Message::from_cluster(topic, payload.into(), Qos::AtMostOnce, net.clock.wall());
+    assert!(net.router(node).tap(&message, Author::Trusted).is_taken);
+}
+
+fn report(net: &Net, node: u64, id: &str, n: u32) {
+    publish(net, node, id, format!(r#"{{"n":{n}}}"#));
+}
+
+fn status(net: &Net, node: u64) -> Status {
+    let mut all = net.router(node).local().common.streams.statuses();
+    all.remove(TELEMETRY).expect("it is built in")
+}
+
+#[tokio::test]
+async fn reports_wait_for_an_owner_and_arrive_once_and_in_order() {
+    let net = Net::new(3).await;
+    let history = History::of(&net, 3);
+    net.lose_next("reports", || {});
+    for n in 0..100 {
+        report(&net, 1, "d", n);
+    }
+    history.values(100).await;
+    net.give(shard("d"), None);
+    for n in 100..200 {
+        report(&net, 1, "d", n);
+    }
+    net.give(shard("d"), Some(2));
+    assert_eq!(
+        history.values(200).await,
+        (0..200).map(f64::from).collect::<Vec<_>>()
+    );
+    assert!(net.asked("reports") < 50, "they travel together");
+    for node in 1..=3 {
+        let latest = net.router(node).latest(&device("d")).await.expect("read");
+        assert_eq!(latest.get("n").map(|latest| latest.value), Some(199.0));
+    }
+}
+
+#[tokio::test]
+async fn a_shard_without_an_owner_fills_its_queue_and_not_that_of_the_others() {
+    let net = Net::new(2).await;
+    let history = History::of(&net, 2);
+    let mut names = (0..).map(|n| format!("d{n}"));
+    let other = names
+        .find(|name| shard(name) != shard("d"))
+        .expect("a name");
+    net.give(shard("d"), None);
+    // Room is set aside for a report by the length of its payload.
+    let batch = vec![format!(r#"{{"n":1{}}}"#, " ".repeat(1024)); 500].join(",");
+    while status(&net, 1).dropped == 0 {
+        publish(&net, 1, "d", format!("[{batch}]"));
+    }
+    let failure = status(&net, 1).last_failure.expect("a sample");
+    assert!(failure.reason.contains("too many wait"), "{failure:?}");
+    report(&net, 1, &other, 7);
+    assert_eq!(history.values(1).await, [7.0]);
+}
+
+#[tokio::test]
+async fn devices_are_found_by_their_latest_values_until_they_are_deleted() {
+    let net = Net::new(2).await;
+    let history = History::of(&net, 2);
+    let router = net.router(1);
+    for (id, n) in [("low", Some(5)), ("high", Some(80)), ("silent", None)] {
+        router
+            .create_device(&device(id), "{}".into())
+            .await
+            .expect("created");
+        if let Some(n) = n {
+            report(&net, 1, id, n);
+        }
+    }
+    history.values(2).await;
+    for (query, expected) in [
+        ("metrics.n:<20", &["low"][..]),
+        ("NOT metrics.n:<20", &["high", "silent"]),
+    ] {
+        let filter = Filter {
+            query: Some(Query::parse(query).expect("a query")),
+            ..Filter::default()
+        };
+        let page = router
+            .devices(filter.clone(), None, 10)
+            .await
+            .expect("a page");
+        let found: Vec<_> = page.devices.iter().map(|view| view.id.as_str()).collect();
+        assert_eq!(found, expected);
+        let counted = router.tally(filter, None).await.expect("a count");
+        assert_eq!(counted.tally.count, expected.len() as u64);
+    }
+    router
+        .delete_device(&device("low"), None)
+        .await
+        .expect("deleted");
+    let mut left = Vec::new();
+    net.router(2)
+        .local()
+        .each_latest("n", |id, latest| left.push((id.clone(), latest.value)));
+    assert_eq!(left, [(device("high"), 80.0)]);
+}
+
+#[tokio::test]
+async fn what_no_owner_may_take_is_counted_for_the_whole_cluster() {
+    let mut config = quick();
+    config.rules.admission = Admission::Listed;
+    let net = Net::with(2, config).await;
+    report(&net, 1, "stranger", 1);
+    eventually("its owner drops it", || status(&net, 2).dropped == 1).await;
+    publish(&net, 2, "stranger", "rubbish".to_owned());
+    let all = net.router(1).stream_statuses().await;
+    let sum = all.streams.get(TELEMETRY).expect("it is built in");
+    assert_eq!(
+        (sum.messages, sum.reports, sum.failures, sum.dropped),
+        (2, 1, 1, 1)
+    );
+    assert_eq!(all.missing, []);
+
+    net.site(1).nodes.set_oldest_release(Release::FIRST);
+    let asked = net.asked("reports");
+    report(&net, 1, "stranger", 2);
+    eventually("its gateway drops it", || status(&net, 1).dropped == 1).await;
+    assert_eq!(net.router(1).stream_statuses().await.missing, [NodeId(2)]);
+    assert_eq!(net.asked("reports"), asked, "an older node is not asked");
+}
+
+#[test]
+fn what_nodes_say_about_reports_keeps_its_bytes() {
+    let at = Timestamp::from_millis;
+    let mut readings = Readings::default();
+    readings.push("a", 1.0).expect("a reading");
+    let report = Report {
+        device: device("d"),
+        stream: "s".into(),
+        at: at(4),
+        received_at: at(5),
+        readings,
+        event: Some(Box::new(Event {
+            kind: "k".to_owned(),
+            data: "{}".to_owned(),
+        })),
+    };
+    let batch = Batch {
+        id: RequestId::default(),
+        shard: ShardId(3),
+        reports: vec![Forwarded {
+            report,
+            is_for_history: true,
+        }],
+    };
+    let status = Status {
+        messages: 1,
+        reports: 2,
+        failures: 3,
+        dropped: 4,
+        last_message_at: Some(at(5)),
+        last_failure: Some(Failure::new(at(6), "r".to_owned())),
+    };
+    let asks = [
+        Ask::Take(vec![batch]),
+        Ask::Latest(device("d")),
+        Ask::Statuses,
+    ];
+    let told = [
+        Told::TakenBut(vec![ShardId(3)]),
+        Told::Latest(
+            [(
+                "a".to_owned(),
+                Latest {
+                    value: 1.0,
+                    at: at(4),
+                },
+            )]
+            .into(),
+        ),
+        Told::Statuses([("s".to_owned(), status)].into()),
+    ];
+    assert_eq!(
+        asks.map(|ask| hex(&ask)),
+        [
+            "0001000000030101640173040502610a01000000000000f03f01016b027b7d01",
+            "010164",
+            "02"
+        ]
+    );
+    assert_eq!(
+        told.map(|told| hex(&told)),
+        [
+            "000103",
+            "01010161000000000000f03f04",
+            "0201017301020304010501060172000000"
+        ]
+    );
+}

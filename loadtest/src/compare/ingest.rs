@@ -1,0 +1,322 @@
+//! `umbel-loadtest ingest`: what a report costs on each stage of its way, beside mosquitto and a bare insert into a table.
+//!
+//! One node gets the same reports on three topics: one that no stream takes, one whose stream keeps no history, and that of the
+//! built-in stream. The stages are the differences. Decoding cannot be had alone from outside, so it is timed in this process.
+
+use std::{
+    fmt::Write as _,
+    fs,
+    hint::black_box,
+    net::SocketAddr,
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use rustix::time::{ClockId, clock_gettime};
+use serde_json::{Value, json};
+use tokio::{
+    task::{JoinSet, block_in_place},
+    time::{sleep, sleep_until},
+};
+use umbel_core::{
+    catalog::{Catalog, Name},
+    ids::ClientId,
+    message::{Message, Qos},
+    stream::{Author, TELEMETRY},
+    time::Timestamp,
+};
+use umbel_testbed::{Launcher, alone, http, usage};
+
+use super::{
+    basics::{Wave, connect_all},
+    brokers::Peer,
+    running::Broker,
+};
+use crate::{
+    client::{Client, Target},
+    limits, programs,
+};
+
+const PAYLOAD_BYTES: usize = 512;
+/// Different payloads that a device sends in turn.
+const VARIANTS: usize = 64;
+/// After the last report, for what queues and history still have to do.
+const SETTLE: Duration = Duration::from_millis(1500);
+/// Last levels of the topics, all of one length.
+const LEVELS: [&str; 3] = ["unclaimed", "no-record", "telemetry"];
+
+/// `umbel-loadtest ingest`
+#[derive(Args)]
+pub(crate) struct IngestArgs {
+    /// Devices, each with a connection.
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
+    devices: u32,
+    /// Reports of each device for each stage and round, with QoS 1.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    each: u32,
+    /// Reports offered in a second by all devices together.
+    #[arg(long, default_value_t = 33_000, value_parser = clap::value_parser!(u32).range(1..))]
+    rate: u32,
+    /// Numbers in a report; texts fill it up to 512 bytes.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=24))]
+    metrics: u32,
+    /// How often everything is measured; the middle values are shown.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Write the result to this file, as JSON.
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+    /// The umbel program; the one beside this program if not given.
+    #[arg(long)]
+    umbel: Option<PathBuf>,
+    /// The mosquitto program.
+    #[arg(long)]
+    mosquitto: Option<PathBuf>,
+}
+
+/// CPU seconds for a million reports in one round.
+#[derive(Clone, Copy)]
+struct Round {
+    /// For each of [`LEVELS`].
+    umbel: [f64; 3],
+    decode: f64,
+    mosquitto: f64,
+    insert: f64,
+    /// Reports that Umbel took in a second, with history.
+    rate: f64,
+}
+
+/// Measures and prints the table.
+pub(crate) async fn run(args: IngestArgs) -> Result<()> {
+    limits::check(args.devices as usize, args.devices as usize)?;
+    let mut rounds = Vec::new();
+    for round in 0..args.rounds {
+        eprintln!("round {} of {}", round + 1, args.rounds);
+        let (umbel, rate) = args.of_umbel(round as usize).await?;
+        rounds.push(Round {
+            umbel,
+            rate,
+            mosquitto: args.of_mosquitto().await?,
+            decode: block_in_place(|| args.of_decoding())?,
+            insert: block_in_place(|| args.of_inserting())?,
+        });
+    }
+    let middle = |of: &dyn Fn(Round) -> f64| {
+        let mut values: Vec<_> = rounds.iter().copied().map(of).collect();
+        values.sort_by(f64::total_cmp);
+        values.get(values.len() / 2).copied().unwrap_or_default()
+    };
+    let rows = [
+        ("mqtt", middle(&|one| one.umbel[0])),
+        ("decode", middle(&|one| one.decode)),
+        (
+            "latest",
+            middle(&|one| one.umbel[1] - one.umbel[0] - one.decode),
+        ),
+        ("history", middle(&|one| one.umbel[2] - one.umbel[1])),
+        ("umbel", middle(&|one| one.umbel[2])),
+        ("mosquitto", middle(&|one| one.mosquitto)),
+        ("insert", middle(&|one| one.insert)),
+        ("baseline", middle(&|one| one.mosquitto + one.insert)),
+        (
+            "ratio",
+            middle(&|one| one.umbel[2] / (one.mosquitto + one.insert)),
+        ),
+    ];
+    let rate = middle(&|one| one.rate);
+    println!("CPU seconds for a million reports of {PAYLOAD_BYTES} bytes, at {rate:.0} a second");
+    for (name, value) in rows {
+        println!("{name:<10}{value:>8.2}");
+    }
+    if let Some(path) = &args.json {
+        let all = rows.into_iter().chain([("a_second", rate)]);
+        fs::write(path, all.collect::<Value>().to_string())
+            .with_context(|| path.display().to_string())?;
+    }
+    Ok(())
+}
+
+impl IngestArgs {
+    fn reports(&self) -> u64 {
+        u64::from(self.devices) * u64::from(self.each)
+    }
+
+    fn for_a_million(&self, cpu: Duration) -> f64 {
+        cpu.as_secs_f64() / self.reports() as f64 * 1e6
+    }
+
+    /// Decimals that drift, and texts.
+    fn payloads(&self) -> Vec<String> {
+        let payload = |variant: usize| {
+            let mut text = String::from("{");
+            for metric in 0..self.metrics as usize {
+                let hundredths = 1000 * metric + variant * (metric + 7) % 50;
+                let (whole, rest) = (hundredths / 100, hundredths % 100);
+                write!(text, r#""sensor_{metric:02}":{whole}.{rest:02},"#)
+                    .expect("a string takes all text");
+            }
+            while text.len() + 40 < PAYLOAD_BYTES {
+                write!(text, r#""label_{}":"operational","#, text.len())
+                    .expect("a string takes all text");
+            }
+            let rest = PAYLOAD_BYTES.saturating_sub(text.len() + 10);
+            format!(r#"{text}"note":"{}"}}"#, "x".repeat(rest))
+        };
+        (0..VARIANTS).map(payload).collect()
+    }
+
+    /// The cost of each of [`LEVELS`], beginning with another in each round, and the rate with history.
+    async fn of_umbel(&self, round: usize) -> Result<([f64; 3], f64)> {
+        let folder = tempfile::tempdir()?;
+        let config = alone(&folder.path().join("data")) + "[log]\nlevel = \"warn\"\n";
+        let program = programs::beside("umbel", self.umbel.as_deref())?;
+        let node = block_in_place(|| Launcher::new(&program, folder.path(), &config)?.start())?;
+        let api = node.at("http")?;
+        let spec =
+            json!({"spec": {"topics": ["umbel/devices/{device}/no-record"], "history": false}})
+                .to_string();
+        let headers = [("content-type", "application/json")];
+        let made = http::ask(
+            api,
+            "PUT",
+            "/api/v1/streams/no-record",
+            &headers,
+            spec.as_bytes(),
+        )
+        .await?;
+        ensure!(
+            made.status == 201,
+            "the stream was not made: {}",
+            made.text()
+        );
+        let mut clients = self.connect(node.at("mqtt")?).await?;
+        let (mut costs, mut rate) = ([0.0; 3], 0.0);
+        let mut stages: Vec<_> = LEVELS.into_iter().zip(&mut costs).collect();
+        stages.rotate_left(round % LEVELS.len());
+        for (level, cost) in stages {
+            let before = usage(node.id())?.cpu;
+            let took = self.publish(&mut clients, level).await?;
+            *cost = self.for_a_million(usage(node.id())?.cpu.saturating_sub(before));
+            if level == TELEMETRY {
+                rate = self.reports() as f64 / took.as_secs_f64();
+            }
+        }
+        self.check(api).await?;
+        Ok((costs, rate))
+    }
+
+    /// A node that drops reports would look cheap.
+    async fn check(&self, api: SocketAddr) -> Result<()> {
+        let page = http::get(api, "/metrics").await?.text();
+        let decoded = http::metric(&page, "umbel_stream_reports_total", "");
+        let dropped = http::metric(&page, "umbel_stream_reports_dropped_total", "");
+        let sent = 2.0 * self.reports() as f64;
+        ensure!(
+            decoded >= sent && dropped < 1.0,
+            "of {sent} reports {decoded} were decoded and {dropped} dropped"
+        );
+        Ok(())
+    }
+
+    /// Without a subscriber, which whoever stores its messages would have to add.
+    async fn of_mosquitto(&self) -> Result<f64> {
+        let program = programs::installed("mosquitto", self.mosquitto.as_deref())?;
+        let program = program.context("mosquitto is not installed: it is the baseline")?;
+        let broker = Broker::start(Peer::Mosquitto, &program).await?;
+        let mut clients = self.connect(broker.address).await?;
+        let before = broker.usage()?.cpu;
+        self.publish(&mut clients, TELEMETRY).await?;
+        let spent = broker.usage()?.cpu.saturating_sub(before);
+        broker.stop().await?;
+        Ok(self.for_a_million(spent))
+    }
+
+    async fn connect(&self, address: SocketAddr) -> Result<Vec<Client>> {
+        let target = Target { address, tls: None };
+        let clients = connect_all(&target, Wave::Publishers, self.devices as usize).await?;
+        sleep(SETTLE).await;
+        Ok(clients)
+    }
+
+    /// Has each client publish in its turn, and tells how long that took.
+    async fn publish(&self, clients: &mut Vec<Client>, level: &'static str) -> Result<Duration> {
+        let pause = Duration::from_secs_f64(f64::from(self.devices) / f64::from(self.rate));
+        let (payloads, each) = (std::sync::Arc::new(self.payloads()), self.each);
+        let began = Instant::now();
+        let mut tasks = JoinSet::new();
+        for (n, mut client) in clients.drain(..).enumerate() {
+            let payloads = std::sync::Arc::clone(&payloads);
+            let first = began + pause.mul_f64(n as f64 / f64::from(self.devices));
+            tasks.spawn(async move {
+                let topic = format!("umbel/devices/{}{n}/{level}", Wave::Publishers.prefix());
+                for (nth, payload) in (0..each).zip(payloads.iter().cycle().skip(n % VARIANTS)) {
+                    sleep_until((first + pause * nth).into()).await;
+                    client
+                        .publish_acknowledged(&topic, payload.as_bytes())
+                        .await?;
+                }
+                anyhow::Ok((n, client))
+            });
+        }
+        let mut back = tasks
+            .join_all()
+            .await
+            .into_iter()
+            .collect::<Result<Vec<_>>>()?;
+        let took = began.elapsed();
+        back.sort_by_key(|(n, _)| *n);
+        clients.extend(back.into_iter().map(|(_, client)| client));
+        sleep(SETTLE).await;
+        Ok(took)
+    }
+
+    fn of_decoding(&self) -> Result<f64> {
+        let stream = Catalog::default()
+            .stream(&Name::parse(TELEMETRY)?)
+            .context("the built-in stream")?;
+        let publisher = Some(ClientId::parse("device")?);
+        let message = |payload: String| Message {
+            publisher: publisher.clone(),
+            ..Message::from_cluster(
+                "umbel/devices/device/telemetry".to_owned(),
+                payload.into(),
+                Qos::AtLeastOnce,
+                Timestamp::default(),
+            )
+        };
+        let messages: Vec<_> = self.payloads().into_iter().map(message).collect();
+        let before = thread_cpu()?;
+        for (_, message) in (0..self.reports()).zip(messages.iter().cycle()) {
+            let decoded = black_box(stream.take(message, Author::Unproven)).context("a report")?;
+            ensure!(decoded.error.is_none(), "{:?}", decoded.error);
+        }
+        Ok(self.for_a_million(thread_cpu()?.saturating_sub(before)))
+    }
+
+    /// The least that a store can do: each payload as it is, appended to a table without an index, one commit a second.
+    fn of_inserting(&self) -> Result<f64> {
+        let folder = tempfile::tempdir()?;
+        let store = rusqlite::Connection::open(folder.path().join("reports.db"))?;
+        store.execute_batch(
+            "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
+             CREATE TABLE reports(device INTEGER, at INTEGER, payload TEXT); BEGIN",
+        )?;
+        let mut insert = store.prepare("INSERT INTO reports VALUES (?1, ?2, ?3)")?;
+        let payloads = self.payloads();
+        let before = thread_cpu()?;
+        for (n, payload) in (1..=self.reports().cast_signed()).zip(payloads.iter().cycle()) {
+            insert.execute((n % i64::from(self.devices), n, payload))?;
+            if n % i64::from(self.rate) == 0 {
+                store.execute_batch("COMMIT; BEGIN")?;
+            }
+        }
+        store.execute_batch("COMMIT")?;
+        Ok(self.for_a_million(thread_cpu()?.saturating_sub(before)))
+    }
+}
+
+fn thread_cpu() -> Result<Duration> {
+    Ok(clock_gettime(ClockId::ThreadCPUTime).try_into()?)
+}

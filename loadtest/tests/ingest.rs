@@ -1,0 +1,29 @@
+//! `umbel-loadtest ingest`, a little of it.
+
+use std::process::{Command, Stdio};
+
+use serde_json::Value;
+
+#[test]
+fn every_stage_is_measured_beside_the_baseline() {
+    let folder = tempfile::tempdir().unwrap();
+    let report = folder.path().join("report.json");
+    let output = Command::new(env!("CARGO_BIN_EXE_umbel-loadtest"))
+        .args([
+            "ingest",
+            "--devices=20",
+            "--each=100",
+            "--rounds=1",
+            "--json",
+        ])
+        .arg(&report)
+        .stdin(Stdio::null())
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{said}");
+    let report: Value = serde_json::from_slice(&std::fs::read(&report).unwrap()).unwrap();
+    for stage in ["mqtt", "decode", "umbel", "insert", "ratio"] {
+        assert!(report[stage].as_f64() > Some(0.0), "{stage}: {report}");
+    }
+}

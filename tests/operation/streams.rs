@@ -1,0 +1,124 @@
+//! Devices with certificates send values, and an operator defines streams and looks at what comes of them.
+
+use serde_json::{Value, json};
+use umbel_tests::{Served, eventually};
+
+use crate::enrolment::{done, doors_and, shell};
+
+const STREAMS: &str = r#"
+kind: stream
+name: meters
+spec:
+  topics: ["umbel/devices/{device}/modbus"]
+  format: hex
+  metrics:
+    - {name: volts, offset: 3, type: uint16, scale: 0.1}
+---
+kind: stream
+name: gateways
+spec:
+  topics: ["umbel/devices/+/children"]
+  device_pointer: /id
+"#;
+
+fn get(node: &Served, path: &str) -> Value {
+    node.http("GET", &format!("/api/v1/{path}"), &[], b"")
+        .json()
+}
+
+fn arrives(node: &Served, device: &str, metric: &str, value: f64) {
+    eventually(format!("{device} has {metric} = {value}"), || {
+        let latest = get(node, &format!("devices/{device}/metrics"));
+        (latest["metrics"][metric]["value"] == value).then_some(())
+    });
+}
+
+fn publish(node: &Served, level: &str, payload: &str) {
+    let line = format!(
+        "mosquitto_pub -h localhost -p $MQTTS --cafile ca/ca.pem --cert meter.pem --key meter.key -i meter -q 1 \
+         -t umbel/devices/meter/{level} -m '{payload}'"
+    );
+    done(node, &line);
+}
+
+fn status(node: &Served, stream: &str) -> Value {
+    serde_json::from_str(&done(
+        node,
+        &format!("umbel ctl stream status {stream} -o json"),
+    ))
+    .unwrap()
+}
+
+#[test]
+fn what_devices_send_becomes_their_latest_values_and_nobody_elses() {
+    let node = doors_and("[aws]\nbind = \"127.0.0.1:0\"\n");
+    done(&node, "umbel ca --dir ca issue meter --out .");
+    publish(&node, "telemetry", r#"{"battery":17,"air":{"co2":412.5}}"#);
+    publish(
+        &node,
+        "telemetry",
+        r#"{"timestamp":"2020-01-01T00:00:00Z","battery":99,"old":1}"#,
+    );
+    arrives(&node, "meter", "old", 1.0);
+    arrives(&node, "meter", "battery", 17.0);
+    assert!(done(&node, "umbel ctl device meter").contains("air.co2"));
+    assert_eq!(
+        get(&node, "devices/count?q=metrics.battery:%3C20")["count"],
+        1
+    );
+
+    let https = "curl -fsS --cacert ca/ca.pem --cert meter.pem --key meter.key";
+    done(
+        &node,
+        &format!(
+            r#"{https} --json '{{"metrics":{{"cpu":45.2}}}}' $API/api/v1/devices/meter/heartbeat"#
+        ),
+    );
+    arrives(&node, "meter", "cpu", 45.2);
+
+    std::fs::write(node.folder().join("streams.yaml"), STREAMS).unwrap();
+    done(&node, "umbel ctl apply -f streams.yaml");
+    let trial = "umbel ctl stream test meters --topic umbel/devices/m/modbus";
+    let tried: Value =
+        serde_json::from_str(&done(&node, &format!("echo 01 03 04 09 00 | {trial}"))).unwrap();
+    assert_eq!(
+        (&tried["device"], &tried["metrics"]),
+        (&json!("m"), &json!({"volts": 230.4}))
+    );
+    let short = shell(&node, &format!("echo 01 03 | {trial}"));
+    assert_eq!(short.code, Some(3), "{short:?}");
+    assert!(short.error.contains("it needs 5 bytes"), "{short:?}");
+    publish(&node, "modbus", "01 03 04 09 00");
+    publish(&node, "modbus", "rubbish");
+    arrives(&node, "meter", "volts", 230.4);
+    let meters = status(&node, "meters");
+    assert_eq!(
+        [&meters["messages"], &meters["reports"], &meters["failures"]],
+        [2, 1, 1]
+    );
+    assert_eq!(meters["last_failure"]["payload"], "rubbish");
+
+    let both = |n: u8| format!(r#"[{{"id":"victim","n":{n}}},{{"id":"meter","n":{n}}}]"#);
+    publish(&node, "children", &both(1));
+    arrives(&node, "meter", "n", 1.0);
+    let topic = format!(
+        "https://localhost:{}/topics/umbel%2Fdevices%2Fmeter%2Fchildren",
+        node.at("aws").port()
+    );
+    done(
+        &node,
+        &format!("{https} --data-binary '{}' '{topic}?qos=1'", both(2)),
+    );
+    arrives(&node, "meter", "n", 2.0);
+    let gateways = status(&node, "gateways");
+    assert_eq!([&gateways["reports"], &gateways["failures"]], [2, 2]);
+    assert_eq!(get(&node, "devices/victim/metrics")["status"], 404);
+
+    let group = "kind: group\nname: weak\nspec: {query: 'metrics.battery:<20'}";
+    std::fs::write(node.folder().join("group.yaml"), group).unwrap();
+    let refused = shell(&node, "umbel ctl apply -f group.yaml");
+    assert!(
+        refused.error.contains("lists and counts only"),
+        "{refused:?}"
+    );
+}
