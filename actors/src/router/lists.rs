@@ -62,7 +62,7 @@ impl FleetRouter {
             }
         }
         let mut page = merge(pages, limit);
-        if let Some(query) = &filter.query {
+        if let Some(query) = filter.query.as_ref().filter(|_| !takes_queries) {
             page.devices.retain(|device| query.matches(device));
         }
         Ok(page)

@@ -83,8 +83,11 @@ async fn reports_wait_for_an_owner_and_arrive_once_and_in_order() {
         report(&net, 1, "d", n);
     }
     history.values(100).await;
+    // It goes when the batch before it is known to be taken. A next owner could not tell that batch from a new one.
+    report(&net, 1, "d", 100);
+    history.values(101).await;
     net.give(shard("d"), None);
-    for n in 100..200 {
+    for n in 101..200 {
         report(&net, 1, "d", n);
     }
     net.give(shard("d"), Some(2));
