@@ -54,7 +54,7 @@ pub use model::{
     visible,
 };
 pub use router::{
-    Executions, FleetRouter, Opened, Pulse, RolloutProgress, Rounds, StreamStatuses, Superseded,
-    Tapped, Timing, list_sync::Lists,
+    AlertStore, Executions, FleetRouter, Opened, Pulse, RolloutProgress, Rounds, StreamStatuses,
+    Superseded, Tapped, Timing, list_sync::Lists,
 };
 pub use upkeep::recover::Recovered;

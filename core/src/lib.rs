@@ -4,6 +4,7 @@
 //! chance are arguments, so that every node decides the same and every test can replay.
 
 pub mod access;
+pub mod alert;
 pub mod audit;
 pub mod backoff;
 pub mod catalog;

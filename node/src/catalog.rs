@@ -15,6 +15,7 @@ use umbel_http::catalog::{Configured, Definitions, Prepared, Refused};
 use umbel_storage::Refusal;
 
 use crate::{
+    alerts,
     authorities::Signers,
     configurations,
     people::{PasswordChecks, Records, prepared, with_signing_key},
@@ -82,9 +83,15 @@ impl Definitions for Defined {
                     rollouts::check(&self.store, &self.shadow_fields, &prepared.change, now)?;
                     Ok(prepared)
                 },
+                Kind::AlertRule => {
+                    alerts::check(&self.store, &self.shadow_fields, &prepared.change, now)?;
+                    Ok(prepared)
+                },
                 Kind::Token => with_signing_key(self.store.as_ref(), prepared).await,
                 Kind::Site
                 | Kind::Sink
+                | Kind::Channel
+                | Kind::Silence
                 | Kind::Group
                 | Kind::Policy
                 | Kind::Role

@@ -3,6 +3,7 @@
 //! Deliberately absent: domain decisions. [`compose`] puts the rooms together; everything else here reads what people wrote
 //! or tells them what is.
 
+mod alerts;
 mod authorities;
 mod backup;
 pub mod ca;

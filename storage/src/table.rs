@@ -38,11 +38,13 @@ pub enum Table {
     List = 14,
     /// Executions of rollouts and commands, and their counts: key = kind of row, then its name (see `actors`). Since 0.2.
     Execution = 15,
+    /// Alerts and the log of deliveries, in the first shard: key = kind of row, then its number (see `actors`). Since 0.2.
+    Alert = 18,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Device,
         Self::Shadow,
         Self::Subscription,
@@ -58,6 +60,7 @@ impl Table {
         Self::Revocation,
         Self::List,
         Self::Execution,
+        Self::Alert,
     ];
 
     /// The table of a number on disk.

@@ -90,6 +90,20 @@ fn f29_without_gossip_nobody_loses_anything() {
 fn dashboard_and_alerts_fit_the_nodes_of_a_cluster() {
     let cluster = Cluster::start();
     cluster.node(0).updated("lamp", &json!({ "n": 1 }));
+    let json = [("content-type", "application/json")];
+    let made = cluster.node(0).http(
+        "PUT",
+        "/api/v1/devices/door",
+        &json,
+        br#"{"region":"north"}"#,
+    );
+    assert_eq!(made.unwrap().status, 201);
+    let _door = umbel_tests::Wire::connected(cluster.node(0).at("mqtt"), "door", 0);
+    umbel_tests::eventually("its region is counted", || {
+        cluster
+            .running()
+            .find(|node| node.metric("umbel_alert_group_devices", "north") > 0.0)
+    });
     let (mut compared, mut unseen) = (0, None);
     for node in cluster.running() {
         let page = node.http("GET", "/metrics", &[], b"").unwrap().text();

@@ -16,6 +16,7 @@ mod member;
 mod mqtt;
 mod node;
 mod programs;
+mod receiver;
 mod served;
 mod session;
 
@@ -29,8 +30,9 @@ pub use mqtt::{Wire, connect_packet, framed};
 pub use node::{Endpoints, Node};
 pub use programs::{
     Output, Running, campaign, mosquitto, mosquitto_pub, mosquitto_sub, outcome, program, python,
-    schemathesis, umbel,
+    python_beside, schemathesis, umbel,
 };
+pub use receiver::{Received, Receiver, Reply};
 pub use served::{Authority, Served};
 pub use session::{Message, Session, Will};
 pub use umbel_testbed::{

@@ -66,6 +66,12 @@ pub fn python(script: &str, arguments: &[&str]) -> Output {
     )
 }
 
+/// Lets such a script run beside the test.
+pub fn python_beside(script: &str, arguments: &[&str]) -> Running {
+    let script = root().join("tests/python").join(script);
+    Running::start(installed("python").arg(script).args(arguments))
+}
+
 /// Publishes with `mosquitto_pub`.
 pub fn mosquitto_pub(node: &Node, arguments: &[&str]) -> Output {
     finish(&mut mosquitto("mosquitto_pub", node.at.mqtt, arguments))

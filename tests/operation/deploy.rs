@@ -50,7 +50,15 @@ fn dashboard_and_alerts_name_only_metrics_and_labels_that_exist() {
     let path = "/api/v1/devices/canary/shadows/$classic";
     let written = node.http("PUT", path, &json, b"{\"desired\":{\"n\":1}}");
     assert_eq!(written.status, 201, "{}", written.text());
-    let page = node.http("GET", "/metrics", &[], b"").text();
+    node.http(
+        "PATCH",
+        "/api/v1/devices/canary",
+        &json,
+        b"{\"region\":\"north\"}",
+    );
+    let page = eventually("its region is counted", || {
+        Some(node.http("GET", "/metrics", &[], b"").text()).filter(|page| page.contains("north"))
+    });
     // What has not happened yet, or happens in clusters only, is not on this page.
     let (compared, unseen) = compare(&page);
     assert!(compared > 20, "{compared} matchers compared");

@@ -5,6 +5,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod alerts;
 mod api;
 mod catalog;
 mod config;
@@ -24,6 +25,7 @@ mod heartbeats;
 mod identity;
 mod keys;
 mod list_sync;
+mod notifications;
 mod observe;
 mod package;
 mod preflight;

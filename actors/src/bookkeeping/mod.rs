@@ -2,6 +2,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod alarms;
+pub(crate) mod alerts;
 pub(crate) mod census;
 pub(crate) mod configurations;
 pub(crate) mod congestion;

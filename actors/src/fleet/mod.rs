@@ -1,6 +1,7 @@
 //! The devices of this node: commands to their actors, reads that wake nobody, and answers to other nodes. Senders, actors
 //! and locks never leave this crate.
 
+pub(crate) mod alerts;
 pub(crate) mod audit;
 pub(crate) mod certificates;
 mod configuration;

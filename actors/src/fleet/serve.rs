@@ -9,7 +9,7 @@ use umbel_core::{
 };
 
 use super::{
-    LocalFleet, certificates, heartbeats, list_sync, lists, query, reports, resync, tally,
+    LocalFleet, alerts, certificates, heartbeats, list_sync, lists, query, reports, resync, tally,
 };
 use crate::{
     device::{Work, telling::Telling},
@@ -86,10 +86,7 @@ async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
             Answer::Done
         },
         Verb::Resync(part) => resync::serve(fleet, from, *part).await,
-        Verb::Holds { client, epoch } => match fleet.common.gateways() {
-            Some(gateways) => Answer::Held(gateways.held_here(&client, epoch).await),
-            None => Answer::Refused(Refused::Stopping),
-        },
+        Verb::Holds { client, epoch } => holds(fleet, &client, epoch).await,
         Verb::Failed { client, message } => {
             fleet.failed(&client, message);
             Answer::Done
@@ -101,6 +98,7 @@ async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
         Verb::Note { shard, entries } => {
             Answer::of(fleet.note(shard, &entries).await, |()| Answer::Done)
         },
+        Verb::Alerts(ask) => Answer::of(alerts::serve(fleet, *ask).await, Answer::Alerts),
         Verb::Entries(look) => Answer::of(fleet.entries_of(*look).await, Answer::Entries),
         Verb::Certificates(ask) => of_certificates(fleet, *ask).await,
         Verb::Executions(ask) => of_executions(fleet, *ask).await,
@@ -110,6 +108,13 @@ async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
         },
         Verb::Heartbeats(ask) => of_heartbeats(fleet, *ask).await,
         Verb::Lists(ask) => Answer::of(list_sync::serve(fleet, *ask).await, Answer::Lists),
+    }
+}
+
+async fn holds(fleet: &LocalFleet, client: &ClientId, epoch: SessionEpoch) -> Answer {
+    match fleet.common.gateways() {
+        Some(gateways) => Answer::Held(gateways.held_here(client, epoch).await),
+        None => Answer::Refused(Refused::Stopping),
     }
 }
 
@@ -216,6 +221,7 @@ fn subject(fleet: &LocalFleet, verb: &Verb) -> Option<Arc<Shard>> {
         Verb::Ended { shard, .. } | Verb::Review { shard, .. } | Verb::Note { shard, .. } => {
             fleet.numbered(*shard)
         },
+        Verb::Alerts(ask) => alerts::subject(fleet, ask),
         Verb::Resync(part) => fleet.numbered(part.shard),
         Verb::Certificates(ask) => certificates::subject(fleet, ask),
         Verb::Lists(ask) => list_sync::subject(fleet, ask),

@@ -3,6 +3,7 @@
 //! These types go over the wire between releases: a variant or field is only ever added at the end, and a field only
 //! together with a new format number of the link.
 
+pub mod alerts;
 mod arguments;
 pub mod certificates;
 pub mod executions;
@@ -185,6 +186,8 @@ pub enum Verb {
     Reports(Box<reports::Ask>),
     /// Where the devices of some shards are. Since 0.2.
     Draw(Box<map::Draw>),
+    /// Something about alerts. Since 0.2.
+    Alerts(Box<alerts::Ask>),
 }
 
 /// What a gateway says of a connection that is recorded as its own.
@@ -258,6 +261,8 @@ pub enum Answer {
     Reports(Box<reports::Told>),
     /// Where devices are. Since 0.2.
     Map(Box<DeviceMap>),
+    /// What is known of alerts. Since 0.2.
+    Alerts(Box<alerts::Told>),
 }
 
 impl Verb {
@@ -291,6 +296,7 @@ impl Verb {
             | Self::Executions(_)
             | Self::Count(_)
             | Self::Draw(_)
+            | Self::Alerts(_)
             | Self::Configured { .. }
             | Self::Heartbeats(_) => {},
         }
@@ -305,6 +311,7 @@ impl Verb {
             Self::Certificates(ask) => ask.is_change(),
             Self::Lists(ask) => ask.is_change(),
             Self::Executions(ask) => ask.is_change(),
+            Self::Alerts(ask) => matches!(**ask, alerts::Ask::Acknowledge { .. }),
             Self::Ended { .. }
             | Self::Lost { .. }
             | Self::Glance { .. }
@@ -365,6 +372,7 @@ impl Verb {
             Self::Configured { .. } => "configured",
             Self::Heartbeats(_) => "heartbeats",
             Self::Lists(_) => "lists",
+            Self::Alerts(_) => "alerts",
         }
     }
 }

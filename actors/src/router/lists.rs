@@ -191,7 +191,13 @@ impl Inner {
                 match told {
                     Ok((shards, Ok(Answer::NotOwner { .. }) | Err(_))) => left.extend(shards),
                     Ok((_, Ok(Answer::Refused(why)))) => return Err(why),
-                    Ok((_, Ok(answer))) => answers.push(answer),
+                    Ok((shards, Ok(answer))) => {
+                        // Or the next change of its owner would not be waited for.
+                        for shard in shards {
+                            self.orphans.found(shard);
+                        }
+                        answers.push(answer);
+                    },
                     Err(_panicked) => return Err(Refused::Unavailable),
                 }
             }

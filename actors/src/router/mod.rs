@@ -4,6 +4,7 @@
 //! goes to the owner as a [`crate::remote::Verb`]. What this node holds as a gateway stands in `gateway.rs`; what it
 //! does about it now and then, in `reconciliation.rs`.
 
+mod alerts;
 mod audit;
 pub(crate) mod certificate_upkeep;
 mod certificates;
@@ -44,6 +45,7 @@ use umbel_core::{
 };
 use umbel_storage::nodes::Nodes;
 
+pub use alerts::AlertStore;
 pub use executions::{Executions, RolloutProgress};
 pub use pulse::{Opened, Pulse};
 pub use reconciliation::Rounds;

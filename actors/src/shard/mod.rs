@@ -36,6 +36,7 @@ use crate::{
     bookkeeping::{
         admission::Places,
         alarms::{Alarm, Alarms},
+        alerts::HeldAlerts,
         configurations::{Standing, Tally},
         deduplication::Applied,
         departures::Served,
@@ -83,6 +84,8 @@ pub(crate) struct Shard {
     pub(crate) certificates: tokio::sync::Mutex<()>,
     /// Likewise the lists of its sites.
     pub(crate) lists: tokio::sync::Mutex<Manifests>,
+    /// Likewise alerts, which only the first shard has.
+    pub(crate) alerts: tokio::sync::Mutex<HeldAlerts>,
     supervisor: RwLock<Option<ActorCell>>,
     /// The term whose state the table shows, plus one; zero before the first recovery.
     recovered: AtomicU64,
@@ -118,6 +121,7 @@ impl Shard {
             latest: RwLock::default(),
             certificates: tokio::sync::Mutex::default(),
             lists: tokio::sync::Mutex::default(),
+            alerts: tokio::sync::Mutex::default(),
             supervisor: RwLock::new(None),
             recovered: AtomicU64::new(0),
             retry_at: AtomicU64::new(0),
@@ -331,6 +335,11 @@ impl Shard {
         self.recovered
             .store(term.0.saturating_add(1), Ordering::Release);
         self.common.moves.send_modify(|moves| *moves += 1);
+    }
+
+    /// When this node took it up.
+    pub(crate) fn taken_up_at(&self) -> Timestamp {
+        Timestamp::from_millis(self.taken_up.load(Ordering::Acquire))
     }
 
     /// Whether watchers heard of what was recorded at this time: an owner before may have died between the two.

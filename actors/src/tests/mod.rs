@@ -1,5 +1,6 @@
 //! Behaviour of the fleet over a ledger in memory, an outbox that writes down, and a clock that is moved.
 
+mod alerts;
 mod bounds;
 mod configurations;
 mod crash;

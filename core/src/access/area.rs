@@ -19,6 +19,8 @@ pub enum Area {
     Cluster,
     /// Who changed what.
     Audit,
+    /// Alerts, and who was told of them.
+    Alerts,
     /// Resources of a kind.
     Catalog(Kind),
 }
@@ -34,6 +36,7 @@ impl Area {
             Self::Enrollments,
             Self::Cluster,
             Self::Audit,
+            Self::Alerts,
         ];
         own.into_iter().chain(Kind::ALL.map(Self::Catalog))
     }
@@ -48,6 +51,7 @@ impl Area {
             Self::Enrollments => "enrollments",
             Self::Cluster => "cluster",
             Self::Audit => "audit",
+            Self::Alerts => "alerts",
             Self::Catalog(kind) => kind.plural(),
         }
     }
@@ -74,10 +78,14 @@ impl Area {
             | Self::Certificates
             | Self::Enrollments
             | Self::Cluster
+            | Self::Alerts
             | Self::Catalog(
                 Kind::Site
                 | Kind::Sink
                 | Kind::Group
+                | Kind::Channel
+                | Kind::AlertRule
+                | Kind::Silence
                 | Kind::Policy
                 | Kind::Stream
                 | Kind::Type

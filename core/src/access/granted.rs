@@ -1,7 +1,10 @@
 //! What a change of the catalog hands out. Nobody gives what they do not have: whoever may make users or tokens, and no more,
 //! could otherwise make themselves an administrator.
 
-use super::{Area, Rights};
+use super::{
+    Area, Rights,
+    Verb::{Read, Write},
+};
 use crate::{
     catalog::{Catalog, Change, Kind, Name, Verb, members, merged},
     json::{Json, Members},
@@ -50,19 +53,22 @@ fn given(catalog: &Catalog, kind: Kind, spec: &Members) -> Rights {
         },
         Kind::Sink => used_by_sink(spec),
         Kind::Rollout => used_by_rollout(spec),
+        Kind::Channel => used_by_channel(),
+        // Its alerts count and name any devices.
+        Kind::AlertRule => Rights::that(|area, verb| area == Area::Devices && verb == Read),
         // A stream reads any topic, and writes the values of any device.
         Kind::Stream => Rights::that(|area, verb| {
             matches!(
                 (area, verb),
-                (Area::Clients | Area::Shadows, super::Verb::Read)
-                    | (Area::Devices, super::Verb::Write)
+                (Area::Clients | Area::Shadows, Read) | (Area::Devices, Write)
             )
         }),
         // Giving policies to its devices is the same as giving them to their certificates.
         Kind::Group if spec.get("policies").is_some() => {
-            Rights::that(|area, verb| (area, verb) == (Area::Certificates, super::Verb::Write))
+            Rights::that(|area, verb| (area, verb) == (Area::Certificates, Write))
         },
         Kind::Site
+        | Kind::Silence
         | Kind::Command
         | Kind::Group
         | Kind::Policy
@@ -86,7 +92,7 @@ fn used_by_rollout(spec: &Members) -> Rights {
         None => spec.get("action").map(|_| Area::Devices),
     };
     Rights::that(|area, verb| {
-        verb == super::Verb::Write && (Some(area) == changed || calls && area == Area::Cluster)
+        verb == Write && (Some(area) == changed || calls && area == Area::Cluster)
     })
 }
 
@@ -95,7 +101,14 @@ fn used_by_sink(spec: &Members) -> Rights {
     let publishes = spec.get("in").is_some();
     Rights::that(|area, verb| {
         [Area::Devices, Area::Shadows, Area::Clients].contains(&area)
-            && (verb == super::Verb::Read || publishes && verb == super::Verb::Write)
+            && (verb == Read || publishes && verb == Write)
+    })
+}
+
+/// A channel has a node call any address or publish, and shows all alerts there.
+fn used_by_channel() -> Rights {
+    Rights::that(|area, verb| {
+        [(Area::Cluster, Write), (Area::Alerts, Read)].contains(&(area, verb))
     })
 }
 

@@ -13,7 +13,10 @@ use crate::{
 pub const ROLES_MAX: usize = 50;
 
 /// What operators change.
-const FOR_OPERATORS: [&str; 10] = [
+const FOR_OPERATORS: [&str; 13] = [
+    "alerts",
+    "alert-rules",
+    "silences",
     "devices",
     "enrollments",
     "shadows",

@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{
-    authority::{self, Authority},
-    configuration,
+    alert_rule,
+    authority::Authority,
+    built_in, configuration,
     copy::{BYTES_MAX, Catalog, RESOURCES_MAX, Resource, SPEC_BYTES_MAX, members, weight},
     group::{self, Group},
     kind::{Kind, Name},
@@ -205,7 +206,7 @@ pub fn decide(
     let current = catalog.get(kind, name);
     let not_found = || Rejected::NotFound(kind, name.clone());
     let is_in_the_way = match &change.verb {
-        Verb::Create(_) => current.is_some(),
+        Verb::Create(_) => catalog.made(kind, name).is_some(),
         Verb::Found(_) => current.is_some() || is_founded(catalog, kind),
         Verb::Replace(_) | Verb::Merge(_) | Verb::Delete | Verb::Revise(_) | Verb::Steer(_) => {
             false
@@ -258,6 +259,7 @@ fn check(catalog: &Catalog, kind: Kind, name: &Name, wanted: &Members) -> Result
     let uses = kind.check(name, wanted).map_err(Rejected::Invalid)?;
     check_uses(catalog, kind, &uses)?;
     check_users(catalog, kind, name, wanted)?;
+    alert_rule::check_named(catalog, kind, wanted).map_err(Rejected::Invalid)?;
     if kind == Kind::Group {
         group::check_place(catalog, name, wanted).map_err(Rejected::Invalid)?;
     }
@@ -381,6 +383,13 @@ pub fn gone_with(
 
 /// Whether nobody needs the resource. What belongs to a user goes with them.
 fn free(catalog: &Catalog, kind: Kind, name: &Name) -> Result<(), Rejected> {
+    if built_in::of(kind).is_some_and(|all| all.contains_key(name)) {
+        let why = "it is built in, and stays: `disabled: true` in its spec switches it off";
+        let made = catalog.made(kind, name);
+        return made
+            .map(drop)
+            .ok_or_else(|| Rejected::State(why.to_owned()));
+    }
     let mut by: Vec<(Kind, Name)> = catalog
         .users(kind, name)
         .filter(|(other, _)| kind != Kind::User || !user::belongs(*other))
@@ -449,7 +458,7 @@ fn check_room(
         what: what.into(),
         max,
     };
-    let before = catalog.get(kind, name);
+    let before = catalog.made(kind, name);
     if before.is_none() && catalog.len() >= RESOURCES_MAX {
         return Err(full("resources", RESOURCES_MAX));
     }
@@ -460,9 +469,10 @@ fn check_room(
     {
         return Err(full("tokens of one user", token::OF_A_USER_MAX));
     }
-    let authorities = || catalog.list(Kind::Authority, None).count();
-    if before.is_none() && kind == Kind::Authority && authorities() >= authority::ALL_MAX {
-        return Err(full("authorities", authority::ALL_MAX));
+    if let (None, Some(most)) = (before, kind.most())
+        && catalog.list(kind, None).count() >= most
+    {
+        return Err(full(kind.plural(), most));
     }
     if before.is_none() && kind == Kind::Sink && catalog.is_full_of_sinks() {
         return Err(full("sinks", crate::sink::SINKS_MAX));

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    built_in,
     group::Group,
     kind::{Kind, Name},
 };
@@ -76,8 +77,14 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// One resource.
+    /// One resource, be it built in.
     pub fn get(&self, kind: Kind, name: &Name) -> Option<&Arc<Resource>> {
+        self.made(kind, name)
+            .or_else(|| built_in::of(kind)?.get(name))
+    }
+
+    /// One resource that somebody made.
+    pub(super) fn made(&self, kind: Kind, name: &Name) -> Option<&Arc<Resource>> {
         let entry = self.kinds.get(&kind)?.get(name)?;
         Some(&entry.resource)
     }
@@ -90,9 +97,12 @@ impl Catalog {
     ) -> impl Iterator<Item = (&Name, &Arc<Resource>)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let entries = self.kinds.get(&kind).into_iter();
-        entries
+        let made = entries
             .flat_map(move |entries| entries.range::<Name, _>((from, Bound::Unbounded)))
-            .map(|(name, entry)| (name, &entry.resource))
+            .map(|(name, entry)| (name, &entry.resource));
+        let built_in = built_in::of(kind).into_iter();
+        let built_in = built_in.flat_map(move |all| all.range::<Name, _>((from, Bound::Unbounded)));
+        built_in::overlaid(made, built_in)
     }
 
     /// How many resources there are.

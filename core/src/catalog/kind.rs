@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{
-    authority, command, configuration, device_type, group, policy, role, rollout, session, setting,
-    sink, site,
+    alert_rule, authority, channel, command, configuration, device_type, group, policy, role,
+    rollout, session, setting, silence, sink, site,
     spec::{Fault, Spec, Use},
     stream, template, token, user,
 };
@@ -48,11 +48,17 @@ pub enum Kind {
     Sink,
     /// What devices send, and how it is decoded.
     Stream,
+    /// Where notifications go.
+    Channel,
+    /// What somebody wants to be told of.
+    AlertRule,
+    /// A time in which nobody is notified.
+    Silence,
 }
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 19] = [
         Self::Site,
         Self::Group,
         Self::Policy,
@@ -69,6 +75,9 @@ impl Kind {
         Self::Setting,
         Self::Sink,
         Self::Stream,
+        Self::Channel,
+        Self::AlertRule,
+        Self::Silence,
     ];
 
     /// Whether people write it down. The others are made by nodes; people look at them and take them away.
@@ -93,6 +102,9 @@ impl Kind {
             Self::Command => "command",
             Self::Rollout => "rollout",
             Self::Setting => "setting",
+            Self::Channel => "channel",
+            Self::AlertRule => "alert-rule",
+            Self::Silence => "silence",
             Self::Sink => "sink",
             Self::Stream => "stream",
         }
@@ -115,6 +127,9 @@ impl Kind {
             Self::Command => "commands",
             Self::Rollout => "rollouts",
             Self::Setting => "settings",
+            Self::Channel => "channels",
+            Self::AlertRule => "alert-rules",
+            Self::Silence => "silences",
             Self::Sink => "sinks",
             Self::Stream => "streams",
         }
@@ -144,6 +159,9 @@ impl Kind {
             Self::Rollout => 13,
             Self::Sink => 15,
             Self::Stream => 14,
+            Self::AlertRule => 16,
+            Self::Channel => 17,
+            Self::Silence => 18,
             Self::Setting => 20,
         }
     }
@@ -158,18 +176,40 @@ impl Kind {
         match self {
             Self::Site
             | Self::Sink
+            | Self::Channel
             | Self::Policy
             | Self::Type
             | Self::Configuration
             | Self::Command
             | Self::Setting => &[],
-            Self::Rollout => &[Self::Group, Self::Type, Self::Configuration, Self::Command],
+            Self::Rollout => &[
+                Self::Group,
+                Self::Type,
+                Self::Configuration,
+                Self::Command,
+                Self::Channel,
+                Self::AlertRule,
+            ],
+            Self::AlertRule => &[Self::Channel],
+            Self::Silence => &[Self::Channel, Self::AlertRule],
             Self::Stream => &[Self::Sink],
             Self::Authority => &[Self::Site, Self::Policy, Self::Template],
             Self::Group | Self::Role | Self::Template => &[Self::Policy],
             Self::User => &[Self::Policy, Self::Role],
             Self::Token | Self::Session => &[Self::Policy, Self::Role, Self::User],
         }
+    }
+
+    /// How many of it there may be, where that is fewer than the catalog holds.
+    pub(super) fn most(self) -> Option<usize> {
+        const MOST: [(Kind, usize); 4] = [
+            (Kind::Authority, authority::ALL_MAX),
+            (Kind::AlertRule, alert_rule::ALL_MAX),
+            (Kind::Channel, channel::ALL_MAX),
+            (Kind::Silence, silence::ALL_MAX),
+        ];
+        MOST.into_iter()
+            .find_map(|(kind, most)| (kind == self).then_some(most))
     }
 
     /// A sort key: resources that are made in this order find what they need.
@@ -184,6 +224,9 @@ impl Kind {
         match self {
             Self::Site => site::check(&spec).map(|()| Vec::new()),
             Self::Sink => sink::read(&spec).map(|_| Vec::new()),
+            Self::AlertRule => alert_rule::check(name, &spec),
+            Self::Channel => channel::read(name, &spec).map(|_| Vec::new()),
+            Self::Silence => silence::read(name, &spec).map(|_| Vec::new()),
             Self::Group => group::check(&spec),
             Self::Policy => policy::check(name, spec.members()).map(|()| Vec::new()),
             Self::Role => role::check(name, &spec),

@@ -6,8 +6,11 @@
 //! Who orders changes, stores rows and carries them to other nodes is not known here. A new kind is a number in [`Kind`] and
 //! a file with its check. What a policy has beside its document is in [`Versions`].
 
+mod alert_rule;
 mod authority;
+mod built_in;
 mod change;
+mod channel;
 mod command;
 mod configuration;
 mod copy;
@@ -25,6 +28,7 @@ pub mod sealed;
 mod secret;
 mod session;
 mod setting;
+mod silence;
 mod sink;
 mod site;
 mod spec;

@@ -128,7 +128,7 @@ fn targets(spec: &Spec<'_>) -> Result<Targets, Fault> {
     Ok(targets)
 }
 
-fn query(spec: &Spec<'_>, member: &str) -> Result<Option<Query>, Fault> {
+pub(super) fn query(spec: &Spec<'_>, member: &str) -> Result<Option<Query>, Fault> {
     let Some(text) = spec.text_up_to(member, Query::BYTES_MAX)? else {
         return Ok(None);
     };

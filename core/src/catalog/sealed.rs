@@ -29,8 +29,10 @@ impl Kind {
     /// The members of a spec that say where its secrets go, and who is trusted there. The secrets of a kind that has any are
     /// sealed by [`seal`].
     pub fn destination(self) -> &'static [&'static str] {
-        const KINDS: &[(Kind, &[&str])] =
-            &[(Kind::Sink, &["type", "url", "brokers", "tls", "ca", "sasl"])];
+        const KINDS: &[(Kind, &[&str])] = &[
+            (Kind::Sink, &["type", "url", "brokers", "tls", "ca", "sasl"]),
+            (Kind::Channel, super::channel::DESTINATION),
+        ];
         let found = KINDS.iter().find(|(kind, _)| *kind == self);
         found.map_or(&[], |(_, members)| members)
     }

@@ -24,8 +24,11 @@ impl Kind {
             Self::Token => &["secret", "signing_key"],
             Self::Session => &["csrf", "previous", "secret"],
             Self::Authority => &["key"],
+            Self::Channel => super::channel::SECRETS,
             Self::Sink => &["password", "key", "secret", "authorization"],
             Self::Site
+            | Self::AlertRule
+            | Self::Silence
             | Self::Group
             | Self::Policy
             | Self::Role

@@ -33,6 +33,14 @@ impl Condition {
         self.presence
     }
 
+    pub(crate) const fn reason(self) -> Reason {
+        self.reason
+    }
+
+    pub(crate) const fn is_in_maintenance(self) -> bool {
+        self.is_in_maintenance
+    }
+
     /// Whether the device came and went too often. That passes by itself; it only begins with a change.
     pub const fn is_flapping(self) -> bool {
         self.is_flapping

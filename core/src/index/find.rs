@@ -84,7 +84,7 @@ impl Index {
         site.map_or(0, |(_, holders)| holders.len())
     }
 
-    fn everybody(&self) -> Answer {
+    pub(super) fn everybody(&self) -> Answer {
         Answer {
             sure: self.there.clone(),
             open: Bits::default(),
@@ -92,7 +92,7 @@ impl Index {
     }
 
     /// The devices for which the verdict of a part is `holds`. One that cannot say is in neither answer.
-    fn verdict(&self, part: &Node, holds: bool, metrics: Metrics<'_>) -> Answer {
+    pub(super) fn verdict(&self, part: &Node, holds: bool, metrics: Metrics<'_>) -> Answer {
         match (part, holds) {
             (Node::Not(part), _) => self.verdict(part, !holds, metrics),
             (Node::All(parts), true) | (Node::Any(parts), false) => {
@@ -281,7 +281,7 @@ impl Found<'_> {
 
 impl Index {
     /// Devices whose value of a field only their record tells.
-    fn unkept(&self, field: &Field) -> Bits {
+    pub(super) fn unkept(&self, field: &Field) -> Bits {
         let nothing = |_: Value<'_>| false;
         let ask = Ask {
             passes: &nothing,

@@ -12,6 +12,7 @@ mod bits;
 mod find;
 mod holders;
 mod map;
+mod survey;
 mod tally;
 #[cfg(test)]
 mod tests;

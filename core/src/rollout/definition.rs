@@ -146,6 +146,8 @@ pub struct Gate {
     pub not_before: Option<crate::time::Timestamp>,
     /// Not too many devices are offline.
     pub offline: Option<OfflineLimit>,
+    /// None of these rules has an open alert.
+    pub alerts: Vec<Name>,
     /// This address answers a POST with 2xx.
     pub webhook: Option<String>,
     /// A person advances the rollout.
@@ -161,6 +163,7 @@ impl Default for Gate {
             wait: None,
             not_before: None,
             offline: None,
+            alerts: Vec::new(),
             webhook: None,
             approval: false,
         }

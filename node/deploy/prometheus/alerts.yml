@@ -89,6 +89,54 @@ groups:
           summary: '{{ $value }} devices are in quarantine: `GET /api/v1/quarantine` names them and why'
           action: 'read the reason, report it, then release them with `DELETE /api/v1/quarantine/{id}`'
 
+  - name: umbel-alerts
+    rules:
+      # One node evaluates Umbel's own rules, and the others show zeros.
+      - record: umbel:region_devices:max
+        expr: max by (group) (umbel_alert_group_devices{rule="region-offline"})
+      - record: umbel:region_offline:ratio
+        expr: max by (group) (umbel_alert_group_affected{rule="region-offline"}) / (umbel:region_devices:max >= 20)
+      - alert: UmbelRegionOffline
+        # As the built-in rule, from its counts: once it fires, it goes on down to 8 %.
+        expr: >-
+          umbel:region_offline:ratio > 0.10
+          or (umbel:region_offline:ratio > 0.08 and on (group) ALERTS{alertname="UmbelRegionOffline", alertstate="firing"})
+        for: 1m
+        # Outlasts the moment in which another node takes over.
+        keep_firing_for: 30s
+        labels: { severity: page }
+        annotations:
+          summary: '{{ $value | humanizePercentage }} of the devices in {{ $labels.group }} are offline'
+          action: '`umbel ctl alerts` says whether gateways or the devices are at fault, and which'
+      - alert: UmbelAlertFiring
+        expr: sum(umbel_alerts{state="firing", severity!="info"}) > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: '{{ $value }} alerts of Umbel fire, and nobody has acknowledged them'
+          action: 'see `umbel ctl alerts`'
+      - alert: UmbelAlertsNotEvaluated
+        expr: sum(umbel_alerts_evaluator) == 0
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: 'no node evaluates alert rules, so Umbel notifies nobody'
+          action: 'shard 0 needs an owner that can write: see `umbel ctl shards`'
+      - alert: UmbelAlertRulesIncomplete
+        expr: sum(umbel_alert_rules_incomplete) > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: '{{ $value }} alert rules cannot see everything'
+          action: '`umbel ctl alerts` says which, and why'
+      - alert: UmbelChannelFails
+        expr: sum(umbel_channels_failing) > 0
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: 'notifications do not arrive through {{ $value }} channels'
+          action: 'see why with `umbel ctl channel deliveries`; a `umbel ctl channel test NAME` that arrives ends this'
+
   - name: umbel-cluster
     rules:
       - alert: UmbelNodeDown

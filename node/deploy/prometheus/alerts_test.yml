@@ -285,6 +285,62 @@ tests:
             exp_annotations:
               summary: 'the server of the sink lake refused 3 records'
               action: '`umbel ctl sink dead-letters lake` says why; then `retry` or `purge`'
+  - name: a region fires above a tenth after a minute, and goes on down to 8 %
+    interval: 1m
+    input_series:
+      - { series: 'umbel_alert_group_devices{instance="a", rule="region-offline", group="north"}', values: '100x12' }
+      - { series: 'umbel_alert_group_affected{instance="a", rule="region-offline", group="north"}', values: '10 10 10 11 11 11 9 9 9 8 8 9 9' }
+      - { series: 'umbel_alert_group_devices{instance="b", rule="region-offline", group="north"}', values: '0x12' }
+      - { series: 'umbel_alert_group_affected{instance="b", rule="region-offline", group="north"}', values: '0x12' }
+      - { series: 'umbel_alert_group_devices{instance="a", rule="region-offline", group="small"}', values: '19x12' }
+      - { series: 'umbel_alert_group_affected{instance="a", rule="region-offline", group="small"}', values: '19x12' }
+    alert_rule_test:
+      - { alertname: UmbelRegionOffline, eval_time: 3m45s, exp_alerts: [] }
+      - alertname: UmbelRegionOffline
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: page, group: north }
+            exp_annotations:
+              summary: '9% of the devices in north are offline'
+              action: '`umbel ctl alerts` says whether gateways or the devices are at fault, and which'
+      - { alertname: UmbelRegionOffline, eval_time: 10m, exp_alerts: [] }
+      - { alertname: UmbelRegionOffline, eval_time: 12m, exp_alerts: [] }
+
+  - name: whoever should ring the phone is watched, too
+    interval: 1m
+    input_series:
+      - { series: 'umbel_alerts_evaluator{instance="a"}', values: '1x3 0x20' }
+      - { series: 'umbel_alerts_evaluator{instance="b"}', values: '0x4 1x14 0x4' }
+      - { series: 'umbel_channels_failing{instance="b"}', values: '0x4 1x14' }
+      - { series: 'umbel_alert_rules_incomplete{instance="b"}', values: '2x20' }
+      - { series: 'umbel_alerts{instance="b", state="firing", severity="critical"}', values: '2x20' }
+      - { series: 'umbel_alerts{instance="b", state="acknowledged", severity="critical"}', values: '1x20' }
+    alert_rule_test:
+      - { alertname: UmbelAlertsNotEvaluated, eval_time: 6m, exp_alerts: [] }
+      - alertname: UmbelAlertsNotEvaluated
+        eval_time: 23m
+        exp_alerts:
+          - exp_labels: { severity: page }
+            exp_annotations:
+              summary: 'no node evaluates alert rules, so Umbel notifies nobody'
+              action: 'shard 0 needs an owner that can write: see `umbel ctl shards`'
+      - alertname: UmbelChannelFails
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: page }
+            exp_annotations:
+              summary: 'notifications do not arrive through 1 channels'
+              action: 'see why with `umbel ctl channel deliveries`; a `umbel ctl channel test NAME` that arrives ends this'
+      - alertname: UmbelAlertFiring
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations: { summary: '2 alerts of Umbel fire, and nobody has acknowledged them', action: 'see `umbel ctl alerts`' }
+      - alertname: UmbelAlertRulesIncomplete
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations: { summary: '2 alert rules cannot see everything', action: '`umbel ctl alerts` says which, and why' }
 
   - name: a certificate is told of a month before it ends, and again when it did
     interval: 1m

@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use umbel_actors::{
-    AuditPage, ConfigurationProgress, Counted, Delivery, DeviceView, EditError, Events, Executions,
-    Filter, FleetRouter, LastWords, Lists, NamedPage, Noted, Page, Quarantined, Refused,
-    StreamStatuses, ports::Clock,
+    AlertStore, AuditPage, ConfigurationProgress, Counted, Delivery, DeviceView, EditError, Events,
+    Executions, Filter, FleetRouter, LastWords, Lists, NamedPage, Noted, Page, Quarantined,
+    Refused, StreamStatuses, ports::Clock,
 };
 use umbel_core::{
     audit::{self, Entry, Stamp},
@@ -29,6 +29,7 @@ use umbel_mqtt::{
 };
 
 use crate::{
+    alerts::Channels,
     aws::Caller,
     catalog::Definitions,
     certificates::Certificates,
@@ -71,6 +72,8 @@ pub struct Instruments {
     pub certificates: Arc<dyn Certificates>,
     /// Who gives devices their certificates, if anybody does.
     pub enrolment: Option<Arc<dyn Enrolment>>,
+    /// Who sends notifications, if anybody does.
+    pub channels: Option<Arc<dyn Channels>>,
     /// What operators may ask.
     pub operator: Arc<dyn Operator>,
     /// What other nodes know.
@@ -422,6 +425,14 @@ impl Backend for Api {
 
     fn executions(&self) -> Result<Executions, Refused> {
         self.router.executions()
+    }
+
+    fn alerts(&self) -> Result<AlertStore, Refused> {
+        self.router.alerts()
+    }
+
+    fn channels(&self) -> Option<&dyn Channels> {
+        self.instruments.channels.as_deref()
     }
 
     fn certificates(&self) -> &dyn Certificates {

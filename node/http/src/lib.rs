@@ -5,6 +5,7 @@
 //! reads its input, makes one call and shapes the answer. Deliberately absent: MQTT packets, storage, the
 //! actors' messages, and any rule about shadows or presence.
 
+pub mod alerts;
 mod api;
 mod audit;
 mod aws;

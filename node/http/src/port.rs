@@ -10,8 +10,8 @@ use bytes::Bytes;
 use futures_util::Stream;
 pub use umbel_actors::ports::BoxFuture;
 use umbel_actors::{
-    AuditPage, ConfigurationProgress, Counted, DeviceView, EditError, Executions, Filter,
-    LastWords, Lists, NamedPage, Noted, Page, Quarantined, Refused, StreamStatuses,
+    AlertStore, AuditPage, ConfigurationProgress, Counted, DeviceView, EditError, Executions,
+    Filter, LastWords, Lists, NamedPage, Noted, Page, Quarantined, Refused, StreamStatuses,
 };
 use umbel_core::{
     audit::{self, Entry, Stamp},
@@ -33,6 +33,7 @@ use umbel_mqtt::{
 };
 
 use crate::{
+    alerts::Channels,
     aws::Caller,
     backend::Diagnosis,
     catalog::Definitions,
@@ -257,6 +258,14 @@ pub trait Backend: Send + Sync + 'static {
     /// Executions of rollouts and commands.
     fn executions(&self) -> Result<Executions, Refused> {
         Err(Refused::Unavailable)
+    }
+    /// Alerts, and the log of deliveries.
+    fn alerts(&self) -> Result<AlertStore, Refused> {
+        Err(Refused::Unavailable)
+    }
+    /// Who sends notifications, if anybody does here.
+    fn channels(&self) -> Option<&dyn Channels> {
+        None
     }
     /// Certificates of devices.
     fn certificates(&self) -> &dyn Certificates;

@@ -1,1 +1,16 @@
-//! Notifications on their way to webhooks, Telegram, Slack and e-mail. Internal to Umbel.
+//! Notifications on their way to webhooks, Telegram, Slack, e-mail and MQTT topics. Internal to Umbel.
+//!
+//! [`Notifier::send`] makes one attempt, bounded in time, and says whether another is worth it. Deliberately absent: who is
+//! told what and when, queues and retries. Those are decided by `umbel_core::alert`, and stored before anything comes here.
+
+mod email;
+mod http;
+pub mod metrics;
+mod notifier;
+mod payload;
+mod slack;
+mod telegram;
+mod text;
+mod webhook;
+
+pub use notifier::{Notifier, Publish};

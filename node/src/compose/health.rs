@@ -14,7 +14,7 @@ use tokio::{sync::watch, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::ports::Clock as _;
 use umbel_cluster::Shards;
-use umbel_http::{Instruments, enrolment::Enrolment, port::Check};
+use umbel_http::{Instruments, alerts::Channels, enrolment::Enrolment, port::Check};
 use umbel_mqtt::broker::Broker;
 use umbel_storage::{
     log::{GroupLog, Log, LogError},
@@ -80,8 +80,8 @@ impl Health {
         self: &Arc<Self>,
         operations: Operations,
         catalog: Defined,
-        certificates: CertificateDesk,
-        enrolment: &Arc<Desk>,
+        (certificates, enrolment): (CertificateDesk, &Arc<Desk>),
+        channels: Arc<dyn Channels>,
     ) -> Instruments {
         let (checks, metrics) = (Arc::clone(self), Arc::clone(self));
         Instruments {
@@ -91,6 +91,7 @@ impl Health {
             catalog: Arc::new(catalog),
             certificates: Arc::new(certificates),
             enrolment: Some(Arc::clone(enrolment) as Arc<dyn Enrolment>),
+            channels: Some(channels),
             operator: Arc::new(operations.clone()),
             elsewhere: Arc::new(operations),
         }

@@ -1,6 +1,7 @@
 //! Composition root: storage, shards, fleet, broker and edges become a node. Start goes from the disk outwards, the end comes
 //! the other way round.
 
+mod alerts;
 mod cluster;
 mod disk;
 mod drain;
@@ -36,6 +37,7 @@ use umbel_http::{Api, guard::Gatekeeper};
 use umbel_storage::Ledger;
 
 use self::{
+    alerts::Alerting,
     cluster::Cluster,
     disk::{Disk, Me, Stores, WhenFull},
     edges::{Backends, Edges},
@@ -73,8 +75,8 @@ pub struct Node {
     services: Services,
     edges: Edges,
     health: Arc<Health>,
-    /// What follows people, policies, certificates, configurations, rollouts and the readiness of a start.
-    _followers: [AbortOnDropHandle<()>; 8],
+    /// What follows people, policies, certificates, configurations, rollouts, alerts and the readiness of a start.
+    _followers: [AbortOnDropHandle<()>; 9],
     /// Ends last; none in a cluster of one.
     _raft_runtime: Option<RaftRuntime>,
 }
@@ -106,12 +108,11 @@ impl Node {
         let (people, defined) = people::start(config, &cluster, checks, &clock, &signers);
         let enrolment = Arc::new(Desk::new(config, &signers, &services.router, &access));
         let certificates = revocations::desk(config, &cluster, &services, &operations, &clock);
-        let api = Api::new(
-            services.router.as_ref().clone(),
-            Arc::clone(&broker),
-            Arc::clone(&clock),
-            health.instruments(operations, defined, certificates.clone(), &enrolment),
-        );
+        let alerting = Alerting::new(config, &cluster, &services, &operations, &clock);
+        let desks = (certificates.clone(), &enrolment);
+        let instruments = health.instruments(operations, defined, desks, alerting.channels());
+        let router = services.router.as_ref().clone();
+        let api = Api::new(router, Arc::clone(&broker), Arc::clone(&clock), instruments);
         let backends = Backends {
             access: Arc::clone(&access),
             broker,
@@ -141,6 +142,7 @@ impl Node {
             revocations::look_after(&access, certificates),
             configurations::follow(&cluster.catalog, services.router.local()),
             rollouts::start(&cluster.catalog, &services.router, system),
+            alerting.start(edges.endpoints()),
             people::found(config, &people, &signers, &cluster).await,
             health.tell_when_it_serves(),
         ];
@@ -237,6 +239,7 @@ fn describe_metrics() {
     readiness::describe();
     revocations::describe();
     tls::describe();
+    crate::alerts::describe();
     cautions::describe();
     provisioning::describe();
     umbel_storage::metrics::describe();

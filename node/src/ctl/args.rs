@@ -5,6 +5,7 @@ use std::{convert::Infallible, ffi::OsString, path::PathBuf, str::FromStr, time:
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::{
+    alerts::AlertCommand,
     audit::AuditFilter,
     certificates::{CertificateCommand, CertificateFilter},
     config::ConfigArgs,
@@ -225,6 +226,9 @@ pub enum Command {
         #[command(subcommand)]
         command: super::sinks::SinkCommand,
     },
+    /// Alerts and channels.
+    #[command(flatten)]
+    Alerting(AlertCommand),
     /// Who changed what, and who was refused: the latest first.
     Audit(AuditFilter),
     /// List the certificates of devices that are known, or count when they end.

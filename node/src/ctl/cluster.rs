@@ -97,6 +97,7 @@ pub(super) async fn run(
         | Command::Apply(_)
         | Command::Diff(_)
         | Command::Trace(_)
+        | Command::Alerting(_)
         | Command::Kick { .. } => Err(Failure::Usage("not a command of the cluster".to_owned())),
     }
 }

@@ -11,6 +11,7 @@ use std::{
     process::ExitCode,
 };
 
+mod alerts;
 mod args;
 mod audit;
 mod catalog;
@@ -171,6 +172,7 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
         | Command::ReplaceAfter { .. }
         | Command::Token { .. }) => cluster::run(client, command, style).await,
         Command::Sink { command } => sinks::run(client, command, style).await,
+        Command::Alerting(command) => alerts::run(client, command, style).await,
         Command::Audit(filter) => audit::run(client, filter, style).await,
         Command::Enrollments(args) => list_sync::run(client, args, style).await,
         Command::Stream { command } => streams::run(client, command, style).await,

@@ -50,6 +50,9 @@ pub(crate) fn check(
         },
         Kind::Site
         | Kind::Sink
+        | Kind::AlertRule
+        | Kind::Channel
+        | Kind::Silence
         | Kind::Group
         | Kind::Policy
         | Kind::Role
@@ -100,6 +103,9 @@ pub(crate) async fn prepared(
             Kind::Token => secret = give_secret(records, &name, &mut said),
             Kind::Site
             | Kind::Sink
+            | Kind::AlertRule
+            | Kind::Channel
+            | Kind::Silence
             | Kind::Group
             | Kind::Policy
             | Kind::Role

@@ -1,4 +1,4 @@
-//! The parts of a gate that others have to be asked for: who is offline, and a webhook.
+//! The parts of a gate that others have to be asked for: who is offline, alerts, and a webhook.
 
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ use umbel_core::{
     rollout::{Rollout, Steer},
 };
 use umbel_web::{Bounds, Web};
+
+use super::alert_gate;
 
 const BOUNDS: Bounds = Bounds {
     bytes: 64 << 10,
@@ -39,6 +41,11 @@ pub(super) async fn check(
             },
             Err(error) => Some(error.to_string()),
         };
+    }
+    for rule in &gate.alerts {
+        if objection.is_none() {
+            objection = alert_gate::objection(catalog, router, rule).await.ok()?;
+        }
     }
     if let (None, Some(url)) = (&objection, &gate.webhook) {
         let called = call(url, rollout, counts).await;

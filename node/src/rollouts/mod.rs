@@ -1,5 +1,6 @@
 //! Between the catalog, where rollouts are defined and steered, and the owners of their devices.
 
+mod alert_gate;
 mod driver;
 mod gates;
 
@@ -17,6 +18,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
+pub(crate) use self::driver::BY;
 use self::driver::Driver;
 
 /// Has this node take its part in rollouts as long as the handle is there.

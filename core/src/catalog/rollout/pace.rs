@@ -72,6 +72,7 @@ fn gate(spec: &Spec<'_>) -> Result<Gate, Fault> {
         "wait",
         "not_before",
         "offline",
+        "alerts",
         "webhook",
         "approval",
     ])?;
@@ -94,6 +95,7 @@ fn gate(spec: &Spec<'_>) -> Result<Gate, Fault> {
         wait: spec.span("wait")?,
         not_before: spec.moment("not_before")?,
         offline: offline.transpose()?,
+        alerts: spec.names("alerts", RULES_MAX)?,
         webhook: webhook.map(str::to_owned),
         approval: spec.flag("approval")?,
     })

@@ -26,6 +26,7 @@ use crate::{
     serve::Role,
 };
 
+mod alerts;
 mod audit;
 mod body;
 mod catalog;
@@ -113,6 +114,7 @@ struct Context {
         (name = "certificates", description = "Certificates of devices, and who is refused"),
         (name = "catalog", description = "What people define: sites, groups, types, policies, roles, users, tokens and authorities"),
         (name = "rollouts", description = "Rollouts and commands, and what became of them on each device"),
+        (name = "alerts", description = "What is wrong, and who was told"),
         (name = "audit", description = "Who changed what, and who was refused"),
         (name = "people", description = "Who asks, and their sessions"),
         (name = "cluster", description = "Nodes and shards"),
@@ -256,6 +258,7 @@ fn described() -> OpenApiRouter<Context> {
         .merge(streams::routes())
         .merge(rollouts::routes())
         .merge(executions::routes())
+        .merge(alerts::routes())
         .merge(of_certificates())
         .merge(of_configurations())
         .merge(of_the_cluster())

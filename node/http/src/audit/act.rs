@@ -70,6 +70,13 @@ const SPECIAL: &[(&str, &str, &str)] = &[
         "rollout",
         "rollback",
     ),
+    (
+        "POST /api/v1/alerts/{alert}/acknowledge",
+        "alert",
+        "acknowledge",
+    ),
+    ("POST /api/v1/alerts/{alert}/silence", "alert", "silence"),
+    ("POST /api/v1/channels/{name}/test", "channel", "test"),
     ("POST /api/v1/devices/{id}/commands", "execution", "create"),
     (
         "POST /api/v1/devices/{id}/commands/{execution}/cancel",

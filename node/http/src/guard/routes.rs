@@ -261,6 +261,20 @@ const MORE: &[Route] = &[
         "/api/v1/devices/{id}/executions",
         &[("get", Device(Devices, Read))],
     ),
+    ("/api/v1/alerts", &[("get", Right(Area::Alerts, Read))]),
+    (
+        "/api/v1/alerts/{alert}",
+        &[("get", Right(Area::Alerts, Read))],
+    ),
+    (
+        "/api/v1/alerts/{alert}/acknowledge",
+        &[("post", Right(Area::Alerts, Write))],
+    ),
+    (
+        "/api/v1/alerts/{alert}/silence",
+        &[("post", Right(Area::Alerts, Write))],
+    ),
+    ("/api/v1/deliveries", &[("get", Right(Area::Alerts, Read))]),
     ("/api/v1/audit", &[("get", Right(Area::Audit, Read))]),
     (
         "/api/v1/rollout-status",

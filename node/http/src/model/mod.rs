@@ -1,6 +1,7 @@
 //! What our API shows: wire types with their schema, made from what fleet and broker tell. Field names are part of the
 //! API.
 
+pub(crate) mod alert;
 mod audit;
 mod catalog;
 mod certificate;

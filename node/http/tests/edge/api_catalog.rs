@@ -301,7 +301,10 @@ async fn each_member_that_is_described_is_known_and_no_other() {
     let api = Api::new();
     let document = api.get("/api/openapi.json").await.json();
     for kind in Kind::ALL.into_iter().filter(|kind| kind.is_written()) {
-        let capital = kind.singular()[..1].to_uppercase() + &kind.singular()[1..];
+        let words = kind.singular().split('-');
+        let capital: String = words
+            .map(|word| word[..1].to_uppercase() + &word[1..])
+            .collect();
         let schema = &document["components"]["schemas"][format!("{capital}Spec")];
         let described = schema["properties"].as_object().expect("members").keys();
         let mut described: Vec<_> = described.map(String::as_str).collect();

@@ -17,7 +17,7 @@ use super::super::Context;
 use crate::model::{
     AuthoritySpec, CommandSpec, ConfigurationSpec, GroupSpec, PolicySpec, RoleSpec, RolloutSpec,
     SessionSpec, SettingSpec, SinkSpec, SiteSpec, StreamSpec, TemplateSpec, TokenSpec, TypeSpec,
-    UserSpec,
+    UserSpec, alert,
 };
 
 type Schemas = Vec<(String, RefOr<Schema>)>;
@@ -51,9 +51,11 @@ fn of_kind(
 
 /// A part of the description with the name of a kind in it.
 fn in_words_of<T: Serialize + DeserializeOwned>(kind: Kind, part: &T) -> T {
-    let capital = |word: &str| {
-        let (first, rest) = word.split_at(1);
-        first.to_uppercase() + rest
+    let capital = |words: &str| -> String {
+        let words = words.split('-').map(|word| word.split_at(1));
+        words
+            .map(|(first, rest)| first.to_uppercase() + rest)
+            .collect()
     };
     let text = serde_json::to_string(part).expect("a description is JSON");
     let text = text
@@ -73,6 +75,9 @@ fn spec(kind: Kind) -> Schemas {
     match kind {
         Kind::Site => with_parts::<SiteSpec>(),
         Kind::Sink => with_parts::<SinkSpec>(),
+        Kind::AlertRule => with_parts::<alert::AlertRuleSpec>(),
+        Kind::Channel => with_parts::<alert::ChannelSpec>(),
+        Kind::Silence => with_parts::<alert::SilenceSpec>(),
         Kind::Group => with_parts::<GroupSpec>(),
         Kind::Policy => with_parts::<PolicySpec>(),
         Kind::Role => with_parts::<RoleSpec>(),

@@ -136,6 +136,7 @@ impl World {
             catalog: Arc::new(Shelf::default()),
             certificates: Arc::new(Drawer::default()),
             enrolment: None,
+            channels: None,
             operator: Arc::new(Paper::default()),
             elsewhere: Arc::new(Nowhere),
         };

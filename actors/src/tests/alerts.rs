@@ -1,0 +1,151 @@
+//! Golden bytes of the rows of alerts, and of what nodes say about them. A sample that changes breaks a rolling update.
+
+use std::time::Duration;
+
+use umbel_core::{
+    alert::{
+        Alerts, Bound, Cause, Channel, Concern, Evaluation, Failure, Finding, GroupCount, Groups,
+        Level, Listing, NotAcknowledged, Probe, State,
+    },
+    catalog::{Catalog, Name, Resource},
+    ids::ShardId,
+    query::{Query, Value},
+    time::Timestamp,
+};
+use umbel_storage::table::Operation;
+
+use super::wire::hex;
+use crate::{
+    fleet::alerts::write,
+    remote::{
+        Answer, Verb,
+        alerts::{AlertPage, Ask, Told},
+    },
+};
+
+const NOW: Timestamp = Timestamp::from_millis(5);
+
+fn name(text: &str) -> Name {
+    Name::parse(text).expect("a name")
+}
+
+fn listing() -> Listing {
+    Listing {
+        limit: 1,
+        ..Listing::default()
+    }
+}
+
+/// One alert that somebody acknowledged, and one delivery that failed.
+fn alerts() -> Alerts {
+    let mut rules = Catalog::default().alert_rules();
+    let rule = rules.get_mut(&name("region-offline")).expect("built in");
+    (rule.hold, rule.description) = (Duration::ZERO, None);
+    let resource = Resource {
+        spec: r#"{"type":"mqtt","topic":"t","group_wait":"0s"}"#.to_owned(),
+        revision: 3,
+        changed_at: NOW,
+        changed_by: String::new(),
+    };
+    let channel = Channel::of(&name("c"), &resource).expect("a channel");
+    let mut finding = Finding::new("g", Level::Breached, "s");
+    finding.evidence.cause = Some((Cause::Theirs, "d".to_owned()));
+    (finding.evidence.count, finding.evidence.examples) = (Some(2), vec!["e".to_owned()]);
+    let mut alerts = Alerts::default();
+    alerts.evaluate(rule, Evaluation::from_iter([finding]), NOW);
+    alerts.dispatch((&rules, &[(name("c"), channel)].into()), |_| false, NOW);
+    alerts.attempted(1, Err(Failure::permanent("f")), NOW);
+    alerts.acknowledge(1, ("a", None), NOW).expect("it fires");
+    alerts
+}
+
+#[test]
+fn rows_of_alerts_keep_their_bytes() {
+    let rows = alerts().take_changes().into_iter().map(|change| {
+        let write = write(change).expect("small");
+        let Operation::Put(value) = write.operation else {
+            panic!("nothing is deleted");
+        };
+        format!("{} {}", hex(&write.key), hex(&value))
+    });
+    let rows = rows.collect::<Vec<_>>();
+    assert_eq!(rows, ROWS, "{rows:#?}");
+}
+
+#[test]
+fn questions_and_answers_about_alerts_keep_their_bytes() {
+    let (query, window) = (Query::parse("x").expect("a query"), Duration::from_secs(9));
+    let bound = Bound {
+        is_upper: true,
+        limit: 2.0,
+        clear: 1.0,
+    };
+    let concerns = [
+        Concern::Offline,
+        Concern::Matches(query.clone()),
+        Concern::Metric {
+            name: "m".to_owned(),
+            bound,
+            max_age: window,
+        },
+        Concern::Absent {
+            name: "m".to_owned(),
+            silent_for: window,
+        },
+    ];
+    let surveys = concerns.map(|concern| {
+        let (among, by) = (Some(query.clone()), Some("site".to_owned()));
+        Ask::Survey(vec![ShardId(4)], Probe { among, by, concern })
+    });
+    let deliveries = alerts().deliveries(&listing());
+    let asks = surveys.into_iter().chain([
+        Ask::List(Listing {
+            states: vec![State::Silenced],
+            after: Some((true, 7)),
+            ..listing()
+        }),
+        Ask::Deliveries(Listing {
+            alert: Some(1),
+            name: Some(name("c")),
+            within: Some(query),
+            ..listing()
+        }),
+        Ask::Acknowledge {
+            alert: 1,
+            by: "a".to_owned(),
+            comment: None,
+        },
+        Ask::Record(deliveries[0].clone()),
+    ]);
+    let mut groups = Groups::default();
+    let examples = vec!["e".to_owned()];
+    groups.add(
+        Value::Text("g"),
+        GroupCount {
+            population: 4,
+            affected: 3,
+            by_us: 2,
+            unsure: 1,
+            examples,
+        },
+    );
+    let tolds = [
+        Told::Groups(groups),
+        Told::Alerts(AlertPage {
+            alerts: Vec::new(),
+            evaluated_at: Some(NOW),
+            problems: vec![(name("r"), "p".to_owned())],
+        }),
+        Told::Deliveries(Vec::new()),
+        Told::Acknowledged(Err(NotAcknowledged::Resolved)),
+    ];
+    let said = asks.map(|ask| hex(&Verb::Alerts(Box::new(ask))));
+    let said = said
+        .chain(tolds.map(|told| hex(&Answer::Alerts(Box::new(told)))))
+        .collect::<Vec<_>>();
+    assert_eq!(said, MESSAGES, "{said:#?}");
+}
+
+const ROWS: [&str; 1] = [""];
+
+const MESSAGES: [&str; 1] = [""];

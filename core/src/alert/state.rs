@@ -1,0 +1,353 @@
+//! All alerts and deliveries, and the state machine that evaluations, silences and people drive.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::{Alert, Delivery, Evaluation, Event, Finding, Level, Rule, Silence, State};
+use crate::{access::Reach, catalog::Name, query::Query, time::Timestamp};
+
+/// Open alerts of one rule. More groups than this have one cause, which a coarser rule tells.
+const OPEN_OF_RULE_MAX: usize = 200;
+/// Open alerts of all rules. A rule that has none gets its first all the same.
+const OPEN_MAX: usize = 1_000;
+/// Resolved alerts that are kept, and for how long.
+const RESOLVED_MAX: usize = 1_000;
+pub(super) const KEPT_FOR: Duration = Duration::from_hours(30 * 24);
+
+/// What belongs to no alert and no delivery.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Head {
+    pub(super) last_alert: u64,
+    pub(super) last_delivery: u64,
+    /// When each channel would have sent what it has sent, at its steady rate (the theoretical arrival time of GCRA).
+    pub(super) paced: BTreeMap<Name, Timestamp>,
+}
+
+/// Where a row is stored. In this order they are written: a crash in between repeats a message, and loses none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Key {
+    /// The head.
+    Head,
+    /// A delivery.
+    Delivery(u64),
+    /// An alert.
+    Alert(u64),
+}
+
+/// What is stored. The order is part of the format on disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Row {
+    /// The head.
+    Head(Head),
+    /// A delivery.
+    Delivery(Delivery),
+    /// An alert.
+    Alert(Box<Alert>),
+}
+
+/// Which alerts or deliveries somebody wants to see. All that is named has to hold.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listing {
+    /// This alert, or the deliveries that tell of it.
+    pub alert: Option<u64>,
+    /// Alerts in one of these states; in any, if there are none.
+    pub states: Vec<State>,
+    /// Alerts of this rule, or deliveries of this channel.
+    pub name: Option<Name>,
+    /// What somebody may see whose rights are for these devices.
+    pub within: Option<Query>,
+    /// After this one: whether it is open, and its number.
+    pub after: Option<(bool, u64)>,
+    /// At most so many.
+    pub limit: u32,
+}
+
+impl Listing {
+    pub(super) fn reach(&self) -> Reach {
+        self.within
+            .clone()
+            .map_or(Reach::Everything, Reach::Devices)
+    }
+}
+
+/// Why an alert was not acknowledged. The order is part of the format between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+pub enum NotAcknowledged {
+    /// There is no such alert.
+    #[error("there is no such alert")]
+    NotFound,
+    /// It is pending.
+    #[error("it has not fired yet")]
+    Pending,
+    /// It is resolved.
+    #[error("it is resolved already")]
+    Resolved,
+}
+
+/// Everything that the evaluating node remembers.
+#[derive(Debug, Default)]
+pub struct Alerts {
+    pub(super) head: Head,
+    pub(super) by_id: BTreeMap<u64, Alert>,
+    pub(super) deliveries: BTreeMap<u64, Delivery>,
+    /// Rows that differ from what is stored. Counts that only move are not worth a commit: the next evaluation has them again.
+    pub(super) changed: BTreeSet<Key>,
+    /// Alerts that fired or resolved, for the log of the node.
+    news: Vec<(u64, String)>,
+    /// Of each rule that this node has evaluated: when, and what was missing.
+    evaluated: BTreeMap<Name, (Timestamp, Option<String>)>,
+}
+
+impl FromIterator<Row> for Alerts {
+    fn from_iter<I: IntoIterator<Item = Row>>(rows: I) -> Self {
+        let mut all = Self::default();
+        for row in rows {
+            match row {
+                Row::Head(head) => all.head = head,
+                Row::Delivery(one) => drop(all.deliveries.insert(one.id, one)),
+                Row::Alert(one) => drop(all.by_id.insert(one.id, *one)),
+            }
+        }
+        all
+    }
+}
+
+impl Alerts {
+    /// The rows that changed since this was last asked; none for those that are gone.
+    pub fn take_changes(&mut self) -> Vec<(Key, Option<Row>)> {
+        let changed = std::mem::take(&mut self.changed);
+        let row = |key| match key {
+            Key::Head => Some(Row::Head(self.head.clone())),
+            Key::Delivery(id) => self.deliveries.get(&id).cloned().map(Row::Delivery),
+            Key::Alert(id) => self.by_id.get(&id).cloned().map(Box::new).map(Row::Alert),
+        };
+        changed.into_iter().map(|key| (key, row(key))).collect()
+    }
+
+    /// Number and headline of the alerts that fired or resolved since this was last asked.
+    pub fn take_news(&mut self) -> Vec<(u64, String)> {
+        std::mem::take(&mut self.news)
+    }
+
+    /// The alerts that are not over.
+    pub fn open(&self) -> impl Iterator<Item = &Alert> {
+        self.by_id.values().filter(|alert| alert.is_open())
+    }
+
+    /// Some alerts: the open ones and then the resolved ones, the newest first.
+    pub fn list(&self, listing: &Listing) -> Vec<Alert> {
+        let reach = listing.reach();
+        let place = |alert: &Alert| (alert.is_open(), alert.id);
+        let wanted = self.by_id.values().filter(|alert| {
+            listing.alert.is_none_or(|id| id == alert.id)
+                && (listing.states.is_empty() || listing.states.contains(&alert.state()))
+                && listing.name.as_ref().is_none_or(|rule| *rule == alert.rule)
+                && listing.after.is_none_or(|after| place(alert) < after)
+                && alert.is_within(&reach, false)
+        });
+        let mut wanted: Vec<_> = wanted.collect();
+        wanted.sort_unstable_by_key(|alert| std::cmp::Reverse(place(alert)));
+        let page = wanted.into_iter().take(listing.limit as usize);
+        page.cloned().collect()
+    }
+
+    /// When a rule was last evaluated: this one, or any.
+    pub fn evaluated_at(&self, rule: Option<&Name>) -> Option<Timestamp> {
+        let all = self.evaluated.iter();
+        let meant = all.filter(|(name, _)| rule.is_none_or(|rule| rule == *name));
+        meant.map(|(_, (at, _))| *at).max()
+    }
+
+    /// The rules whose last evaluation could not see everything, and why.
+    pub fn problems(&self) -> impl Iterator<Item = (&Name, &str)> {
+        let all = self.evaluated.iter();
+        all.filter_map(|(rule, (_, problem))| Some((rule, problem.as_deref()?)))
+    }
+
+    /// Takes in what an evaluation of a rule found.
+    pub fn evaluate(&mut self, rule: &Rule, evaluation: Evaluation, now: Timestamp) {
+        let is_complete = evaluation.incomplete.is_none();
+        let of_rule = self.open().filter(|alert| alert.rule == rule.name);
+        let mut open: BTreeMap<_, _> = of_rule.map(|one| (one.group.clone(), one.id)).collect();
+        let room = OPEN_MAX.saturating_sub(self.open().count());
+        let mut room = room.min(OPEN_OF_RULE_MAX.saturating_sub(open.len()));
+        room = room.max(open.is_empty().into());
+        let mut left_out = 0;
+        for finding in evaluation.findings {
+            let id = match open.remove(&finding.group) {
+                Some(id) => id,
+                None if finding.level != Level::Breached => continue,
+                None if room == 0 => {
+                    left_out += 1;
+                    continue;
+                },
+                None => {
+                    room -= 1;
+                    self.begin(rule, finding.group.clone(), now)
+                },
+            };
+            self.step(id, rule, Some(finding), is_complete, now);
+        }
+        for id in open.into_values() {
+            self.step(id, rule, None, is_complete, now);
+        }
+        let crowded = (left_out > 0)
+            .then(|| format!("{left_out} more groups are concerned, and too many alerts are open"));
+        let problem = evaluation.incomplete.or(crowded);
+        self.evaluated.insert(rule.name.clone(), (now, problem));
+    }
+
+    fn begin(&mut self, rule: &Rule, group: String, now: Timestamp) -> u64 {
+        self.head.last_alert += 1;
+        let id = self.head.last_alert;
+        self.by_id.insert(id, Alert::new(id, rule, group, now));
+        self.changed.extend([Key::Head, Key::Alert(id)]);
+        id
+    }
+
+    fn step(
+        &mut self,
+        id: u64,
+        rule: &Rule,
+        finding: Option<Finding>,
+        is_complete: bool,
+        now: Timestamp,
+    ) {
+        let Some(alert) = self.by_id.get_mut(&id) else {
+            return;
+        };
+        let level = finding.as_ref().map_or(Level::Clear, |found| found.level);
+        alert.is_incomplete = !is_complete;
+        alert.severity = rule.severity;
+        alert.description.clone_from(&rule.description);
+        let is_found = finding.is_some();
+        // Numbers of a part would read as if things were better.
+        if let Some(finding) = finding.filter(|_| is_complete || level == Level::Breached) {
+            alert.evidence = finding.evidence;
+        }
+        match (alert.fired_at, level) {
+            (None, Level::Breached) if now.since(alert.since) >= rule.hold => {
+                alert.fired_at = Some(now);
+                let summary = alert.evidence.summary.clone();
+                alert.note(State::Firing, None, Some(&summary), now);
+                self.news.push((id, alert.headline(Event::Firing)));
+                self.changed.insert(Key::Alert(id));
+            },
+            (None, Level::Between | Level::Clear) | (Some(_), Level::Clear) if is_complete => {
+                let detail = if is_found {
+                    alert.evidence.summary.clone()
+                } else {
+                    format!("no longer so: {}", alert.evidence.summary)
+                };
+                self.end(id, &detail, now);
+            },
+            _ => {},
+        }
+    }
+
+    /// One that never fired leaves no trace.
+    fn end(&mut self, id: u64, detail: &str, now: Timestamp) {
+        self.changed.insert(Key::Alert(id));
+        match self.by_id.get_mut(&id) {
+            Some(alert) if alert.fired_at.is_some() => {
+                alert.resolved_at = Some(now);
+                alert.note(State::Resolved, None, Some(detail), now);
+                self.news.push((id, alert.headline(Event::Resolved)));
+            },
+            Some(_) | None => drop(self.by_id.remove(&id)),
+        }
+    }
+
+    /// Follows the rules that are in force and the silences, and forgets what is old.
+    pub fn reconcile(
+        &mut self,
+        rules: &BTreeMap<Name, Rule>,
+        silences: &[Silence],
+        now: Timestamp,
+    ) {
+        self.evaluated.retain(|rule, _| rules.contains_key(rule));
+        let orphans = self.open().filter_map(|alert| {
+            let why = match rules.get(&alert.rule) {
+                Some(rule) if alert.fits(rule) => return None,
+                Some(_) => "its rule counts something else now",
+                None => "its rule was switched off or deleted",
+            };
+            Some((alert.id, format!("{why}: {}", alert.evidence.summary)))
+        });
+        for (id, why) in orphans.collect::<Vec<_>>() {
+            self.end(id, &why, now);
+        }
+        let fired = self.by_id.values_mut();
+        for alert in fired.filter(|alert| alert.is_open() && alert.fired_at.is_some()) {
+            if alert.follow(silences, now) {
+                self.changed.insert(Key::Alert(alert.id));
+            }
+        }
+        let resolved = self.by_id.values();
+        let resolved = resolved.filter_map(|alert| Some((alert.resolved_at?, alert.id)));
+        let mut resolved: Vec<_> = resolved.collect();
+        resolved.sort_unstable();
+        let excess = resolved.len().saturating_sub(RESOLVED_MAX);
+        for (place, (at, id)) in resolved.into_iter().enumerate() {
+            if place < excess || now.since(at) > KEPT_FOR {
+                self.by_id.remove(&id);
+                self.changed.insert(Key::Alert(id));
+            }
+        }
+    }
+
+    /// Somebody sees to an alert. The first who says so counts.
+    pub fn acknowledge(
+        &mut self,
+        id: u64,
+        (by, comment): (&str, Option<&str>),
+        now: Timestamp,
+    ) -> Result<&Alert, NotAcknowledged> {
+        let alert = self.by_id.get_mut(&id).ok_or(NotAcknowledged::NotFound)?;
+        match alert.state() {
+            State::Pending => return Err(NotAcknowledged::Pending),
+            State::Resolved => return Err(NotAcknowledged::Resolved),
+            State::Firing | State::Acknowledged | State::Silenced => {},
+        }
+        if alert.acknowledged_by.is_none() {
+            alert.acknowledged_by = Some(by.to_owned());
+            alert.note(State::Acknowledged, Some(by), comment, now);
+            self.changed.insert(Key::Alert(id));
+        }
+        Ok(alert)
+    }
+}
+
+impl Alert {
+    /// Is silenced by the longest silence that means it; tells whether that is another one than before.
+    fn follow(&mut self, silences: &[Silence], now: Timestamp) -> bool {
+        let muting = silences.iter().filter(|silence| silence.mutes(self, now));
+        let silence = muting.max_by_key(|silence| silence.ends_at);
+        if self.silenced_by.as_ref() == silence.map(|silence| &silence.name) {
+            return false;
+        }
+        self.silenced_by = silence.map(|silence| silence.name.clone());
+        let detail = silence.map_or_else(
+            || "its silence is over".to_owned(),
+            |silence| {
+                let comment = silence
+                    .comment
+                    .as_ref()
+                    .map(|comment| format!(": {comment}"));
+                format!(
+                    "until {}{}",
+                    silence.ends_at.rfc3339(),
+                    comment.unwrap_or_default()
+                )
+            },
+        );
+        let by = silence.map(|silence| silence.by.as_str());
+        self.note(self.state(), by, Some(&detail), now);
+        true
+    }
+}

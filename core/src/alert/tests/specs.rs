@@ -1,0 +1,146 @@
+//! What people may write.
+
+use super::*;
+
+fn refusal(kind: Kind, spec: &str) -> String {
+    match World::default().change(kind, "x", Verb::Replace(spec.to_owned())) {
+        Err(Rejected::Invalid(fault)) => format!("{} {}", fault.pointer, fault.detail),
+        other => panic!("{spec}: {other:?}"),
+    }
+}
+
+#[test]
+fn built_in_rules_are_listed_among_the_others_and_applying_them_changes_nothing() {
+    let mut world = World::default();
+    let built_in = world.catalog.clone();
+    for (name, resource) in built_in.list(Kind::AlertRule, None) {
+        world.define(Kind::AlertRule, name.as_str(), &resource.spec);
+    }
+    assert!(world.catalog.is_empty());
+    for called in ["a", "region-offline", "s", "z"] {
+        world.define(Kind::AlertRule, called, r#"{"type":"node"}"#);
+    }
+    let after = name("nodes-down");
+    let listed = world.catalog.list(Kind::AlertRule, Some(&after));
+    let listed = listed
+        .map(|(name, one)| (name.as_str(), one.revision > 0))
+        .collect::<Vec<_>>();
+    let expected = [
+        ("region-offline", true),
+        ("rollouts-stopped", false),
+        ("s", true),
+        ("sinks-failing", false),
+        ("z", true),
+    ];
+    assert_eq!(listed, expected);
+}
+
+#[test]
+fn a_rule_that_cannot_be_meant_is_refused_by_its_member() {
+    for (spec, said) in [
+        (r#"{"by":"region"}"#, "/spec/type is needed"),
+        (
+            r#"{"type":"offline","above":0.1}"#,
+            "/spec/above must be a whole number",
+        ),
+        (r#"{"type":"offline","above":"100%"}"#, "/spec/above"),
+        (
+            r#"{"type":"offline","above":"5%","clear":"6%"}"#,
+            "/spec/clear",
+        ),
+        (
+            r#"{"type":"offline","above":"5%","clear":3}"#,
+            "/spec/clear",
+        ),
+        (
+            r#"{"type":"offline","by":"regoin"}"#,
+            "did you mean `region`",
+        ),
+        (r#"{"type":"offline","by":"state"}"#, "/spec/by"),
+        (
+            r#"{"type":"offline","devices":"a b c d e f g h i j k"}"#,
+            "/spec/devices is too long",
+        ),
+        (r#"{"type":"offline","for":60}"#, "/spec/for must be like"),
+        (r#"{"type":"offline","every":"5ms"}"#, "/spec/every"),
+        (
+            r#"{"type":"offline","channels":["ops"]}"#,
+            "there is no channel `ops`",
+        ),
+        (
+            r#"{"type":"node","by":"region"}"#,
+            "means nothing with the type `node`",
+        ),
+        (r#"{"type":"metric","metric":"t"}"#, "/spec/value_above"),
+        (
+            r#"{"type":"metric","metric":"t","value_below":5,"value_clear":4}"#,
+            "/spec/value_clear",
+        ),
+    ] {
+        let refusal = refusal(Kind::AlertRule, spec);
+        assert!(refusal.contains(said), "{spec}: {refusal}");
+    }
+    let silence = r#"{"rule":"regoin","ends_at":"2027-01-31T12:00:00Z"}"#;
+    assert!(refusal(Kind::Silence, silence).contains("no alert-rule `regoin`"));
+    assert!(refusal(Kind::Silence, "{}").contains("/spec/ends_at is needed"));
+}
+
+#[test]
+fn a_channel_that_cannot_work_or_would_leak_is_refused_without_its_secret() {
+    for (members, said) in [
+        (
+            r#""type":"webhook","url":"example.com""#,
+            "/spec/url must be an address",
+        ),
+        (
+            r#""type":"webhook","url":"http://example.com""#,
+            "allow_http",
+        ),
+        (
+            r#""type":"webhook","url":"https://a:SECRET@example.com""#,
+            "no password",
+        ),
+        (
+            r#""type":"webhook","url":"https://a","authorization":"SECRET\nx: y""#,
+            "one line",
+        ),
+        (
+            r#""type":"slack","webhook_url":"hooks.example/SECRET""#,
+            "/spec/webhook_url",
+        ),
+        (
+            r#""type":"telegram","token":"1:SECRET/../x","chat_id":1"#,
+            "/spec/token",
+        ),
+        (
+            r#""type":"mqtt","topic":"$aws/things/a/shadow/update""#,
+            "reserved",
+        ),
+        (r#""type":"mqtt","topic":"a/#""#, "/spec/topic"),
+        (
+            r#""type":"mqtt","topic":"a","token":"1:SECRET""#,
+            "means nothing",
+        ),
+    ] {
+        let refusal = refusal(Kind::Channel, &format!("{{{members}}}"));
+        assert!(
+            refusal.contains(said) && !refusal.contains("SECRET"),
+            "{members}: {refusal}"
+        );
+    }
+}
+
+#[test]
+fn a_mail_goes_to_addresses_only_and_its_password_never_in_the_clear() {
+    for (members, said) in [
+        (r#""to":"a@b.c, d@e.f""#, "several go into a list"),
+        (r#""to":"x\r\nBcc: <a@b.c>""#, "/spec/to"),
+        (
+            r#""to":"a@b.c","tls":"none","username":"u","password":"p""#,
+            "/spec/tls",
+        ),
+    ] {
+        let spec = format!(r#"{{"type":"email","host":"mail.example","from":"a@b.c",{members}}}"#);
+        assert!(refusal(Kind::Channel, &spec).contains(said), "{members}");
+    }
+}

@@ -1,0 +1,389 @@
+//! Alerts and the log of deliveries. Rules, channels and silences are made and changed as every resource of the catalog is.
+
+use std::time::Duration;
+
+use axum::{Extension, Json, extract::State, response::Response};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::time::sleep;
+use umbel_actors::Refused;
+use umbel_core::{
+    access::Reach,
+    alert::{self, Listing},
+    catalog::{Change, Conditions, Kind, Name, Verb, members},
+    time::{Timestamp, parse_span},
+};
+use utoipa_axum::{router::OpenApiRouter, routes};
+
+use super::{
+    Context,
+    body::Shape,
+    catalog::{ResourcePath, problem},
+    docs::{Always, OnChange, OnOne},
+    input::{Paging, Parameters, Segments},
+};
+use crate::{
+    audit,
+    guard::{Principal, Scope},
+    model::alert::{Acknowledgement, Alert, Alerts, Deliveries, Delivery, NewSilence, RuleProblem},
+    problem::{Kind as Trouble, Problem},
+};
+
+/// Longest silence that is made for an alert: what is quiet for longer needs another rule.
+const SILENCE_MAX: Duration = Duration::from_hours(366 * 24);
+/// How often, and how many times, it is looked whether the evaluator has heard of a new silence.
+const LOOKS: (Duration, usize) = (Duration::from_millis(50), 40);
+
+pub(super) fn routes() -> OpenApiRouter<Context> {
+    OpenApiRouter::new()
+        .routes(routes!(list))
+        .routes(routes!(get))
+        .routes(routes!(acknowledge))
+        .routes(routes!(silence))
+        .routes(routes!(deliveries))
+        .routes(routes!(test))
+}
+
+/// The path of an alert.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+struct AlertPath {
+    /// Its number.
+    #[param(example = 17)]
+    alert: u64,
+}
+
+/// Which alerts.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `list` reads")]
+struct WhichAlerts {
+    /// In this state; `open` is any but `resolved`.
+    #[param(
+        required = false,
+        default = "all",
+        pattern = "^(all|open|pending|firing|acknowledged|silenced|resolved)$"
+    )]
+    state: String,
+    /// Of this rule.
+    #[param(required = false, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
+    rule: String,
+}
+
+/// Which deliveries.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `deliveries` reads")]
+struct WhichDeliveries {
+    /// Through this channel.
+    #[param(required = false, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
+    channel: String,
+    /// That tell of this alert.
+    #[param(required = false)]
+    alert: u64,
+}
+
+/// The alerts that are open and then those that resolved lately, the newest first.
+#[utoipa::path(
+    get,
+    path = "/api/v1/alerts",
+    operation_id = "listAlerts",
+    tag = "alerts",
+    params(WhichAlerts, Paging),
+    responses(
+        (status = 200, description = "A page of alerts", body = Alerts,
+            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
+        Always
+    )
+)]
+async fn list(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["state", "rule", "limit", "cursor"], &[])?;
+    let listing = Listing {
+        states: states(parameters.one("state").unwrap_or("all"))?,
+        ..paged(&parameters, "rule", &scope)?
+    };
+    let limit = parameters.limit()?;
+    let mut page = context
+        .backend
+        .alerts()?
+        .list(listing)
+        .await
+        .map_err(unserved)?;
+    let last = page
+        .alerts
+        .get(limit - 1)
+        .filter(|_| page.alerts.len() > limit);
+    let last = last.map(|last| format!("{}.{}", last.is_open(), last.id));
+    page.alerts.truncate(limit);
+    let problems = page.problems.into_iter().map(|(rule, detail)| RuleProblem {
+        rule: rule.into(),
+        detail,
+    });
+    Ok(parameters.page(last.as_deref(), |next| Alerts {
+        items: page.alerts.into_iter().map(Alert::from).collect(),
+        next,
+        evaluated_at: page.evaluated_at.map(Into::into),
+        problems: problems.collect(),
+    }))
+}
+
+/// One alert, with its timeline.
+#[utoipa::path(
+    get,
+    path = "/api/v1/alerts/{alert}",
+    operation_id = "getAlert",
+    tag = "alerts",
+    params(AlertPath),
+    responses((status = 200, description = "The alert", body = Alert), OnOne)
+)]
+async fn get(
+    State(context): State<Context>,
+    scope: Scope,
+    Segments(AlertPath { alert }): Segments<AlertPath>,
+) -> Result<Json<Alert>, Problem> {
+    Ok(Json(find(&context, &scope, alert).await?.into()))
+}
+
+/// Says that somebody sees to an alert: no channel is reminded of it any more.
+#[utoipa::path(
+    post,
+    path = "/api/v1/alerts/{alert}/acknowledge",
+    operation_id = "acknowledgeAlert",
+    tag = "alerts",
+    params(AlertPath),
+    request_body = Acknowledgement,
+    responses((status = 200, description = "The alert as it is now", body = Alert), OnChange)
+)]
+async fn acknowledge(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    Segments(AlertPath { alert }): Segments<AlertPath>,
+    Shape(said): Shape<Acknowledgement>,
+) -> Result<(Extension<audit::Change>, Json<Alert>), Problem> {
+    let before = to_change(&context, &scope, alert).await?;
+    let comment = said.comment.filter(|comment| !comment.trim().is_empty());
+    let store = context.backend.alerts()?;
+    let done = store.acknowledge(alert, principal.name.to_string(), comment.clone());
+    let done = done.await.map_err(unserved)?;
+    let done = done.map_err(|why| Problem::new(Trouble::Conflict).with_detail(why.to_string()))?;
+    let change = match before.acknowledged_by {
+        Some(_) => audit::Change::Nothing,
+        None => audited(&json!({ "rule": done.rule, "group": done.group, "comment": comment })),
+    };
+    Ok((Extension(change), Json((*done).into())))
+}
+
+/// Keeps the rule and group of an alert quiet for some time, by a silence called `alert-{alert}`.
+#[utoipa::path(
+    post,
+    path = "/api/v1/alerts/{alert}/silence",
+    operation_id = "silenceAlert",
+    tag = "alerts",
+    params(AlertPath),
+    request_body = NewSilence,
+    responses((status = 200, description = "The alert as it is now", body = Alert), OnChange)
+)]
+async fn silence(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    Segments(AlertPath { alert: id }): Segments<AlertPath>,
+    Shape(said): Shape<NewSilence>,
+) -> Result<(Extension<audit::Change>, Json<Alert>), Problem> {
+    let duration =
+        parse_span(&said.duration).filter(|span| !span.is_zero() && *span <= SILENCE_MAX);
+    let duration = duration.ok_or_else(|| {
+        Problem::invalid(
+            "#/duration",
+            "invalid",
+            "must be like `30m`, `2h` or `7d`, and a year at most",
+        )
+    })?;
+    let mut alert = to_change(&context, &scope, id).await?;
+    let end = (context.backend.shared_now() + duration)
+        .millis()
+        .next_multiple_of(1000);
+    let spec = json!({
+        "rule": alert.rule,
+        "group": alert.by.as_ref().map(|_| &alert.group),
+        "ends_at": Timestamp::from_millis(end).rfc3339(),
+        "comment": said.comment.filter(|comment| !comment.trim().is_empty()),
+    });
+    let change = Change {
+        kind: Kind::Silence,
+        name: Name::parse(&format!("alert-{id}")).expect("a word and a number are a name"),
+        verb: Verb::Replace(spec.to_string()),
+        conditions: Conditions::default(),
+        by: principal.name.to_string(),
+    };
+    let changed = context.backend.catalog().change(change).await;
+    changed.map_err(|refused| problem(refused, &Conditions::default()))?;
+    for _ in 0..LOOKS.1 {
+        if !matches!(
+            alert.state(),
+            alert::State::Firing | alert::State::Acknowledged
+        ) {
+            break;
+        }
+        sleep(LOOKS.0).await;
+        // The silence is made, whatever can be seen of it.
+        let Ok(now) = find(&context, &scope, id).await else {
+            break;
+        };
+        alert = now;
+    }
+    Ok((Extension(audited(&spec)), Json(alert.into())))
+}
+
+/// Who was told what, and whether it arrived; the newest first.
+#[utoipa::path(
+    get,
+    path = "/api/v1/deliveries",
+    operation_id = "listDeliveries",
+    tag = "alerts",
+    params(WhichDeliveries, Paging),
+    responses(
+        (status = 200, description = "A page of deliveries", body = Deliveries,
+            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
+        Always
+    )
+)]
+async fn deliveries(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["channel", "alert", "limit", "cursor"], &[])?;
+    let alert = parameters.one("alert").map(str::parse).transpose();
+    let listing = Listing {
+        alert: alert.map_err(|_no_number| {
+            Problem::invalid(
+                "query:alert",
+                "malformed",
+                "`alert` must be the number of an alert",
+            )
+        })?,
+        ..paged(&parameters, "channel", &scope)?
+    };
+    let limit = parameters.limit()?;
+    let mut page = context
+        .backend
+        .alerts()?
+        .deliveries(listing)
+        .await
+        .map_err(unserved)?;
+    let last = page.get(limit - 1).filter(|_| page.len() > limit);
+    let last = last.map(|last| format!("false.{}", last.id));
+    page.truncate(limit);
+    Ok(parameters.page(last.as_deref(), |next| Deliveries {
+        items: page.into_iter().map(Delivery::from).collect(),
+        next,
+    }))
+}
+
+/// Sends a test message through a channel, once, from the node that is asked. Whether it arrived stands in `status`.
+#[utoipa::path(
+    post,
+    path = "/api/v1/channels/{name}/test",
+    operation_id = "testChannel",
+    tag = "alerts",
+    params(ResourcePath),
+    responses((status = 200, description = "What came of it", body = Delivery), OnOne)
+)]
+async fn test(
+    State(context): State<Context>,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+) -> Result<Json<Delivery>, Problem> {
+    let channels = context.backend.channels().ok_or(Refused::Unavailable)?;
+    let tested = channels.test(&name).await;
+    let tested = tested.ok_or_else(|| Problem::not_found("channel", name.as_str()))?;
+    Ok(Json(tested.into()))
+}
+
+fn states(word: &str) -> Result<Vec<alert::State>, Problem> {
+    let is_meant = |state: &alert::State| {
+        word == "all"
+            || word == state.as_str()
+            || (word == "open" && *state != alert::State::Resolved)
+    };
+    let states: Vec<_> = alert::State::ALL.into_iter().filter(is_meant).collect();
+    if states.is_empty() {
+        let detail =
+            "`state` must be all, open, pending, firing, acknowledged, silenced or resolved";
+        return Err(Problem::invalid("query:state", "malformed", detail));
+    }
+    Ok(states)
+}
+
+/// A page and one more, which tells whether there is a next, of what `parameter` names.
+fn paged(parameters: &Parameters, parameter: &str, scope: &Scope) -> Result<Listing, Problem> {
+    let name = parameters.one(parameter).map(Name::parse).transpose();
+    let wrong = |error: umbel_core::catalog::NameError| {
+        Problem::invalid(format!("query:{parameter}"), "malformed", error.to_string())
+    };
+    Ok(Listing {
+        name: name.map_err(wrong)?,
+        after: parameters.after(|key| {
+            let (is_open, id) = key.split_once('.')?;
+            Some((is_open.parse().ok()?, id.parse().ok()?))
+        })?,
+        limit: u32::try_from(parameters.limit()? + 1).unwrap_or(u32::MAX),
+        ..within(scope)?
+    })
+}
+
+fn within(scope: &Scope) -> Result<Listing, Problem> {
+    let within = match &scope.0 {
+        Reach::Nothing => return Err(Problem::new(Trouble::Forbidden)),
+        Reach::Devices(devices) => Some(devices.clone()),
+        Reach::Everything => None,
+    };
+    Ok(Listing {
+        within,
+        limit: 1,
+        ..Listing::default()
+    })
+}
+
+async fn find(context: &Context, scope: &Scope, id: u64) -> Result<alert::Alert, Problem> {
+    let listing = Listing {
+        alert: Some(id),
+        ..within(scope)?
+    };
+    let mut page = context
+        .backend
+        .alerts()?
+        .list(listing)
+        .await
+        .map_err(unserved)?;
+    page.alerts
+        .pop()
+        .ok_or_else(|| Problem::not_found("alert", &id.to_string()))
+}
+
+async fn to_change(context: &Context, scope: &Scope, id: u64) -> Result<alert::Alert, Problem> {
+    let alert = find(context, scope, id).await?;
+    if !alert.is_within(&scope.0, true) {
+        let detail = "your rights are for some devices, and this alert is about the cluster";
+        return Err(Problem::new(Trouble::Forbidden).with_detail(detail));
+    }
+    Ok(alert)
+}
+
+fn audited(what: &serde_json::Value) -> audit::Change {
+    audit::Change::patched(None, &members(&what.to_string()).unwrap_or_default())
+}
+
+/// The usual words speak of a device.
+fn unserved(why: Refused) -> Problem {
+    if matches!(why, Refused::Unavailable | Refused::NotOwner) {
+        return Problem::from(why)
+            .with_detail("alerts are kept in shard 0, and nobody serves it now");
+    }
+    why.into()
+}

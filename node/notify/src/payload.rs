@@ -1,0 +1,59 @@
+//! A notification as programs read it, from a webhook or a topic. Names are part of the interface.
+
+use serde_json::{Map, Value, json};
+use umbel_core::{
+    alert::{Alert, Event, Notification},
+    time::Timestamp,
+};
+
+use crate::text::links;
+
+pub(crate) fn json(notification: &Notification, console: Option<&str>) -> String {
+    let delivery = &notification.delivery;
+    let alerts = notification.alerts.iter();
+    let alerts = alerts.map(|(event, alert)| of_alert(*event, alert, console));
+    let body = json!({
+        "version": 1,
+        "id": notification.key(),
+        "channel": delivery.channel,
+        "test": delivery.events.is_empty(),
+        "title": delivery.title,
+        "at": delivery.created_at.rfc3339(),
+        "alerts": alerts.collect::<Vec<_>>(),
+    });
+    body.to_string()
+}
+
+/// With the names that the API has.
+fn of_alert(event: Event, alert: &Alert, console: Option<&str>) -> Value {
+    let evidence = &alert.evidence;
+    let links = links(alert, console).into_iter();
+    let links: Map<_, _> = links
+        .map(|(label, url)| (label.to_lowercase(), url.into()))
+        .collect();
+    let mut shown = json!({
+        "event": event.as_str(),
+        "id": alert.id,
+        "rule": alert.rule,
+        "severity": alert.severity.as_str(),
+        "state": alert.state().as_str(),
+        "by": alert.by,
+        "group": alert.by.as_ref().map(|_| &alert.group),
+        "summary": evidence.summary,
+        "description": alert.description,
+        "count": evidence.count,
+        "population": evidence.population,
+        "cause": evidence.cause.as_ref().map(|(cause, _)| cause.as_str()),
+        "cause_detail": evidence.cause.as_ref().map(|(_, detail)| detail),
+        "examples": evidence.examples,
+        "query": evidence.query,
+        "since": alert.since.rfc3339(),
+        "fired_at": alert.fired_at.map(Timestamp::rfc3339),
+        "resolved_at": alert.resolved_at.map(Timestamp::rfc3339),
+        "links": links,
+    });
+    if let Value::Object(members) = &mut shown {
+        members.retain(|_, value| !value.is_null());
+    }
+    shown
+}

@@ -1,0 +1,72 @@
+//! `sendMessage` of Telegram's Bot API.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::json;
+use umbel_core::alert::{Endpoint, Failure};
+
+use crate::{
+    http,
+    text::{Text, escaped},
+};
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Reply {
+    ok: bool,
+    description: Option<String>,
+    parameters: Parameters,
+}
+
+#[derive(Default, Deserialize)]
+struct Parameters {
+    /// Seconds.
+    retry_after: Option<u64>,
+    /// A group that grew has another number.
+    migrate_to_chat_id: Option<i64>,
+}
+
+pub(crate) async fn send(
+    endpoint: &Endpoint,
+    token: &str,
+    chat: &str,
+    text: &Text,
+) -> Result<(), Failure> {
+    let body = json!({
+        "chat_id": chat,
+        "text": html(text),
+        "parse_mode": "HTML",
+        "link_preview_options": { "is_disabled": true },
+    });
+    let path = format!("/bot{token}/sendMessage");
+    let mut answer = http::post(endpoint, &path, &[], body.to_string()).await?;
+    let reply: Reply = serde_json::from_slice(&answer.body).unwrap_or_default();
+    if answer.status.is_success() && !reply.ok && !answer.is_cut {
+        return Err(Failure::permanent(
+            "what answers at `base_url` is not Telegram's Bot API",
+        ));
+    }
+    let asked = reply.parameters.retry_after.map(Duration::from_secs);
+    answer.retry_after = asked.or(answer.retry_after);
+    let moved = reply.parameters.migrate_to_chat_id;
+    let explanation = moved.map(|chat| format!("the `chat_id` is {chat} now"));
+    // A proxy may quote the path.
+    let secret = token.rsplit(':').next().unwrap_or(token);
+    let explanation = explanation.or_else(|| Some(reply.description?.replace(secret, "…")));
+    http::verdict(&answer, explanation.as_deref())
+}
+
+fn html(text: &Text) -> String {
+    text.joined(|paragraph| {
+        let mut lines = vec![format!("<b>{}</b>", escaped(&paragraph.headline))];
+        lines.extend(paragraph.lines.iter().map(|line| escaped(line)));
+        // An address of the console has no quotes.
+        let anchors = paragraph.links.iter();
+        let anchors =
+            anchors.map(|(label, url)| format!("<a href=\"{}\">{label}</a>", escaped(url)));
+        let anchors = anchors.collect::<Vec<_>>().join(" · ");
+        lines.extend((!anchors.is_empty()).then_some(anchors));
+        lines
+    })
+}

@@ -1,0 +1,139 @@
+//! A notification as people read it, before any format: all of it is plain text, which each format has to escape.
+
+use umbel_core::alert::{Alert, Event, Notification};
+
+/// Alerts that a message tells one by one.
+const ALERTS_MAX: usize = 10;
+/// UTF-16 units of a message, links aside. Telegram takes 4,096, and Slack advises 4,000.
+const LENGTH_MAX: usize = 3_600;
+/// Devices that are named.
+const EXAMPLES_SHOWN: usize = 5;
+
+/// A whole message.
+pub(crate) struct Text {
+    /// In one line.
+    pub(crate) title: String,
+    pub(crate) paragraphs: Vec<Paragraph>,
+}
+
+/// What is told of one alert.
+#[derive(Default)]
+pub(crate) struct Paragraph {
+    pub(crate) headline: String,
+    pub(crate) lines: Vec<String>,
+    /// Label and address.
+    pub(crate) links: Vec<(&'static str, String)>,
+}
+
+/// Where the console shows an alert, and where it offers to act on one. None changes anything by being opened: mail scanners
+/// and chat servers fetch links.
+pub(crate) fn links(alert: &Alert, console: Option<&str>) -> Vec<(&'static str, String)> {
+    let Some(console) = console else {
+        return Vec::new();
+    };
+    let page = format!("{console}/alerts/{}", alert.id);
+    let mut links = vec![("Open", page.clone())];
+    if alert.is_open() {
+        links.push(("Acknowledge", format!("{page}?action=acknowledge")));
+        links.push(("Silence", format!("{page}?action=silence")));
+    }
+    links
+}
+
+impl Text {
+    pub(crate) fn of(notification: &Notification, console: Option<&str>) -> Self {
+        let title = notification.delivery.title.clone();
+        let (mut paragraphs, mut length) = (Vec::new(), 0);
+        for (event, alert) in notification.alerts.iter().take(ALERTS_MAX) {
+            let paragraph = Paragraph::of(*event, alert, console);
+            length += paragraph.length();
+            if length > LENGTH_MAX && !paragraphs.is_empty() {
+                break;
+            }
+            paragraphs.push(paragraph);
+        }
+        let rest = match notification.alerts.len() - paragraphs.len() {
+            _ if paragraphs.is_empty() => Some(title.clone()),
+            0 => None,
+            more => Some(format!("and {more} more: `umbel ctl alerts` lists them")),
+        };
+        paragraphs.extend(rest.map(|headline| Paragraph {
+            headline,
+            links: Vec::from_iter(console.map(|console| ("Open", format!("{console}/alerts")))),
+            ..Paragraph::default()
+        }));
+        Self { title, paragraphs }
+    }
+
+    /// Without any markup.
+    pub(crate) fn plain(&self) -> String {
+        self.joined(|paragraph| {
+            let addresses = paragraph
+                .links
+                .iter()
+                .map(|(label, url)| format!("{label}: {url}"));
+            let lines = [&paragraph.headline].into_iter().chain(&paragraph.lines);
+            lines.cloned().chain(addresses).collect()
+        })
+    }
+
+    /// The lines of all paragraphs, with an empty one between two.
+    pub(crate) fn joined(&self, lines: impl Fn(&Paragraph) -> Vec<String>) -> String {
+        let paragraphs = self.paragraphs.iter().map(|one| lines(one).join("\n"));
+        paragraphs.collect::<Vec<_>>().join("\n\n")
+    }
+}
+
+impl Paragraph {
+    fn of(event: Event, alert: &Alert, console: Option<&str>) -> Self {
+        let (id, evidence, mut lines) = (alert.id, &alert.evidence, Vec::new());
+        if alert.is_open() {
+            let cause = evidence.cause.as_ref();
+            lines.extend(
+                cause.map(|(cause, detail)| format!("Cause: {} ({detail})", cause.as_str())),
+            );
+            let some = evidence.examples.chunks(EXAMPLES_SHOWN).next();
+            lines.extend(some.map(|some| format!("Among them: {}", some.join(", "))));
+            lines.extend(alert.description.clone());
+        } else if event == Event::Resolved {
+            let fired = alert.timeline.get(1).and_then(|step| step.detail.as_ref());
+            lines.extend(fired.map(|summary| format!("It fired with: {summary}")));
+        }
+        let until = alert.resolved_at.map(|at| format!(" until {}", second(at)));
+        lines.push(format!(
+            "Alert {id}, {}, rule {}, since {}{}",
+            alert.severity.as_str(),
+            alert.rule,
+            second(alert.since),
+            until.unwrap_or_default(),
+        ));
+        if console.is_none() && alert.is_open() {
+            lines.push(format!("To acknowledge: umbel ctl alerts ack {id}"));
+        }
+        Self {
+            headline: alert.headline(event),
+            lines,
+            links: links(alert, console),
+        }
+    }
+
+    fn length(&self) -> usize {
+        let lines = [&self.headline].into_iter().chain(&self.lines);
+        let labels: usize = self.links.iter().map(|(label, _)| label.len() + 3).sum();
+        labels
+            + lines
+                .map(|line| line.encode_utf16().count() + 2)
+                .sum::<usize>()
+    }
+}
+
+fn second(at: umbel_core::time::Timestamp) -> String {
+    umbel_core::time::Timestamp::from_millis(at.seconds() * 1000).rfc3339()
+}
+
+/// The three characters that mean something to both Slack and Telegram's HTML.
+pub(crate) fn escaped(text: &str) -> String {
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+}

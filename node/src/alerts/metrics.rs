@@ -1,0 +1,102 @@
+//! What Prometheus sees of alerts. Only the evaluating node shows anything but zeros.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use metrics::{describe_gauge, gauge};
+use umbel_core::{
+    alert::{Alerts, Groups, Severity, State},
+    catalog::Name,
+};
+
+const ALERTS: &str = "umbel_alerts";
+const EVALUATOR: &str = "umbel_alerts_evaluator";
+const INCOMPLETE: &str = "umbel_alert_rules_incomplete";
+const FAILING: &str = "umbel_channels_failing";
+const DEVICES: &str = "umbel_alert_group_devices";
+const AFFECTED: &str = "umbel_alert_group_affected";
+
+/// Groups with series of their own in the life of a process: the recorder never forgets one.
+const SERIES_MAX: usize = 2_000;
+/// The same of one rule.
+const SERIES_OF_RULE_MAX: usize = 200;
+
+pub(crate) fn describe() {
+    describe_gauge!(ALERTS, "Open alerts by state and severity");
+    describe_gauge!(
+        EVALUATOR,
+        "1 on the node that evaluates alert rules and has stored the last outcome"
+    );
+    describe_gauge!(
+        INCOMPLETE,
+        "Alert rules whose last evaluation could not see everything"
+    );
+    describe_gauge!(FAILING, "Channels whose last notification has not arrived");
+    describe_gauge!(DEVICES, "Devices that an alert rule counts in a group");
+    describe_gauge!(
+        AFFECTED,
+        "Devices of a group that an alert rule finds concerned"
+    );
+    show(None);
+    umbel_notify::metrics::describe();
+}
+
+/// Shows the alerts; none on a node that does not evaluate.
+pub(super) fn show(alerts: Option<&Alerts>) {
+    gauge!(EVALUATOR).set(u8::from(alerts.is_some()));
+    gauge!(INCOMPLETE).set(number(alerts.map_or(0, |alerts| alerts.problems().count())));
+    gauge!(FAILING).set(number(alerts.map_or(0, Alerts::failing_channels)));
+    for state in State::ALL
+        .into_iter()
+        .filter(|state| *state != State::Resolved)
+    {
+        for severity in Severity::ALL {
+            let open = alerts.into_iter().flat_map(Alerts::open);
+            let those = open.filter(|one| (one.state(), one.severity) == (state, severity));
+            gauge!(ALERTS, "state" => state.as_str(), "severity" => severity.as_str())
+                .set(number(those.count()));
+        }
+    }
+}
+
+/// The groups that have series, by rule.
+#[derive(Default)]
+pub(super) struct Series(BTreeMap<Name, BTreeSet<String>>);
+
+impl Series {
+    /// Shows the counts of a rule; a group that is gone has zeros.
+    pub(super) fn show(&mut self, rule: &Name, groups: &Groups) {
+        let room = SERIES_MAX.saturating_sub(self.0.values().map(BTreeSet::len).sum());
+        let shown = self.0.entry(rule.clone()).or_default();
+        let room = room.min(SERIES_OF_RULE_MAX.saturating_sub(shown.len()));
+        let new = groups.counts.keys().filter(|group| !shown.contains(*group));
+        let new: Vec<_> = new.take(room).cloned().collect();
+        shown.extend(new);
+        for group in &*shown {
+            let count = groups.counts.get(group);
+            set(
+                rule,
+                group,
+                count.map_or((0, 0), |one| (one.population, one.affected)),
+            );
+        }
+    }
+
+    /// Has zeros shown for the rules that this node does not evaluate.
+    pub(super) fn clear(&self, is_evaluated: impl Fn(&Name) -> bool) {
+        for (rule, groups) in self.0.iter().filter(|(rule, _)| !is_evaluated(rule)) {
+            for group in groups {
+                set(rule, group, (0, 0));
+            }
+        }
+    }
+}
+
+fn set(rule: &Name, group: &str, (devices, affected): (u64, u64)) {
+    let labels = [("rule", rule.to_string()), ("group", group.to_owned())];
+    gauge!(DEVICES, &labels).set(number(devices));
+    gauge!(AFFECTED, &labels).set(number(affected));
+}
+
+fn number(count: impl TryInto<u32>) -> u32 {
+    count.try_into().unwrap_or(u32::MAX)
+}

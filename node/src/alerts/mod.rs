@@ -1,0 +1,44 @@
+//! Alerts at work: the owner of the first shard evaluates the rules of the catalog, stores what follows, and then notifies.
+//!
+//! `evaluator.rs` is the loop, `sources.rs` finds out what a rule asks, and `sender.rs` makes one attempt through a channel. What
+//! is decided is `umbel_core::alert`'s.
+
+mod evaluator;
+mod metrics;
+mod sender;
+mod sources;
+
+use std::sync::Arc;
+
+use tokio_util::task::AbortOnDropHandle;
+use umbel_cluster::meta::CatalogStore;
+use umbel_core::{
+    alert::{Condition, Rule},
+    catalog::{Change, Decision, Rejected, decide},
+    device::ShadowFields,
+    time::Timestamp,
+};
+
+pub(crate) use self::{metrics::describe, sender::Sender, sources::Sources};
+
+/// Has this node evaluate whenever it is its turn, as long as the handle is there.
+pub(crate) fn start(sources: Sources, sender: Arc<Sender>) -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(tokio::spawn(evaluator::run(Arc::new(sources), sender)))
+}
+
+/// Whether devices can be asked for what a rule names: only a node knows which fields of shadows are indexed.
+pub(crate) fn check(
+    catalog: &CatalogStore,
+    fields: &ShadowFields,
+    change: &Change,
+    now: Timestamp,
+) -> Result<(), Rejected> {
+    // Whoever decides a change that is refused says why.
+    if let Ok(Decision::Put(made)) = catalog.read(|catalog| decide(catalog, change, 0, now))
+        && let Some(Condition::Devices(rule)) =
+            Rule::of(&change.name, &made).map(|rule| rule.condition)
+    {
+        rule.indexed(fields).map_err(Rejected::Invalid)?;
+    }
+    Ok(())
+}

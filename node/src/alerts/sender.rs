@@ -1,0 +1,102 @@
+//! One attempt through a channel, with its secrets opened for that moment.
+
+use std::{
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+};
+
+use umbel_actors::{
+    FleetRouter,
+    ports::{BoxFuture, Clock, Outbox},
+};
+use umbel_cluster::meta::CatalogStore;
+use umbel_core::{
+    alert::{Channel, Delivery, Failure, Notification},
+    catalog::{Kind, Name},
+};
+use umbel_http::alerts::Channels;
+use umbel_notify::Notifier;
+
+use crate::{compose::Endpoints, secrets};
+
+pub(crate) struct Sender {
+    catalog: Arc<CatalogStore>,
+    router: FleetRouter,
+    clock: Arc<dyn Clock>,
+    notifier: Notifier,
+    /// Where links lead if a channel does not say.
+    console_url: OnceLock<String>,
+}
+
+impl Sender {
+    pub(crate) fn new(
+        catalog: &Arc<CatalogStore>,
+        router: &FleetRouter,
+        outbox: Arc<dyn Outbox>,
+        clock: &Arc<dyn Clock>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            catalog: Arc::clone(catalog),
+            router: router.clone(),
+            clock: Arc::clone(clock),
+            notifier: Notifier::new(Box::new(move |message| outbox.publish(Arc::new(message)))),
+            console_url: OnceLock::new(),
+        })
+    }
+
+    /// Has links lead to this node. One that listens on all addresses does not know by which people reach it.
+    pub(crate) fn link_to(&self, endpoints: &Endpoints) {
+        let url = |scheme, at: SocketAddr| {
+            (!at.ip().is_unspecified()).then(|| format!("{scheme}://{at}"))
+        };
+        let own = match endpoints.api {
+            Some(api) => url("https", api),
+            None => endpoints.http.and_then(|http| url("http", http)),
+        };
+        if let Some(own) = own {
+            self.console_url.get_or_init(|| own);
+        }
+    }
+
+    pub(super) async fn send(&self, notification: &Notification) -> Result<(), Failure> {
+        let mut channel = self.opened(&notification.delivery.channel)?;
+        channel.console_url = channel
+            .console_url
+            .or_else(|| self.console_url.get().cloned());
+        self.notifier
+            .send(&channel, notification, self.clock.shared())
+            .await
+    }
+
+    fn opened(&self, name: &Name) -> Result<Channel, Failure> {
+        let stored = self
+            .catalog
+            .read(|catalog| catalog.get(Kind::Channel, name).cloned());
+        let stored = stored.ok_or_else(|| Failure::permanent("its channel was deleted"))?;
+        let opened = secrets::opened(self.catalog.as_ref(), Kind::Channel, name, &stored);
+        let opened = opened.map_err(|unopened| Failure::transient(unopened.to_string()))?;
+        Channel::of(name, &opened).map_err(|fault| Failure::permanent(fault.detail))
+    }
+}
+
+impl Channels for Sender {
+    fn test<'a>(&'a self, channel: &'a Name) -> BoxFuture<'a, Option<Delivery>> {
+        Box::pin(async move {
+            let stored = self
+                .catalog
+                .read(|catalog| catalog.get(Kind::Channel, channel).cloned())?;
+            let title = format!("[TEST] Umbel reaches you through the channel {channel}");
+            let mut test = Notification {
+                delivery: Delivery::new(channel.clone(), &title, self.clock.shared()),
+                alerts: Vec::new(),
+            };
+            test.delivery.revision = stored.revision;
+            let outcome = self.send(&test).await;
+            let once = outcome.map_err(|failure| Failure::permanent(failure.detail));
+            test.delivery.attempted(once, self.clock.shared());
+            // Whoever tests a channel while the cluster is in trouble still wants to know.
+            let recorded = async { self.router.alerts()?.record(test.delivery.clone()).await };
+            Some(recorded.await.unwrap_or(test.delivery))
+        })
+    }
+}

@@ -1,0 +1,52 @@
+//! Alerts: whom rules ask, and who sends.
+
+use std::sync::Arc;
+
+use tokio_util::task::AbortOnDropHandle;
+use umbel_actors::ports::{Clock, Outbox};
+use umbel_http::alerts::Channels;
+
+use super::{cluster::Cluster, endpoints::Endpoints, services::Services};
+use crate::{
+    alerts::{self, Sender, Sources},
+    config::Config,
+    operator::Operations,
+};
+
+/// Ready for the API, and not yet evaluating.
+pub(super) struct Alerting {
+    sources: Sources,
+    sender: Arc<Sender>,
+}
+
+impl Alerting {
+    pub(super) fn new(
+        config: &Config,
+        cluster: &Cluster,
+        services: &Services,
+        operations: &Operations,
+        clock: &Arc<dyn Clock>,
+    ) -> Self {
+        let outbox = Arc::clone(&services.broker) as Arc<dyn Outbox>;
+        Self {
+            sender: Sender::new(&cluster.catalog, &services.router, outbox, clock),
+            sources: Sources {
+                catalog: Arc::clone(&cluster.catalog),
+                router: services.router.as_ref().clone(),
+                operator: Arc::new(operations.clone()),
+                shadow_fields: config.devices.shadow_fields.clone(),
+                clock: Arc::clone(clock),
+            },
+        }
+    }
+
+    pub(super) fn channels(&self) -> Arc<dyn Channels> {
+        Arc::clone(&self.sender) as Arc<dyn Channels>
+    }
+
+    /// Evaluates as long as the handle is there.
+    pub(super) fn start(self, endpoints: &Endpoints) -> AbortOnDropHandle<()> {
+        self.sender.link_to(endpoints);
+        alerts::start(self.sources, self.sender)
+    }
+}

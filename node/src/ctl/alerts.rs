@@ -1,0 +1,264 @@
+//! `umbel ctl alerts`, and the channels that tell of them. Rules, channels and silences are defined with `apply`.
+
+use std::fmt::Write as _;
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::{
+    Printed, args,
+    client::{Client, Method},
+    failure::Failure,
+    list, print,
+    show::{Style, cell, items, members, text},
+    table::{Cell, Color, columns, pairs},
+    wanted,
+};
+
+const STATES: [&str; 7] = [
+    "open",
+    "all",
+    "pending",
+    "firing",
+    "acknowledged",
+    "silenced",
+    "resolved",
+];
+
+/// What is wrong, and who is told.
+#[derive(Clone, Debug, Subcommand)]
+pub enum AlertCommand {
+    /// List the alerts that are open; show, acknowledge or silence one.
+    #[command(alias = "alert")]
+    Alerts(AlertsArgs),
+    /// Try a channel, or see what was sent through channels.
+    #[command(subcommand)]
+    Channel(ChannelCommand),
+}
+
+/// Which alerts, or what to do with one.
+#[derive(Clone, Debug, Args)]
+pub struct AlertsArgs {
+    #[command(subcommand)]
+    command: Option<OneAlert>,
+    /// Those in this state.
+    #[arg(long, default_value = "open", value_parser = STATES)]
+    state: String,
+    /// Only those of this rule.
+    #[arg(long)]
+    rule: Option<String>,
+    #[command(flatten)]
+    page: Page,
+}
+
+/// How long a list is.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct Page {
+    /// Most entries to list.
+    #[arg(long, default_value_t = 100, value_parser = args::limit)]
+    limit: usize,
+    /// List all of them.
+    #[arg(long)]
+    all: bool,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum OneAlert {
+    /// Show one, with its cause and its timeline.
+    Show {
+        /// Its number.
+        id: u64,
+    },
+    /// Say that you see to it: nobody is reminded of it any more.
+    #[command(alias = "acknowledge")]
+    Ack {
+        /// Its number.
+        id: u64,
+        /// For its timeline.
+        #[arg(long)]
+        comment: Option<String>,
+    },
+    /// Keep its rule and group quiet for some time, also if it resolves and fires again.
+    Silence {
+        /// Its number.
+        id: u64,
+        /// How long: 30m, 2h or 7d.
+        #[arg(long = "for", value_name = "TIME", default_value = "2h")]
+        duration: String,
+        /// Why.
+        #[arg(long)]
+        comment: Option<String>,
+    },
+}
+
+/// What to do with channels.
+#[derive(Clone, Debug, Subcommand)]
+pub enum ChannelCommand {
+    /// Send a test message. Exit code 3 if it does not arrive.
+    Test {
+        /// The channel.
+        name: String,
+    },
+    /// List who was told what and whether it arrived, the latest first.
+    Deliveries {
+        /// Only those through this channel.
+        name: Option<String>,
+        /// Only those that tell of this alert.
+        #[arg(long, value_name = "ID")]
+        alert: Option<u64>,
+        #[command(flatten)]
+        page: Page,
+    },
+}
+
+pub(super) async fn run(
+    client: &Client,
+    command: AlertCommand,
+    style: Style,
+) -> Result<Printed, Failure> {
+    match command {
+        AlertCommand::Alerts(AlertsArgs {
+            command: Some(command),
+            ..
+        }) => one(client, command, style).await,
+        AlertCommand::Alerts(args) => all(client, args, style).await,
+        AlertCommand::Channel(ChannelCommand::Test { name }) => test(client, &name, style).await,
+        AlertCommand::Channel(ChannelCommand::Deliveries { name, alert, page }) => {
+            let query = [("channel", name), ("alert", alert.map(|id| id.to_string()))];
+            let query = query
+                .into_iter()
+                .filter_map(|(name, text)| Some((name, text?)));
+            let path = ["api", "v1", "deliveries"];
+            let page = list(client, &path, query.collect(), wanted(page.limit, page.all)).await?;
+            Ok(page.print(style, show_deliveries))
+        },
+    }
+}
+
+async fn all(client: &Client, args: AlertsArgs, style: Style) -> Result<Printed, Failure> {
+    let path = ["api", "v1", "alerts"];
+    let mut query = vec![("state", args.state)];
+    query.extend(args.rule.map(|rule| ("rule", rule)));
+    let page = list(client, &path, query, wanted(args.page.limit, args.page.all)).await?;
+    let mut printed = page.print(style, show_all);
+    let first = client.get(&path, &[("limit", "1".to_owned())]).await?;
+    for problem in items(&first, "problems") {
+        let (rule, detail) = (text(&problem["rule"]), text(&problem["detail"]));
+        writeln!(printed.note, "the rule {rule} may miss something: {detail}")
+            .expect("a text has room");
+    }
+    Ok(printed)
+}
+
+async fn one(client: &Client, command: OneAlert, style: Style) -> Result<Printed, Failure> {
+    let (id, order) = match command {
+        OneAlert::Show { id } => (id, None),
+        OneAlert::Ack { id, comment } => (id, Some(("acknowledge", json!({ "comment": comment })))),
+        OneAlert::Silence {
+            id,
+            duration,
+            comment,
+        } => (
+            id,
+            Some((
+                "silence",
+                json!({ "duration": duration, "comment": comment }),
+            )),
+        ),
+    };
+    let id = id.to_string();
+    let alert = match order {
+        None => client.get(&["api", "v1", "alerts", &id], &[]).await?,
+        Some((verb, body)) => {
+            let path = ["api", "v1", "alerts", &id, verb];
+            client
+                .send(Method::POST, &path, &[], Some(body.to_string()), None)
+                .await?
+        },
+    };
+    Ok(print(style.value(&alert, show_one)))
+}
+
+async fn test(client: &Client, name: &str, style: Style) -> Result<Printed, Failure> {
+    let path = ["api", "v1", "channels", name, "test"];
+    let delivery = client.send(Method::POST, &path, &[], None, None).await?;
+    if delivery["status"] == "delivered" {
+        return Ok(print(
+            style.value(&delivery, |_, _| format!("delivered through {name}\n")),
+        ));
+    }
+    Err(Failure::Unsuccessful {
+        shown: style.value(&delivery, |_, _| String::new()),
+        why: format!("not delivered through {name}: {}", text(&delivery["error"])),
+    })
+}
+
+fn state(of: &Value) -> Cell {
+    cell(of, "state").colored(match of["state"].as_str() {
+        Some("firing") => Color::Bad,
+        Some("pending" | "acknowledged") => Color::Warning,
+        Some("resolved") => Color::Good,
+        Some(_) | None => Color::Faint,
+    })
+}
+
+fn show_all(body: &Value, style: Style) -> String {
+    let head = [
+        "ID", "STATE", "SEVERITY", "RULE", "SINCE", "CAUSE", "SUMMARY",
+    ];
+    let rows = items(body, "items").map(|alert| {
+        let rest = ["severity", "rule", "since", "cause", "summary"].map(|name| cell(alert, name));
+        [cell(alert, "id"), state(alert)]
+            .into_iter()
+            .chain(rest)
+            .collect()
+    });
+    columns(&head, rows.collect(), style.is_colored)
+}
+
+fn show_one(alert: &Value, style: Style) -> String {
+    let mut rows = vec![("id", cell(alert, "id")), ("state", state(alert))];
+    let names = [
+        ("summary", "summary"),
+        ("rule", "rule"),
+        ("severity", "severity"),
+        ("description", "description"),
+        ("cause", "cause"),
+        ("because", "cause_detail"),
+        ("query", "query"),
+        ("silence", "silenced_by"),
+    ];
+    let known = names
+        .into_iter()
+        .filter(|(_, member)| alert.get(member).is_some());
+    rows.extend(known.map(|(label, member)| (label, cell(alert, member))));
+    let examples: Vec<_> = items(alert, "examples").map(text).collect();
+    rows.extend((!examples.is_empty()).then(|| ("among them", Cell::new(&examples.join(", ")))));
+    let steps = items(alert, "timeline").map(|step| {
+        vec![
+            cell(step, "at"),
+            state(step),
+            cell(step, "by"),
+            cell(step, "detail"),
+        ]
+    });
+    let timeline = columns(
+        &["AT", "STATE", "BY", "DETAIL"],
+        steps.collect(),
+        style.is_colored,
+    );
+    format!("{}\n{timeline}", pairs(rows, style.is_colored))
+}
+
+fn show_deliveries(body: &Value, style: Style) -> String {
+    let wanted = [
+        ("ID", "id"),
+        ("AT", "created_at"),
+        ("CHANNEL", "channel"),
+        ("STATUS", "status"),
+        ("ATTEMPTS", "attempts"),
+        ("TITLE", "title"),
+        ("LAST ERROR", "error"),
+    ];
+    members(body, &wanted, style)
+}

@@ -1,0 +1,136 @@
+//! The node that evaluates alert rules dies.
+
+use serde_json::{Value, json};
+use umbel_tests::{Cluster, Member, Plan, Receiver, Wire, eventually};
+
+const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
+
+fn send(node: &Member, method: &str, path: &str, body: &Value) {
+    eventually(path, || {
+        let answer = node.http(
+            method,
+            &format!("/api/v1/{path}"),
+            &JSON,
+            body.to_string().as_bytes(),
+        );
+        (answer.ok()?.status < 300).then_some(())
+    });
+}
+
+/// The alert of a region, once it is in this state.
+fn alert(node: &Member, region: &str, state: &str) -> Value {
+    eventually(format_args!("the alert of {region} is {state}"), || {
+        let page = node.get(&format!("/api/v1/alerts?state={state}"))?;
+        page["items"]
+            .as_array()?
+            .iter()
+            .find(|one| one["group"] == region)
+            .cloned()
+    })
+}
+
+fn region(gateway: &Member, region: &str) -> Vec<Wire> {
+    let connect = |number| {
+        let id = format!("{region}-{number}");
+        send(
+            gateway,
+            "PUT",
+            &format!("devices/{id}"),
+            &json!({ "region": region }),
+        );
+        Wire::connected(gateway.at("mqtt"), &id, 0)
+    };
+    (0..20).map(connect).collect()
+}
+
+/// Event and rule or group of each alert that was told.
+fn told(receiver: &Receiver, path: &str) -> Vec<String> {
+    let messages = receiver.received(path).into_iter().map(|one| one.json());
+    let alerts = messages.flat_map(|message| message["alerts"].as_array().unwrap().clone());
+    let said = |one: Value| {
+        format!(
+            "{} {}",
+            one["event"],
+            one.get("group").unwrap_or(&one["rule"])
+        )
+    };
+    let mut told = alerts
+        .map(|one| said(one).replace('"', ""))
+        .collect::<Vec<_>>();
+    told.sort();
+    told
+}
+
+#[test]
+fn the_next_evaluator_repeats_nothing_loses_nothing_and_says_that_the_fault_is_ours() {
+    let mut cluster = Cluster::with(Plan {
+        more: "[actors]\nreconnect_grace = \"3s\"\n",
+        ..Plan::default()
+    });
+    let shards = cluster.shards(0).unwrap();
+    let first = shards.iter().find(|shard| shard["id"] == 0).unwrap();
+    let evaluator = cluster.index_of(first["owner"].as_u64().unwrap());
+    let survivor = cluster.others(evaluator)[0];
+    let witness = cluster.node(survivor);
+    let web = Receiver::start(|path, before| (path != "/slow" || before > 0).then_some((200, "")));
+    for name in ["phone", "slow"] {
+        let spec =
+            json!({"type": "webhook", "url": web.url(&format!("/{name}")), "secret": "sealed"});
+        send(
+            witness,
+            "PUT",
+            &format!("channels/{name}"),
+            &json!({ "spec": spec }),
+        );
+    }
+    let at_once = json!({"spec": {"for": "0s", "every": "1s"}});
+    send(witness, "PATCH", "alert-rules/region-offline", &at_once);
+    let (mut north, _south) = (
+        region(witness, "north"),
+        region(cluster.node(evaluator), "south"),
+    );
+
+    north.drain(..3).for_each(Wire::reset);
+    let firing = alert(witness, "north", "firing");
+    assert_eq!(firing["cause"], "theirs");
+    send(
+        witness,
+        "POST",
+        &format!("alerts/{}/acknowledge", firing["id"]),
+        &json!({}),
+    );
+    let hanging = web.wait_for("/slow", 1);
+    eventually("one phone has rung, and that is stored", || {
+        let log = witness.get("/api/v1/deliveries?channel=phone")?;
+        (log["items"][0]["status"] == "delivered").then_some(())
+    });
+
+    cluster.node_mut(evaluator).kill();
+    let witness = cluster.node(survivor);
+    assert_eq!(alert(witness, "south", "firing")["cause"], "ours");
+    let again = web.wait_for("/slow", 2);
+    assert_eq!(
+        again[1].headers["webhook-id"],
+        hanging[0].headers["webhook-id"]
+    );
+    assert_eq!(alert(witness, "north", "acknowledged")["id"], firing["id"]);
+    send(witness, "PATCH", "alert-rules/nodes-down", &at_once);
+    let expected = ["firing nodes-down", "firing north", "firing south"];
+    eventually("all three are told", || {
+        (told(&web, "/phone") == expected).then_some(())
+    });
+
+    cluster.node_mut(evaluator).start();
+    let witness = cluster.node(survivor);
+    north.extend(
+        (0..3).map(|number| Wire::connected(witness.at("mqtt"), &format!("north-{number}"), 0)),
+    );
+    alert(witness, "north", "resolved");
+    eventually("the ends are told", || {
+        let mut told = told(&web, "/phone");
+        // Shard 0 goes back to its node meanwhile, which may repeat a message that is on its way.
+        told.dedup();
+        (told.get(3..)? == ["resolved nodes-down", "resolved north"]).then_some(())
+    });
+    assert_eq!(told(&web, "/phone")[..3], expected);
+}

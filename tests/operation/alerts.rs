@@ -1,0 +1,461 @@
+//! Rules at work on one node: a region that goes dark, metrics, rollouts, and who may see what.
+//!
+//! The built-in rule holds for a minute. That minute passes in the tests of `umbel-core`; here the rule holds for two seconds.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+use umbel_tests::{Node, PATIENCE, Receiver, Session, Wire, eventually, outcome, umbel};
+
+pub(crate) const JSON: (&str, &str) = ("content-type", "application/json");
+
+pub(crate) fn ctl(node: &Node, arguments: &[&str], code: i32) -> String {
+    let done = umbel(&[&["ctl", "--server", &node.at.http.to_string()], arguments].concat());
+    assert_eq!(done.code, Some(code), "{done:?}");
+    done.out + &done.error
+}
+
+pub(crate) fn send(node: &Node, method: &str, path: &str, body: &Value) -> Value {
+    let path = format!("/api/v1/{path}");
+    let answer = node.http(method, &path, &[JSON], body.to_string().as_bytes());
+    assert!(answer.status < 300, "{path}: {}", answer.text());
+    answer.json()
+}
+
+pub(crate) fn define(node: &Node, path: &str, spec: &Value) {
+    send(node, "PUT", path, &json!({ "spec": spec }));
+}
+
+/// The newest alert of a rule, once it is in this state.
+pub(crate) fn alert(node: &Node, rule: &str, state: &str) -> Value {
+    eventually(format_args!("an alert of {rule} is {state}"), || {
+        let newest = node.get(&format!("/api/v1/alerts?rule={rule}"))["items"][0].clone();
+        (newest["state"] == state).then_some(newest)
+    })
+}
+
+/// The alerts of a rule, after an evaluation that began after this call.
+fn evaluated(node: &Node, rule: &str) -> Value {
+    let look = || node.get(&format!("/api/v1/alerts?rule={rule}"));
+    let mut page = look();
+    for _ in 0..2 {
+        page = eventually("the rule is evaluated again", || {
+            Some(look()).filter(|next| next["evaluated_at"] != page["evaluated_at"])
+        });
+    }
+    page["items"].clone()
+}
+
+fn connect(node: &Node, region: &str, number: usize) -> Wire {
+    Wire::connected(node.at.mqtt, &format!("{region}-{number}"), 0)
+}
+
+fn region(node: &Node, region: &str, devices: usize) -> Vec<Wire> {
+    let one = |number| {
+        send(
+            node,
+            "PUT",
+            &format!("devices/{region}-{number}"),
+            &json!({ "region": region }),
+        );
+        connect(node, region, number)
+    };
+    std::thread::scope(|scope| {
+        let tenths = (0..10).map(|tenth| {
+            let numbers = tenth * devices / 10..(tenth + 1) * devices / 10;
+            scope.spawn(move || numbers.map(one).collect::<Vec<_>>())
+        });
+        tenths
+            .collect::<Vec<_>>()
+            .into_iter()
+            .flat_map(|some| some.join().unwrap())
+            .collect()
+    })
+}
+
+fn wait_for_count(node: &Node, query: &str, count: u64) {
+    eventually(format_args!("{count} devices with {query}"), || {
+        let counted = ctl(node, &["devices", "-q", query, "--count", "-o", "json"], 0);
+        (serde_json::from_str::<Value>(&counted).unwrap()["count"] == count).then_some(())
+    });
+}
+
+fn node_with_a_short_hold() -> (Node, Receiver) {
+    let (node, phone) = (Node::start(), Receiver::start(|_, _| Some((200, ""))));
+    let shipped = node.get("/api/v1/alert-rules/region-offline")["spec"].clone();
+    assert_eq!(
+        [&shipped["above"], &shipped["clear"], &shipped["for"]],
+        ["10%", "8%", "1m"]
+    );
+    send(
+        &node,
+        "PATCH",
+        "alert-rules/region-offline",
+        &json!({"spec": {"for": "2s", "every": "1s"}}),
+    );
+    define(
+        &node,
+        "channels/phone",
+        &json!({"type": "webhook", "url": phone.url("/")}),
+    );
+    (node, phone)
+}
+
+#[test]
+fn a_region_is_told_of_once_when_it_goes_dark_and_once_when_it_is_back() {
+    let (node, phone) = node_with_a_short_hold();
+    let mut devices = region(&node, "eu-north", 100);
+    assert_eq!(evaluated(&node, "region-offline"), json!([]));
+
+    devices.drain(..10).for_each(Wire::reset);
+    wait_for_count(&node, "state:offline", 10);
+    assert_eq!(
+        evaluated(&node, "region-offline"),
+        json!([]),
+        "a tenth is no alarm"
+    );
+
+    devices.remove(0).reset();
+    let told = phone.wait_for("/", 1)[0].json();
+    assert_eq!(
+        told["title"],
+        "[FIRING] 11 of 100 devices (11%) in region eu-north are offline"
+    );
+    let firing = alert(&node, "region-offline", "firing");
+    assert_eq!(
+        [&firing["timeline"][0]["state"], &firing["cause"]],
+        ["pending", "theirs"]
+    );
+    wait_for_count(&node, firing["query"].as_str().unwrap(), 11);
+    let link = format!(
+        "https://{}/alerts/{}?action=acknowledge",
+        node.at.api, firing["id"]
+    );
+    assert_eq!(told["alerts"][0]["links"]["acknowledge"], link);
+
+    devices.extend([0, 1].map(|number| connect(&node, "eu-north", number)));
+    assert_eq!(evaluated(&node, "region-offline")[0]["state"], "firing");
+    devices.push(connect(&node, "eu-north", 2));
+    assert_eq!(
+        phone.wait_for("/", 2)[1].json()["alerts"][0]["event"],
+        "resolved"
+    );
+
+    for _ in 0..6 {
+        connect(&node, "eu-north", 3).reset();
+        wait_for_count(&node, "id:eu-north-3 state:offline", 1);
+    }
+    wait_for_count(&node, "flapping:true", 1);
+    assert_eq!(
+        evaluated(&node, "region-offline").as_array().unwrap().len(),
+        1
+    );
+    assert_eq!(phone.received("/").len(), 2);
+
+    an_absent_device_gets_what_it_missed(&node, "eu-north-4");
+}
+
+fn an_absent_device_gets_what_it_missed(node: &Node, device: &str) {
+    let (path, topic) = (
+        format!("devices/{device}/shadows/$classic"),
+        format!("$aws/things/{device}/shadow"),
+    );
+    send(
+        node,
+        "PATCH",
+        &path,
+        &json!({"desired": {"fan_speed": 100}}),
+    );
+    let mut session = Session::new(device);
+    assert_eq!(session.try_open(node.at.mqtt), Some(0));
+    session.subscribe(&format!("{topic}/get/accepted"), 1);
+    let mut report = |state: &str| {
+        session.publish(&format!("{topic}/update"), state);
+        session.publish(&format!("{topic}/get"), "");
+        let shadow: Value =
+            serde_json::from_str(&session.message(PATIENCE).unwrap().payload).unwrap();
+        shadow["state"]["delta"].clone()
+    };
+    assert_eq!(
+        report(r#"{"state":{"reported":{"fan_speed":50}}}"#),
+        json!({"fan_speed": 100})
+    );
+    assert_eq!(
+        report(r#"{"state":{"reported":{"fan_speed":100}}}"#),
+        Value::Null
+    );
+}
+
+#[test]
+fn of_a_thousand_devices_sixty_that_flap_ring_no_phone_and_101_that_go_ring_it_once() {
+    let (node, phone) = node_with_a_short_hold();
+    let mut devices = region(&node, "west", 1_000);
+    // With these the sixty would be more than a tenth.
+    devices.drain(950..).for_each(Wire::reset);
+    send(
+        &node,
+        "PATCH",
+        "alert-rules/region-offline",
+        &json!({"spec": {"for": "1m"}}),
+    );
+    for round in 0..6 {
+        devices.drain(devices.len() - 60..).for_each(Wire::reset);
+        wait_for_count(&node, "state:offline", 110);
+        if round < 5 {
+            devices.extend((890..950).map(|number| connect(&node, "west", number)));
+        }
+    }
+    wait_for_count(&node, "flapping:true", 60);
+    send(
+        &node,
+        "PATCH",
+        "alert-rules/region-offline",
+        &json!({"spec": {"for": "2s"}}),
+    );
+    assert_eq!(evaluated(&node, "region-offline"), json!([]));
+    let _back = (890..950)
+        .map(|number| connect(&node, "west", number))
+        .collect::<Vec<_>>();
+
+    devices.drain(..51).for_each(Wire::reset);
+    let title = "[FIRING] 101 of 1000 devices (10.1%) in region west are offline";
+    assert_eq!(phone.wait_for("/", 1)[0].json()["title"], title);
+    evaluated(&node, "region-offline");
+    assert_eq!(phone.received("/").len(), 1);
+    let page = node.http("GET", "/metrics", &[], b"").text();
+    let series = r#"umbel_alert_group_affected{rule="region-offline",group="west"} 101"#;
+    assert!(page.contains(series), "{page}");
+}
+
+#[test]
+fn metrics_their_absence_and_silent_streams_fire_and_resolve() {
+    let node = Node::start();
+    let hot = json!({"type": "metric", "metric": "air.t", "value_above": 80, "value_clear": 75, "every": "1s"});
+    define(&node, "alert-rules/hot", &hot);
+    let mut ovens = ["oven-1", "oven-2"].map(Session::new);
+    for (oven, number) in ovens.iter_mut().zip(1..) {
+        assert_eq!(oven.try_open(node.at.mqtt), Some(0));
+        oven.publish(
+            &format!("umbel/devices/oven-{number}/telemetry"),
+            r#"{"air":{"t":20}}"#,
+        );
+    }
+    let mut report = |degrees: u32| {
+        let said = json!({"air": {"t": degrees}}).to_string();
+        ovens[0].publish("umbel/devices/oven-1/telemetry", &said);
+    };
+    report(90);
+    let firing = alert(&node, "hot", "firing");
+    assert_eq!(firing["examples"], json!(["oven-1"]));
+    wait_for_count(&node, firing["query"].as_str().unwrap(), 1);
+    report(70);
+    alert(&node, "hot", "resolved");
+
+    let quiet = json!({"type": "stream", "stream": "telemetry", "silent_for": "3s", "every": "1s"});
+    define(&node, "alert-rules/quiet", &quiet);
+    let mute =
+        json!({"type": "absent", "metric": "air.t", "silent_for": "3s", "every": "1s", "above": 1});
+    define(&node, "alert-rules/mute", &mute);
+    assert_eq!(alert(&node, "mute", "firing")["count"], 2);
+    alert(&node, "quiet", "firing");
+    eventually("both resolve", || {
+        report(20);
+        let resolved = node.get("/api/v1/alerts?state=resolved");
+        (resolved["items"].as_array().unwrap().len() == 3).then_some(())
+    });
+}
+
+#[test]
+fn an_alert_closes_the_gate_of_a_rollout_which_is_an_alert_itself() {
+    let node = Node::start();
+    let _devices = region(&node, "lab", 3);
+    define(
+        &node,
+        "alert-rules/broken",
+        &json!({"type": "query", "match": "tags.v:2", "for": "1h"}),
+    );
+    let mut rollout = json!({
+        "targets": {"query": "region:lab"},
+        "action": {"edit": {"tags": {"v": "2"}}},
+        "stages": [{"size": 1}, {"size": "100%", "gate": {"alerts": ["borken"]}}],
+    });
+    let body = json!({ "spec": rollout }).to_string();
+    let refused = node.http("PUT", "/api/v1/rollouts/v2", &[JSON], body.as_bytes());
+    assert!(
+        refused.text().contains("no alert-rule `borken`"),
+        "{}",
+        refused.text()
+    );
+    rollout["stages"][1]["gate"]["alerts"] = json!(["region-offline", "broken"]);
+    define(&node, "rollouts/v2", &rollout);
+
+    let stopped = alert(&node, "rollouts-stopped", "firing");
+    let summary = stopped["summary"].as_str().unwrap();
+    assert!(
+        summary.contains("v2 is paused") && summary.contains("`broken` is pending"),
+        "{summary}"
+    );
+    wait_for_count(&node, "tags.v:2", 1);
+    send(
+        &node,
+        "PATCH",
+        "alert-rules/broken",
+        &json!({"spec": {"match": "tags.v:3"}}),
+    );
+    ctl(&node, &["rollout", "resume", "v2"], 0);
+    wait_for_count(&node, "tags.v:2", 3);
+    alert(&node, "rollouts-stopped", "resolved");
+}
+
+#[test]
+fn people_see_and_quiet_only_the_alerts_of_their_devices_and_that_outlives_a_kill() {
+    let mut node = Node::start();
+    let admin =
+        std::fs::read_to_string(node.folder().join("data/state/local-admin-token")).unwrap();
+    let ask = |token: &str, method: &str, path: &str, body: Value| {
+        let bearer = format!("Bearer {}", token.trim());
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
+        node.http(
+            method,
+            &format!("/api/v1/{path}"),
+            &[JSON, ("authorization", &bearer)],
+            body.as_bytes(),
+        )
+    };
+    ask(
+        &admin,
+        "PUT",
+        "users/anna",
+        json!({"spec": {"roles": ["operator"]}}),
+    );
+    let [operator, viewer, of_hq] = [
+        ("operator", json!({"user": "anna"})),
+        ("viewer", json!({"user": "anna", "roles": ["viewer"]})),
+        ("hq", json!({"user": "anna", "devices": "site:hq"})),
+    ]
+    .map(|(name, spec)| {
+        let made = ask(
+            &admin,
+            "PUT",
+            &format!("tokens/{name}"),
+            json!({ "spec": spec }),
+        );
+        made.json()["token"].as_str().unwrap().to_owned()
+    });
+    let channel = json!({"spec": {"type": "mqtt", "topic": "ops"}});
+    assert_eq!(
+        ask(&operator, "PUT", "channels/ops", channel.clone()).status,
+        403
+    );
+    assert_eq!(ask(&admin, "PUT", "channels/ops", channel).status, 201);
+    for site in ["hq", "lab"] {
+        send(
+            &node,
+            "PUT",
+            &format!("devices/{site}-door"),
+            &json!({ "site": site }),
+        );
+        Wire::connected(node.at.mqtt, &format!("{site}-door"), 0).reset();
+    }
+    wait_for_count(&node, "state:offline", 2);
+    let rule = json!({"spec": {"type": "offline", "by": "site"}});
+    assert_eq!(
+        ask(&of_hq, "PUT", "alert-rules/sites", rule.clone()).status,
+        403
+    );
+    assert_eq!(ask(&operator, "PUT", "alert-rules/sites", rule).status, 201);
+    assert_eq!(alert(&node, "sites", "firing")["group"], "lab");
+    eventually("both are told together", || {
+        (node.get("/api/v1/deliveries?alert=1")["items"][0]["alerts"] == json!([1, 2]))
+            .then_some(())
+    });
+
+    for path in ["alerts", "deliveries"] {
+        let seen = ask(&of_hq, "GET", path, Value::Null).text();
+        assert!(
+            !seen.contains("lab") && seen.contains("hq-door") == (path == "alerts"),
+            "{seen}"
+        );
+    }
+    let two_hours = json!({"duration": "2h"});
+    assert_eq!(ask(&of_hq, "GET", "alerts/2", Value::Null).status, 404);
+    assert_eq!(
+        ask(&of_hq, "POST", "alerts/2/silence", two_hours.clone()).status,
+        404
+    );
+    assert_eq!(
+        ask(&viewer, "POST", "alerts/1/acknowledge", json!({})).status,
+        403
+    );
+    assert_eq!(
+        ask(&of_hq, "POST", "alerts/1/silence", two_hours).status,
+        200
+    );
+    assert!(ctl(&node, &["alerts", "ack", "2", "--comment", "on my way"], 0).contains("on my way"));
+    let first = node.get("/api/v1/alerts?limit=1");
+    let second = node.get(&format!(
+        "/api/v1/alerts?limit=1&cursor={}",
+        first["next"].as_str().unwrap()
+    ));
+    assert_eq!(
+        (&second["items"][0]["id"], second.get("next")),
+        (&json!(1), None)
+    );
+
+    node.restart();
+    let states = evaluated(&node, "sites")
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|one| one["state"].clone())
+        .collect::<Vec<_>>();
+    assert_eq!(states, ["acknowledged", "silenced"]);
+    let audit = ctl(&node, &["audit", "--kind", "alert"], 0);
+    assert!(
+        audit.contains("on my way") && audit.contains("token:hq"),
+        "{audit}"
+    );
+    ctl(&node, &["delete", "silence", "alert-1"], 0);
+    eventually("it fires again", || {
+        ctl(&node, &["alerts"], 0).contains("firing").then_some(())
+    });
+}
+
+#[test]
+fn a_certificate_in_its_last_third_is_an_alert() {
+    let node = Node::start();
+    let script = r#"set -e
+        touch index; echo 01 > serial
+        printf '[ca]\ndefault_ca=d\n[d]\ndatabase=index\nserial=serial\nnew_certs_dir=.\ndefault_md=sha256\npolicy=p\n[p]\nCN=supplied\n' > ca.conf
+        printf 'extendedKeyUsage=clientAuth\n' > use.conf
+        openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -subj "/CN=$0" -out csr
+        openssl ca -batch -notext -config ca.conf -extfile use.conf -cert data/ca/ca.pem -keyfile data/ca/ca.key -in csr \
+            -startdate "$(date -u -d "$1 days ago" +%y%m%d%H%M%SZ)" -days 5
+        rm index*"#;
+    for (device, age_in_days) in [("young", "1"), ("late", "360")] {
+        let mut openssl = Command::new("sh");
+        let made = outcome(
+            openssl
+                .args(["-c", script, device, age_in_days])
+                .current_dir(node.folder()),
+            "",
+        );
+        assert_eq!(made.code, Some(0), "{}", made.error);
+        send(&node, "POST", "certificates", &json!({ "pem": made.out }));
+    }
+    define(
+        &node,
+        "alert-rules/ending",
+        &json!({"type": "certificate", "within": "7d"}),
+    );
+    let firing = alert(&node, "ending", "firing");
+    assert_eq!(
+        firing["summary"],
+        "1 certificate of a device ends within 7d"
+    );
+    assert_eq!(firing["query"], r#"id:("late")"#);
+}

@@ -1,0 +1,234 @@
+//! Every type of channel against a server of its kind, some of which refuse, defer or hang.
+
+use std::{fs, path::Path, time::Duration};
+
+use serde_json::{Value, json};
+use umbel_tests::{
+    Authority, Node, PATIENCE, Receiver, Running, Session, Wire, eventually, python_beside,
+};
+
+use crate::alerts::{alert, ctl, define, send};
+
+/// A site as nobody should call it.
+const SITE: &str = "<!channel> <b>Zürich</b> & \"Co\"";
+const SECRETS: [&str; 5] = [
+    "hook-secret",
+    "bearer-secret",
+    "slack-secret",
+    "bot-secret",
+    "mail-secret",
+];
+const TOO_MANY: &str = r#"{"ok":false,"error_code":429,"description":"Too Many Requests: retry after 3","parameters":{"retry_after":3}}"#;
+
+fn reply(path: &str, before: usize) -> Option<(u16, &'static str)> {
+    Some(match (path, before) {
+        ("/hangs", _) => return None,
+        ("/hook", 0) => (503, ""),
+        ("/bot1:bot-secret/sendMessage", 0) => (429, TOO_MANY),
+        ("/bot1:bot-secret/sendMessage", _) => (200, r#"{"ok":true,"result":{}}"#),
+        ("/archived/slack-secret", _) => (410, "channel_is_archived"),
+        _ => (200, "ok"),
+    })
+}
+
+fn written(folder: &Path, file: &str) -> Value {
+    eventually(file, || {
+        serde_json::from_slice(&fs::read(folder.join(file)).ok()?).ok()
+    })
+}
+
+/// A mail server, and the spec of a channel to it.
+fn mail_server(folder: &Path) -> (Running, Value) {
+    Authority::create(folder);
+    let [certificate, key, here] =
+        ["ca/server.pem", "ca/server.key", ""].map(|file| folder.join(file).display().to_string());
+    let server = python_beside("smtp_server.py", &[&certificate, &key, &here]);
+    let spec = json!({
+        "type": "email", "host": "localhost", "port": written(folder, "ports.json")["starttls"],
+        "ca": fs::read_to_string(folder.join("ca/ca.pem")).unwrap(),
+        "username": "umbel", "password": "mail-secret",
+        "from": "Umbel, Büro <umbel@example.com>", "to": ["ops@example.com", "Night <night@example.com>"],
+    });
+    (server, spec)
+}
+
+#[test]
+fn each_channel_gets_its_message_once_whatever_the_others_do() {
+    let (node, web, folder) = (
+        Node::start(),
+        Receiver::start(reply),
+        tempfile::tempdir().unwrap(),
+    );
+    let (_mail_server, mail) = mail_server(folder.path());
+    let hook = json!({"type": "webhook", "url": web.url("/hook"), "secret": "hook-secret", "authorization": "Bearer bearer-secret"});
+    let telegram = json!({
+        "type": "telegram", "base_url": web.url("/"), "token": "1:bot-secret", "chat_id": -1_001_234,
+        "console_url": "https://umbel.example/",
+    });
+    for (name, spec) in [
+        (
+            "a-hangs",
+            json!({"type": "webhook", "url": web.url("/hangs")}),
+        ),
+        (
+            "archived",
+            json!({"type": "slack", "webhook_url": web.url("/archived/slack-secret")}),
+        ),
+        ("hook", hook),
+        ("mail", mail.clone()),
+        (
+            "slack",
+            json!({"type": "slack", "webhook_url": web.url("/slack-secret")}),
+        ),
+        ("telegram", telegram),
+        ("topic", json!({"type": "mqtt", "topic": "alerts/ops"})),
+    ] {
+        define(&node, &format!("channels/{name}"), &spec);
+    }
+    let mut watcher = Session::new("watcher");
+    assert_eq!(watcher.try_open(node.at.mqtt), Some(0));
+    watcher.subscribe("alerts/#", 1);
+    send(&node, "PUT", "devices/door", &json!({ "site": SITE }));
+    Wire::connected(node.at.mqtt, "door", 0).reset();
+    define(
+        &node,
+        "alert-rules/sites",
+        &json!({"type": "offline", "by": "site"}),
+    );
+    let query = alert(&node, "sites", "firing")["query"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    assert!(ctl(&node, &["devices", "-q", &query], 0).contains("door"));
+    let title = format!("[FIRING] 1 of 1 devices (100%) in site {SITE} is offline");
+
+    let published: Value =
+        serde_json::from_str(&watcher.message(PATIENCE).unwrap().payload).unwrap();
+    assert_eq!(published["alerts"][0]["group"], SITE);
+    check_webhook(&web, &title);
+    check_chats(&web);
+    let arrived = written(folder.path(), "mail-1.json");
+    assert_eq!(arrived["headers"]["subject"], title);
+    assert_eq!(
+        arrived["to"],
+        json!(["ops@example.com", "night@example.com"])
+    );
+    assert!(
+        arrived["text"]
+            .as_str()
+            .unwrap()
+            .contains("/alerts/1?action=silence"),
+        "{arrived}"
+    );
+
+    let expected = [
+        "sending",
+        "failed",
+        "delivered",
+        "delivered",
+        "delivered",
+        "delivered",
+        "delivered",
+    ];
+    eventually("the log says what came of each", || {
+        let log = node.get("/api/v1/deliveries");
+        let statuses = log["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .rev()
+            .map(|one| &one["status"]);
+        (statuses.collect::<Vec<_>>() == expected.map(Value::from).each_ref()).then_some(())
+    });
+    assert_eq!(web.received("/archived").len(), 1);
+    check_tests(&node, mail, folder.path());
+
+    let shown = [
+        &["channel", "deliveries"][..],
+        &["get", "channels", "-o", "json"],
+    ];
+    let audit = node.folder().join("data/state/local-admin-token");
+    let bearer = format!("Bearer {}", fs::read_to_string(audit).unwrap().trim());
+    let audit = node
+        .http("GET", "/api/v1/audit", &[("authorization", &bearer)], b"")
+        .text();
+    let shown = shown.map(|arguments| ctl(&node, arguments, 0)).concat() + &audit + &node.log();
+    assert!(
+        shown.contains("greylisted") && shown.contains("retry after 3"),
+        "{shown}"
+    );
+    assert_eq!(SECRETS.iter().find(|secret| shown.contains(*secret)), None);
+}
+
+fn check_webhook(web: &Receiver, title: &str) {
+    let calls = web.wait_for("/hook", 2);
+    assert_eq!(calls[1].json()["title"], title);
+    assert_eq!(
+        calls[0].headers["webhook-id"],
+        calls[1].headers["webhook-id"]
+    );
+    assert_eq!(calls[1].headers["authorization"], "Bearer bearer-secret");
+    let header = |name: &str| calls[1].headers[name].as_str();
+    let signed = format!(
+        "{}.{}.{}",
+        header("webhook-id"),
+        header("webhook-timestamp"),
+        calls[1].body
+    );
+    let mut openssl = std::process::Command::new("sh");
+    openssl.args([
+        "-c",
+        "openssl dgst -sha256 -hmac hook-secret -binary | base64",
+    ]);
+    let signature = umbel_tests::outcome(&mut openssl, &signed).out;
+    assert_eq!(
+        header("webhook-signature"),
+        format!("v1,{}", signature.trim())
+    );
+}
+
+fn check_chats(web: &Receiver) {
+    let escaped = "&lt;!channel&gt; &lt;b&gt;Zürich&lt;/b&gt; &amp; \"Co\"";
+    let slack = web.wait_for("/slack", 1)[0].json();
+    assert!(slack["text"].as_str().unwrap().contains(escaped), "{slack}");
+    assert_eq!(slack["mrkdwn"], false);
+    let calls = web.wait_for("/bot", 2);
+    assert!(
+        calls[1].at - calls[0].at >= Duration::from_millis(2_900),
+        "it asked for a pause"
+    );
+    let message = calls[1].json();
+    assert_eq!(
+        [&message["chat_id"], &message["parse_mode"]],
+        ["-1001234", "HTML"]
+    );
+    let text = message["text"].as_str().unwrap();
+    let link = r#"<a href="https://umbel.example/alerts/1?action=acknowledge">Acknowledge</a>"#;
+    assert!(text.contains(escaped) && text.contains(link), "{text}");
+}
+
+fn check_tests(node: &Node, mut mail: Value, folder: &Path) {
+    assert!(
+        ctl(node, &["channel", "test", "archived"], 3).contains("410 Gone: channel_is_archived")
+    );
+    assert!(ctl(node, &["channel", "test", "nobody"], 3).contains("no channel"));
+    (mail["tls"], mail["port"]) = (
+        "implicit".into(),
+        written(folder, "ports.json")["implicit"].clone(),
+    );
+    mail["disabled"] = true.into();
+    let test = |spec: &Value, code| {
+        define(node, "channels/tried", spec);
+        ctl(node, &["channel", "test", "tried"], code)
+    };
+    test(&mail, 0);
+    let subject = &written(folder, "mail-2.json")["headers"]["subject"];
+    assert_eq!(
+        subject,
+        "[TEST] Umbel reaches you through the channel tried"
+    );
+    mail["password"] = "wrong".into();
+    assert!(test(&mail, 3).contains("535"));
+    mail["ca"] = Value::Null;
+    assert!(test(&mail, 3).contains("certificate"));
+}
