@@ -3,12 +3,17 @@
 //! One ring holds the latest events for every reader; a reader is a number. So a thousand slow readers cost no
 //! more memory than one, nobody holds the fleet up, and a reader that is overtaken is told how much it missed.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, OnceLock},
+};
 
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::watch;
 use umbel_core::{certificate::CertificateId, ids::ClientId, time::Timestamp};
+
+use crate::ports::Observer;
 
 /// Something that happened to a device or client, after it was made durable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -104,11 +109,17 @@ struct Ring {
 }
 
 /// The writing end. Cheap to share.
-#[derive(Debug)]
 pub(crate) struct Feed {
     ring: Mutex<Ring>,
     capacity: usize,
     latest: watch::Sender<u64>,
+    pub(crate) observer: OnceLock<Arc<dyn Observer>>,
+}
+
+impl std::fmt::Debug for Feed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Feed").finish_non_exhaustive()
+    }
 }
 
 impl Feed {
@@ -125,10 +136,14 @@ impl Feed {
             ring: Mutex::new(ring),
             capacity: capacity.max(1),
             latest: watch::Sender::new(next),
+            observer: OnceLock::new(),
         }
     }
 
     pub(crate) fn tell(&self, at: Timestamp, device: ClientId, kind: FleetEventKind) {
+        if let Some(observer) = self.observer.get() {
+            observer.event(&device, &kind, at);
+        }
         let next = {
             let mut ring = self.ring.lock();
             let seq = ring.next;

@@ -3,13 +3,17 @@
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use umbel_core::{
+    device::DeviceRecord,
     ids::{ClientId, NodeId, SessionEpoch},
     message::Message,
     time::{Tick, Timestamp},
 };
 use umbel_storage::PeerError;
 
-use crate::remote::{Answer, Verb};
+use crate::{
+    feed::FleetEventKind,
+    remote::{Answer, Verb},
+};
 
 /// A future without a name, for the calls that are rare enough to pay for a box.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -25,6 +29,21 @@ pub trait Clock: Send + Sync + 'static {
     }
     /// Monotonic time, for deadlines.
     fn tick(&self) -> Tick;
+}
+
+/// Hears of all that happens to the clients of this node, at once: unlike a reader of the feed it is never overtaken. It is
+/// called by their actors, and must not block.
+pub trait Observer: Send + Sync + 'static {
+    /// A record was made, changed or removed.
+    fn record_changed(
+        &self,
+        client: &ClientId,
+        before: Option<&DeviceRecord>,
+        after: Option<&DeviceRecord>,
+        now: Timestamp,
+    );
+    /// The feed tells something.
+    fn event(&self, client: &ClientId, event: &FleetEventKind, at: Timestamp);
 }
 
 /// Why the cluster ends a connection.

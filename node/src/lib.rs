@@ -19,6 +19,7 @@ pub mod ctl;
 pub mod datadir;
 pub mod dev;
 pub mod device;
+mod history;
 pub mod identity;
 mod key_maker;
 mod membership;

@@ -17,9 +17,10 @@ use rustix::{
 use crate::datadir::{DataError, at};
 
 /// What stands in a data folder. Anything else there is somebody's who shares the folder, and stays as it is.
-const OURS: [&str; 9] = [
+const OURS: &[&str] = &[
     "certificates",
     "cluster",
+    "history",
     "local-admin-token",
     "lock",
     "log",

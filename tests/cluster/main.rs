@@ -25,6 +25,7 @@ mod first_connect;
 mod gateway;
 mod gossip;
 mod heartbeats;
+mod history;
 mod list_sync;
 mod majority;
 mod owner;

@@ -22,6 +22,7 @@ mod first_node;
 mod flood;
 mod group_policies;
 mod heartbeats;
+mod history;
 mod identity;
 mod keys;
 mod list_sync;

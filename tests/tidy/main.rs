@@ -70,7 +70,13 @@ fn every_arrow_is_drawn_in_the_floor_plan() {
         ),
         (
             "umbel-http",
-            &["umbel-core", "umbel-actors", "umbel-mqtt", "umbel-pki"],
+            &[
+                "umbel-core",
+                "umbel-actors",
+                "umbel-mqtt",
+                "umbel-pki",
+                "umbel-history",
+            ],
         ),
         (
             "umbel-node",

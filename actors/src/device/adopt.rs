@@ -29,9 +29,15 @@ pub(crate) fn record(
     now: Timestamp,
 ) {
     let common = &shard.common;
+    let observe = |after: Option<&DeviceRecord>| {
+        if let Some(observer) = common.feed.observer.get() {
+            observer.record_changed(slot.id(), before, after, now);
+        }
+    };
     match change {
         RecordChange::Keep => {},
         RecordChange::Put(next) => {
+            observe(Some(next));
             shard.set_volatile(slot.id(), (!is_stored).then(|| Arc::clone(next)));
             let is_flapping = next.is_flapping(now, &common.config.rules.flapping);
             settle(shard, slot, next, is_flapping);
@@ -57,6 +63,7 @@ pub(crate) fn record(
             shard.executions.notice(slot.id(), activity(before, next));
         },
         RecordChange::Remove => {
+            observe(None);
             shard.set_volatile(slot.id(), None);
             shard.last_words.forget(slot.id());
             // The record of an application of the same name goes with its session.

@@ -11,7 +11,7 @@ use umbel_storage::{ledger::Ledger, nodes::Nodes};
 use super::LocalFleet;
 use crate::{
     config::Config,
-    ports::{Clock, Outbox},
+    ports::{Clock, Observer, Outbox},
     shard::{Shard, common::Common, supervisor::Root},
     upkeep::timer::Clockwork,
 };
@@ -52,6 +52,13 @@ impl LocalFleet {
             root,
         };
         Ok((fleet, running))
+    }
+
+    /// Tells somebody of all that happens from now on. There is one observer to a fleet: the first.
+    pub fn observe(&self, observer: Arc<dyn Observer>) {
+        if self.common.feed.observer.set(observer).is_err() {
+            tracing::error!("a fleet has two observers");
+        }
     }
 }
 

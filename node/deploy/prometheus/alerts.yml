@@ -304,6 +304,23 @@ groups:
           summary: 'the server of the sink {{ $labels.sink }} refused {{ $value }} records'
           action: '`umbel ctl sink dead-letters {{ $labels.sink }}` says why; then `retry` or `purge`'
 
+  - name: umbel-history
+    rules:
+      - alert: UmbelHistoryDrops
+        expr: sum by (instance, reason) (increase(umbel_history_dropped_total[15m])) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: '{{ $labels.instance }} does not keep all history: {{ $labels.reason }}'
+          action: 'read its log; see the free space of its disk, and `history.max_size`'
+      - alert: UmbelHistoryLosesFiles
+        expr: >-
+          sum by (instance) (increase(umbel_history_evicted_files_total[1h])
+          + increase(umbel_history_damaged_files_total[1h])) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: '{{ $labels.instance }} deleted history before its time, or found it damaged'
+          action: 'its log names the files and why'
+
   - name: umbel-process
     rules:
       - alert: UmbelFilesNearlyOut

@@ -3,6 +3,30 @@ rule_files: [alerts.yml]
 evaluation_interval: 15s
 
 tests:
+  - name: history that is not kept is told
+    interval: 1m
+    input_series:
+      - { series: 'umbel_history_dropped_total{job="umbel", instance="a", reason="no_room"}', values: '0x5 7x10' }
+      - { series: 'umbel_history_evicted_files_total{job="umbel", instance="a"}', values: '0x5 1x10' }
+      - { series: 'umbel_history_damaged_files_total{job="umbel", instance="a"}', values: '0x15' }
+    alert_rule_test:
+      - { alertname: UmbelHistoryDrops, eval_time: 4m, exp_alerts: [] }
+      - alertname: UmbelHistoryDrops
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a, reason: no_room }
+            exp_annotations:
+              summary: 'a does not keep all history: no_room'
+              action: 'read its log; see the free space of its disk, and `history.max_size`'
+      - { alertname: UmbelHistoryLosesFiles, eval_time: 4m, exp_alerts: [] }
+      - alertname: UmbelHistoryLosesFiles
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a }
+            exp_annotations:
+              summary: 'a deleted history before its time, or found it damaged'
+              action: 'its log names the files and why'
+
   - name: a fifth of the fleet is gone, all nodes are there
     interval: 15s
     input_series:

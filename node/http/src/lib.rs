@@ -18,6 +18,7 @@ mod edge;
 pub mod enrolment;
 mod etag;
 pub mod guard;
+pub mod history;
 pub mod limits;
 pub mod metrics;
 pub mod model;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use utoipa::ToSchema;
 
-use crate::{guard::Secret, port::BoxFuture, time::Moment};
+use crate::{guard::Secret, history::Gathered, port::BoxFuture, time::Moment};
 
 /// Why an operator's wish was not carried out. Unless said otherwise nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -54,6 +54,10 @@ pub trait Operator: Send + Sync + 'static {
     fn rotate_gossip_key(&self) -> BoxFuture<'_, Result<(), Denied>>;
     /// Says how long a node may be away before others get its copies; `None` leaves that to an operator.
     fn set_replace_after(&self, after: Option<Duration>) -> BoxFuture<'_, Result<(), Denied>>;
+    /// What the histories of all nodes say.
+    fn history(&self, _query: umbel_history::Query) -> BoxFuture<'_, Gathered> {
+        Box::pin(std::future::ready(Gathered::default()))
+    }
     /// Everything the cluster holds, with a consistent cut for each shard; what opens its secrets only under a passphrase.
     fn backup(&self, passphrase: Option<Secret>) -> BoxFuture<'_, Result<BackupStream, Denied>>;
     /// The sinks of all nodes, where there are any.

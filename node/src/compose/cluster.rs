@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::task::JoinHandle;
 use umbel_actors::{
-    FleetRouter, LocalFleet,
+    FleetRouter,
     ports::{BoxFuture, Clock},
 };
 use umbel_cluster::{
@@ -29,6 +29,7 @@ use super::{
     error::StartError,
     link::{Follower, Link},
     readiness::Readiness,
+    services::Services,
 };
 use crate::{
     clock::SystemClock,
@@ -226,14 +227,14 @@ impl Cluster {
     pub(super) fn operations(
         &self,
         disk: &Disk,
-        broker: &Arc<Broker>,
-        fleet: &LocalFleet,
+        services: &Services,
         (clock, access): (&Arc<dyn Clock>, &Arc<AccessControl>),
     ) -> Operations {
         let operations = Operations(Arc::new(operator::Parts {
             shards: Arc::clone(&disk.shards),
-            broker: Arc::clone(broker),
-            fleet: fleet.clone(),
+            broker: Arc::clone(&services.broker),
+            fleet: services.router.local().clone(),
+            history: services.history.clone(),
             nodes: Arc::clone(&self.nodes),
             transport: self.transport(),
             council: Arc::clone(&self.council),

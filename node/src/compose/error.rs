@@ -27,6 +27,9 @@ pub enum StartError {
     /// Whether and how this node belongs to a cluster.
     #[error("cluster: {0}")]
     Member(String),
+    /// The thread of the history.
+    #[error("the thread of the history")]
+    History(#[source] std::io::Error),
     /// The runtime of the cluster.
     #[error("threads of the cluster")]
     Runtime(#[source] std::io::Error),

@@ -99,7 +99,7 @@ impl Node {
         let health = Health::new(&disk, readiness, &services.broker, metrics, config.http);
         sys_topics::start(&health, &services.broker, config.mqtt.sys_interval);
         let (broker, judging) = (Arc::clone(&services.broker), (&clock, &access));
-        let operations = cluster.operations(&disk, &broker, services.router.local(), judging);
+        let operations = cluster.operations(&disk, &services, judging);
         operations
             .0
             .sinks
@@ -245,6 +245,7 @@ fn describe_metrics() {
     umbel_storage::metrics::describe();
     umbel_cluster::metrics::describe();
     umbel_actors::metrics::describe();
+    umbel_history::metrics::describe();
     umbel_mqtt::metrics::describe();
     umbel_mqtt::broker::metrics::describe();
     umbel_http::metrics::describe();

@@ -15,6 +15,7 @@ use super::{cluster::Cluster, disk::Disk, error::StartError, streams};
 use crate::{
     config::{Admission, Config},
     configurations,
+    history::LocalHistory,
     identity::{self, AccessControl},
     sinks,
 };
@@ -25,6 +26,7 @@ pub(super) struct Services {
     /// The broker reaches the fleets through this as long as the node is there.
     pub(super) router: Arc<FleetRouter>,
     pub(super) sinks: sinks::Running,
+    pub(super) history: LocalHistory,
     rounds: Rounds,
     running: Running,
     _streams: AbortOnDropHandle<()>,
@@ -49,6 +51,7 @@ impl Services {
         let nodes = Arc::clone(&cluster.nodes);
         let (settings, time) = (fleet_config(config), Arc::clone(clock));
         let (fleet, running) = LocalFleet::start(settings, ledger, nodes, outbox, time).await?;
+        let history = LocalHistory::start(config, &fleet, clock).map_err(StartError::History)?;
         let (router, rounds) = FleetRouter::start(fleet, cluster.fleets(), Timing::default());
         let router = Arc::new(router);
         let streams = streams::follow(&cluster.catalog, router.local());
@@ -68,6 +71,7 @@ impl Services {
             broker,
             router,
             sinks,
+            history,
             rounds,
             running,
             _streams: streams,
@@ -82,6 +86,7 @@ impl Services {
         self.sinks
             .stop(patience.saturating_sub(began.elapsed()))
             .await;
+        self.history.stop().await;
     }
 }
 

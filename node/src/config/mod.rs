@@ -6,6 +6,7 @@
 mod addresses;
 mod certificates;
 mod cluster;
+mod history;
 mod load;
 mod mqtt;
 mod oidc;

@@ -33,6 +33,7 @@ file! {
     configurations: Configurations,
     audit: Audit,
     storage: Storage,
+    history: super::history::History,
     tls: Tls,
     http: Http,
     api: Api,

@@ -54,6 +54,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
             cache: cache(raw.storage.cache.0)?,
             reserve: raw.storage.reserve.0,
         },
+        history: super::history::resolve(raw)?,
         tls: tls(raw)?,
         http: http(&raw.http)?,
         api: api(raw)?,

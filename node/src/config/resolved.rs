@@ -44,6 +44,8 @@ pub struct Config {
     pub audit: Audit,
     /// Disk.
     pub storage: Storage,
+    /// What is kept of what devices send, if this node keeps any.
+    pub history: Option<umbel_history::Config>,
     /// Certificates, if any listener needs them.
     pub tls: Option<Tls>,
     /// Address of our API.

@@ -9,6 +9,7 @@ use super::{
     audit::AuditFilter,
     certificates::{CertificateCommand, CertificateFilter},
     config::ConfigArgs,
+    history::HistoryCommand,
     list_sync::EnrollmentArgs,
     provisioning::ProvisioningCommand,
     rollouts::FleetCommand,
@@ -229,6 +230,9 @@ pub enum Command {
     /// Alerts and channels.
     #[command(flatten)]
     Alerting(AlertCommand),
+    /// Metrics over time, timelines, and the presence of the past.
+    #[command(flatten)]
+    History(HistoryCommand),
     /// Who changed what, and who was refused: the latest first.
     Audit(AuditFilter),
     /// List the certificates of devices that are known, or count when they end.

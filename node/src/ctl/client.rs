@@ -220,10 +220,25 @@ impl Client {
             ask.content_type = Some("application/json");
             ask.body = body.into();
         }
-        let answer = timeout(PATIENCE, self.respond(&ask)).await;
+        Ok(self.begin(&ask).await?.into_body())
+    }
+
+    /// The same with a query, and with the head of the answer.
+    pub(super) async fn download(
+        &self,
+        path: &[&str],
+        query: &[(&'static str, String)],
+    ) -> Result<Response<Incoming>, Failure> {
+        let mut ask = self.look(path);
+        ask.uri = self.uri(path, query);
+        self.begin(&ask).await
+    }
+
+    async fn begin(&self, ask: &Ask) -> Result<Response<Incoming>, Failure> {
+        let answer = timeout(PATIENCE, self.respond(ask)).await;
         let response = answer.map_err(|_elapsed| self.no_answer("no answer in time"))??;
         if response.status().as_u16() == 200 {
-            return Ok(response.into_body());
+            return Ok(response);
         }
         let reply = self.read(response).await?;
         Err(Failure::of_answer(reply.status, &reply.body))

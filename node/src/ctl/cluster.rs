@@ -89,6 +89,7 @@ pub(super) async fn run(
         | Command::Provisioning { .. }
         | Command::Fleet(_)
         | Command::Sink { .. }
+        | Command::History(_)
         | Command::Audit(_)
         | Command::Certificates(_)
         | Command::Certificate { .. }

@@ -17,6 +17,9 @@ pub(crate) enum Failure {
     /// It was asked wrongly.
     #[error("{0}")]
     Usage(String),
+    /// Only a part of what was asked for could be written.
+    #[error("{0}")]
+    Incomplete(String),
     /// No whole answer came.
     #[error(
         "{server}: {detail}: that node is down, or its API is elsewhere; any other node of the cluster answers as well (--server)"
@@ -89,14 +92,16 @@ impl Failure {
             | Self::NotReady { shown }
             | Self::Different { shown }
             | Self::Partly { shown, .. } => shown,
-            Self::Usage(_) | Self::NoAnswer { .. } | Self::Refused { .. } => "",
+            Self::Usage(_) | Self::Incomplete(_) | Self::NoAnswer { .. } | Self::Refused { .. } => {
+                ""
+            },
         }
     }
 
     pub(super) const fn exit_code(&self) -> u8 {
         match self {
             Self::Usage(_) => 2,
-            Self::NoAnswer { .. } | Self::NotReady { .. } => 1,
+            Self::Incomplete(_) | Self::NoAnswer { .. } | Self::NotReady { .. } => 1,
             Self::Different { .. } | Self::Unsuccessful { .. } => 3,
             Self::Refused { status, .. } | Self::Partly { status, .. } => match status {
                 404 | 409 | 412 => 3,

@@ -21,6 +21,7 @@ mod cluster;
 mod config;
 mod counts;
 pub(crate) mod failure;
+mod history;
 mod list_sync;
 mod login;
 pub mod people;
@@ -174,6 +175,7 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
         Command::Sink { command } => sinks::run(client, command, style).await,
         Command::Alerting(command) => alerts::run(client, command, style).await,
         Command::Audit(filter) => audit::run(client, filter, style).await,
+        Command::History(command) => Box::pin(history::run(client, command, style)).await,
         Command::Enrollments(args) => list_sync::run(client, args, style).await,
         Command::Stream { command } => streams::run(client, command, style).await,
         Command::Trace(args) => Box::pin(trace::run(client, args, style)).await,

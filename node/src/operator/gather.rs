@@ -25,6 +25,7 @@ use umbel_core::{
 };
 use umbel_http::{
     guard,
+    history::Gathered,
     operator::{BackupStream, Cluster, Denied, Node, Operator, Shard, Token},
 };
 use umbel_mqtt::broker::Broker;
@@ -41,6 +42,7 @@ use super::{
 };
 use crate::{
     backup::{self, Wrapped},
+    history::LocalHistory,
     identity::AccessControl,
     peers::asked,
 };
@@ -70,6 +72,7 @@ pub(crate) struct Parts {
     pub(crate) shards: Arc<Shards>,
     pub(crate) broker: Arc<Broker>,
     pub(crate) fleet: LocalFleet,
+    pub(crate) history: LocalHistory,
     pub(crate) nodes: Arc<dyn Nodes>,
     /// None in a cluster of one.
     pub(crate) transport: Option<Arc<dyn Transport>>,
@@ -142,6 +145,10 @@ impl Operations {
             Ask::Kick { client, kick } => Answer::Done(self.0.broker.kick(&client, kick)),
             Ask::SendDirect { client, message } => {
                 Answer::Done(self.0.broker.send_direct(&client, *message))
+            },
+            Ask::History(query) => {
+                let answer = self.0.history.answer(*query).await;
+                Answer::History(Box::new(answer.ok_or("its history starts or stops")?))
             },
             Ask::Cut(shard) => Answer::Cut(self.0.cuts.take(&self.0.shards, shard).await?),
             Ask::CutCatalog => Answer::Cut(self.0.cuts.take_catalog(&self.0.shards).await?),
@@ -252,6 +259,7 @@ impl Operations {
                 | Answer::Subscriptions(_)
                 | Answer::Done(_)
                 | Answer::Sinks(_)
+                | Answer::History(_)
                 | Answer::Cut(_)
                 | Answer::Part(_)
                 | Answer::Connection(..)
@@ -324,6 +332,10 @@ impl Operator for Operations {
 
     fn shards(&self) -> BoxFuture<'_, Vec<Shard>> {
         Box::pin(async { self.world().await.shards() })
+    }
+
+    fn history(&self, query: umbel_history::Query) -> BoxFuture<'_, Gathered> {
+        Box::pin(self.history_of_all(query))
     }
 
     fn set_draining(&self, node: u64, draining: bool) -> BoxFuture<'_, Result<(), Denied>> {

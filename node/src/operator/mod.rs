@@ -7,6 +7,7 @@ mod cuts;
 mod elsewhere;
 mod feed;
 mod gather;
+mod history;
 mod report;
 mod service;
 mod sinks;

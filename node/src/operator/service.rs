@@ -67,6 +67,8 @@ pub(crate) enum Ask {
     Diagnose(diagnostics::Ask),
     /// About its sinks. Asked from release 0.2.0 on.
     Sinks(SinkAsk),
+    /// What its history has. Asked from release 0.2.0 on.
+    History(Box<umbel_history::Query>),
 }
 
 /// What happened on a node.
@@ -94,6 +96,7 @@ pub(crate) enum Answer {
     Bearers(Vec<ClientId>),
     Diagnosis(diagnostics::Answer),
     Sinks(SinkAnswer),
+    History(Box<umbel_history::Answer>),
 }
 
 /// Lets other nodes ask this one.

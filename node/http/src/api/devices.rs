@@ -2,7 +2,7 @@
 
 mod admission;
 pub(super) mod counts;
-mod filter;
+pub(super) mod filter;
 pub(super) mod map;
 
 use std::sync::Arc;

@@ -45,6 +45,7 @@ mod executions;
 mod fleet;
 mod health;
 mod heartbeat;
+mod history;
 mod input;
 mod list_sync;
 mod login;
@@ -109,6 +110,7 @@ struct Context {
     tags(
         (name = "devices", description = "The registry and who is there"),
         (name = "shadows", description = "What devices are and should be"),
+        (name = "history", description = "What devices measured, and what happened to them"),
         (name = "enrollments", description = "Lists that the devices of a site hold: faces, badges, number plates"),
         (name = "clients", description = "MQTT sessions"),
         (name = "certificates", description = "Certificates of devices, and who is refused"),
@@ -259,6 +261,7 @@ fn described() -> OpenApiRouter<Context> {
         .merge(rollouts::routes())
         .merge(executions::routes())
         .merge(alerts::routes())
+        .merge(history::routes())
         .merge(of_certificates())
         .merge(of_configurations())
         .merge(of_the_cluster())

@@ -275,6 +275,35 @@ const MORE: &[Route] = &[
         &[("post", Right(Area::Alerts, Write))],
     ),
     ("/api/v1/deliveries", &[("get", Right(Area::Alerts, Read))]),
+    (
+        "/api/v1/devices/{id}/heartbeats",
+        &[("get", Device(Devices, Read))],
+    ),
+    (
+        "/api/v1/devices/{id}/heartbeats/daily",
+        &[("get", Device(Devices, Read))],
+    ),
+    (
+        "/api/v1/devices/{id}/history",
+        &[("get", Device(Devices, Read))],
+    ),
+    (
+        "/api/v1/devices/{id}/history/metrics",
+        &[("get", Device(Devices, Read))],
+    ),
+    (
+        "/api/v1/devices/{id}/presence",
+        &[("get", Device(Devices, Read))],
+    ),
+    (
+        "/api/v1/devices/{id}/timeline",
+        &[("get", Device(Devices, Read))],
+    ),
+    ("/api/v1/history", &[("get", Right(Devices, Read))]),
+    ("/api/v1/history/export", &[("get", Right(Devices, Read))]),
+    ("/api/v1/history/metrics", &[("get", Right(Devices, Read))]),
+    ("/api/v1/history/outages", &[("get", Right(Devices, Read))]),
+    ("/api/v1/history/presence", &[("get", Right(Devices, Read))]),
     ("/api/v1/audit", &[("get", Right(Area::Audit, Read))]),
     (
         "/api/v1/rollout-status",

@@ -10,6 +10,7 @@ mod count;
 mod device;
 mod event;
 mod fleet;
+pub(crate) mod history;
 mod inventory;
 mod people;
 mod provisioning;

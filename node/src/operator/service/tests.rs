@@ -279,3 +279,116 @@ fn what_is_said_of_sinks_keeps_its_bytes() {
         keeps(&Answer::Sinks(answer), &format!("0b{golden}"));
     }
 }
+
+#[test]
+fn what_is_asked_of_histories_keeps_its_bytes() {
+    use umbel_history::{Devices, KeyRange, Kind, Position, Query, Target, TimeRange};
+    let (at, device, since) = (NOW, "a".to_owned(), NOW);
+    let (target, range) = (Target { device, since }, TimeRange { from: at, to: at });
+    let (devices, metrics) = (vec![target.clone()], vec!["t".to_owned()]);
+    let position = Position {
+        device: 1,
+        at,
+        received: at,
+    };
+    let queries = [
+        Query::Samples {
+            devices: devices.clone(),
+            metrics: metrics.clone(),
+            range,
+            after: Some(position),
+            limit: 2,
+        },
+        Query::Series {
+            devices: devices.clone(),
+            metrics,
+            range,
+            step: 3,
+            by_device: true,
+        },
+        Query::Timeline {
+            device: target,
+            kinds: Kind::ALL.to_vec(),
+            range,
+            until: Some((at, at)),
+            limit: 2,
+        },
+        Query::FirstChanges {
+            devices: Devices::Named(devices),
+            after: at,
+        },
+        Query::Outages {
+            devices: Devices::Share(KeyRange::ALL),
+            range,
+            step: 3,
+        },
+    ];
+    let golden = concat!(
+        "00010161060101740606",
+        "0101060602",
+        "01010161060101740606",
+        "0301",
+        "02016106",
+        "06000102030405",
+        "060601060602",
+        "03000101610606",
+        "040100fdffffffff0f000000060603",
+    );
+    keeps(&queries, golden);
+}
+
+#[test]
+fn what_histories_answer_keeps_its_bytes() {
+    use umbel_history::{Bucket, Entry, Event, FirstChange, Outage, Position, Sample, Summary};
+    let at = NOW;
+    let position = Position {
+        device: 1,
+        at,
+        received: at,
+    };
+    let event = Event::Presence {
+        before: None,
+        after: None,
+    };
+    let change = FirstChange {
+        at,
+        before: None,
+        is_deleted: true,
+    };
+    let answer = umbel_history::Answer {
+        samples: vec![Sample {
+            position,
+            metric: "t".into(),
+            value: 0.0,
+        }],
+        cut: None,
+        buckets: vec![Bucket {
+            device: 1,
+            at,
+            metric: "t".into(),
+            summary: Summary::of(0.0),
+        }],
+        entries: vec![Entry {
+            at,
+            received: at,
+            event,
+        }],
+        first_changes: [("a".to_owned(), change)].into(),
+        outages: [(
+            at,
+            Outage {
+                went: 1,
+                came: 2,
+                deleted: 3,
+            },
+        )]
+        .into(),
+        is_damaged: true,
+        exceeded: Some(umbel_history::Exceeded::Time),
+    };
+    let zero = "00".repeat(8);
+    let golden = format!(
+        "010106060174{zero}00010106017401{zero}{zero}{zero}0106060000000101610600010106010203010101"
+    );
+    keeps(&answer, &golden);
+}

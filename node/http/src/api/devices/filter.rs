@@ -19,7 +19,7 @@ use crate::{
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `filter` reads")]
-pub(super) struct Which {
+pub(in crate::api) struct Which {
     /// Any of these states.
     #[param(required = false)]
     state: Vec<model::State>,
@@ -47,7 +47,7 @@ pub(super) struct Which {
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `filter` reads")]
-pub(super) struct Wanted {
+pub(in crate::api) struct Wanted {
     /// Those that a query wants, in the language of AWS fleet indexing.
     #[param(
         required = false,
@@ -70,13 +70,22 @@ fn tags() -> Array {
 }
 
 /// Reads what a list is to have; `others` are parameters that say something else.
-pub(super) fn filter(
+pub(in crate::api) fn filter(
     parameters: &Parameters,
     others: &[&str],
     catalog: &dyn Definitions,
 ) -> Result<Filter, Problem> {
+    filter_beside(parameters, (others, &[]), catalog)
+}
+
+/// The same where some of the other parameters may be repeated.
+pub(in crate::api) fn filter_beside(
+    parameters: &Parameters,
+    (others, repeated): (&[&str], &[&str]),
+    catalog: &dyn Definitions,
+) -> Result<Filter, Problem> {
     let single = [&["q", "type", "site", "region", "near", "bbox"][..], others].concat();
-    parameters.only(&single, &["state", "tag"])?;
+    parameters.only(&single, &[&["state", "tag"][..], repeated].concat())?;
     let presences = parameters
         .all("state")
         .map(presence)

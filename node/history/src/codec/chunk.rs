@@ -1,0 +1,179 @@
+//! The reports of one device, by columns. Reports with the same metrics form a group and share their columns of times.
+
+use std::sync::Arc;
+
+use super::{
+    batch::Record,
+    column::{Number, put_integers, put_numbers, read_integers, read_values},
+    row::Dictionary,
+    varint::{Put as _, Reader},
+};
+
+/// Most records of one chunk: a reader unpacks a whole column for one value.
+pub(crate) const RECORDS_MAX: usize = 1_024;
+/// How many reports of the same time are compared with each other to find repeats.
+const REPEATS_LOOK: usize = 16;
+
+/// The samples of one metric, in the order of their times.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Column<'a> {
+    pub(crate) metric: &'a str,
+    pub(crate) at: &'a [u64],
+    pub(crate) received: &'a [u64],
+    pub(crate) values: &'a [f64],
+}
+
+impl Column<'_> {
+    /// Time, time of arrival and value of each sample.
+    pub(crate) fn samples(&self) -> impl Iterator<Item = (u64, u64, f64)> {
+        let times = self.at.iter().zip(self.received);
+        let samples = times.zip(self.values);
+        samples.map(|((at, received), value)| (*at, *received, *value))
+    }
+}
+
+/// Puts reports into the order of their times, and leaves out repeats: a device that sends a message again, with its own time in
+/// it, has measured once. Without such a time nobody can tell.
+pub(crate) fn sorted(mut records: Vec<Record<'_>>) -> Vec<Record<'_>> {
+    records.sort_by_key(|record| record.at);
+    let mut kept: Vec<Record<'_>> = Vec::with_capacity(records.len());
+    for record in records {
+        let before = kept.iter().rev().take(REPEATS_LOOK);
+        let is_repeat = before
+            .take_while(|other| other.at == record.at)
+            .any(|other| {
+                let has_own_time = record.at != record.received || other.at != other.received;
+                has_own_time && other.layout == record.layout && other.body == record.body
+            });
+        if !is_repeat {
+            kept.push(record);
+        }
+    }
+    kept
+}
+
+/// Reports with the same layout.
+struct Group<'a> {
+    layout: &'a str,
+    records: &'a [Record<'a>],
+    /// One report after the other.
+    numbers: Vec<Number>,
+}
+
+impl<'a> Group<'a> {
+    fn all(
+        records: &'a mut [Record<'_>],
+        layouts: &'a [Arc<str>],
+    ) -> impl Iterator<Item = Self> + use<'a> {
+        records.sort_by_key(|record| record.layout);
+        let records: &'a [Record<'a>] = records;
+        let groups = records.chunk_by(|one, other| one.layout == other.layout);
+        groups.filter_map(|records| {
+            let layout = layouts.get(records.first()?.layout)?;
+            let width = layout.split_terminator('\n').count();
+            let mut numbers = Vec::with_capacity(records.len() * width);
+            for record in records {
+                let mut reader = Reader(record.body);
+                for _ in 0..width {
+                    numbers.push(Number::read(&mut reader)?);
+                }
+            }
+            Some(Self {
+                layout,
+                records,
+                numbers,
+            })
+        })
+    }
+
+    fn width(&self) -> usize {
+        self.numbers.len() / self.records.len()
+    }
+
+    fn columns(&self) -> impl Iterator<Item = (&str, impl Iterator<Item = Number> + Clone)> {
+        let names = self.layout.split_terminator('\n').enumerate();
+        names.map(|(index, name)| {
+            let numbers = self.numbers.iter().skip(index).step_by(self.width());
+            (name, numbers.copied())
+        })
+    }
+}
+
+/// Makes a chunk of [`sorted`] reports.
+pub(crate) fn encode(
+    records: &mut [Record<'_>],
+    layouts: &[Arc<str>],
+    dictionary: &mut Dictionary,
+) -> Vec<u8> {
+    let (mut out, mut column) = (Vec::with_capacity(256), Vec::with_capacity(64));
+    for group in Group::all(records, layouts) {
+        out.put_size(group.records.len());
+        out.put_size(group.width());
+        let records = group.records.iter();
+        let mut times: Vec<_> = records.clone().map(|one| one.at.cast_signed()).collect();
+        put_integers(&mut out, &times);
+        times.clear();
+        times.extend(records.map(|one| one.received.wrapping_sub(one.at).cast_signed()));
+        put_integers(&mut out, &times);
+        for (name, numbers) in group.columns() {
+            column.clear();
+            put_numbers(&mut column, numbers);
+            dictionary.put(&mut out, name);
+            out.put_bytes(&column);
+        }
+    }
+    out
+}
+
+/// Visits the wanted columns of a chunk.
+pub(crate) fn read(
+    bytes: &[u8],
+    dictionary: &Dictionary,
+    wants: impl Fn(&str) -> bool,
+    mut visit: impl FnMut(Column<'_>),
+) -> Option<()> {
+    let mut reader = Reader(bytes);
+    while !reader.is_empty() {
+        let count = reader.size().filter(|count| *count <= RECORDS_MAX)?;
+        let width = reader.size()?;
+        let at = read_integers(&mut reader, count, i64::cast_unsigned)?;
+        let mut received = read_integers(&mut reader, count, i64::cast_unsigned)?;
+        for (delay, at) in received.iter_mut().zip(&at) {
+            *delay = delay.wrapping_add(*at);
+        }
+        for _ in 0..width {
+            let (metric, column) = (dictionary.read(&mut reader)?, reader.bytes()?);
+            if wants(metric) {
+                visit(Column {
+                    metric,
+                    at: &at,
+                    received: &received,
+                    values: &read_values(&mut Reader(column), count)?,
+                });
+            }
+        }
+    }
+    Some(())
+}
+
+/// As [`read`], of reports that are in no chunk yet.
+pub(crate) fn read_records(
+    records: &[u8],
+    layouts: &[Arc<str>],
+    wants: impl Fn(&str) -> bool,
+    mut visit: impl FnMut(Column<'_>),
+) {
+    let mut records = sorted(Record::all(records).collect());
+    for group in Group::all(&mut records, layouts) {
+        let times = group.records.iter().map(|one| (one.at, one.received));
+        let (at, received): (Vec<_>, Vec<_>) = times.unzip();
+        for (metric, numbers) in group.columns().filter(|(metric, _)| wants(metric)) {
+            visit(Column {
+                metric,
+                at: &at,
+                received: &received,
+                values: &numbers.map(Number::value).collect::<Vec<_>>(),
+            });
+        }
+    }
+}

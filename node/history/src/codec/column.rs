@@ -1,0 +1,167 @@
+//! Columns of integers and of measured values. Law: what is read is what was written, bit for bit.
+//!
+//! Sensors send decimals with few digits, which change little. As integers their differences need a few bits each.
+
+use super::varint::{Put as _, Reader, unzigzag, zigzag};
+
+/// Powers of ten for each number of digits behind the point that a decimal may have.
+const POWERS: [i32; 7] = [1, 10, 100, 1_000, 10_000, 100_000, 1_000_000];
+/// In the place of the digits: the 64 bits of a float.
+const FLOAT: u8 = 7;
+/// Integers below this are floats, too, so a decimal is read by one exact division, whatever digits it is scaled to.
+const EXACT_MAX: u64 = 1 << 53;
+
+/// A value as it is stored.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Number {
+    /// Behind the point, or [`FLOAT`].
+    digits: u8,
+    integer: i64,
+}
+
+impl Number {
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "the result is compared with the value"
+    )]
+    pub(crate) fn of(value: f64) -> Self {
+        for (digits, power) in (0..).zip(POWERS) {
+            let integer = (value * f64::from(power) + 0.5_f64.copysign(value)) as i64;
+            let decimal = Self { digits, integer };
+            if integer.unsigned_abs() < EXACT_MAX && decimal.value().to_bits() == value.to_bits() {
+                return decimal;
+            }
+        }
+        Self::float(value)
+    }
+
+    const fn float(value: f64) -> Self {
+        Self {
+            digits: FLOAT,
+            integer: value.to_bits().cast_signed(),
+        }
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "integers are below 2^53")]
+    pub(crate) fn value(self) -> f64 {
+        match POWERS.get(usize::from(self.digits)) {
+            Some(power) => self.integer as f64 / f64::from(*power),
+            None => f64::from_bits(self.integer.cast_unsigned()),
+        }
+    }
+
+    /// By itself: one to three bytes as a rule.
+    pub(crate) fn put(self, out: &mut Vec<u8>) {
+        if self.digits == FLOAT {
+            out.push(FLOAT);
+            out.extend_from_slice(&self.integer.to_le_bytes());
+        } else {
+            out.put_unsigned((zigzag(self.integer) << 3) | u64::from(self.digits));
+        }
+    }
+
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        let first = reader.unsigned()?;
+        let digits = first.to_le_bytes()[0] & 7;
+        let integer = match digits {
+            FLOAT => i64::from_le_bytes(reader.take(8)?.try_into().ok()?),
+            _ => unzigzag(first >> 3),
+        };
+        Some(Self { digits, integer })
+    }
+
+    /// Its integer with more digits behind the point.
+    fn scaled(self, digits: u8) -> Option<i64> {
+        let power = POWERS.get(usize::from(digits.checked_sub(self.digits)?))?;
+        let scaled = self.integer.checked_mul(i64::from(*power))?;
+        (digits != FLOAT && scaled.unsigned_abs() < EXACT_MAX).then_some(scaled)
+    }
+}
+
+/// The first integer, the least difference between neighbours, and by how much each difference exceeds it, in as few bits as the
+/// greatest needs. A steady clock or counter costs no bit.
+pub(crate) fn put_integers(out: &mut Vec<u8>, integers: &[i64]) {
+    let Some(first) = integers.first() else {
+        return;
+    };
+    out.put_signed(*first);
+    let pairs = integers.iter().zip(integers.iter().skip(1));
+    let differences = pairs.map(|(before, next)| next.wrapping_sub(*before));
+    let Some(least) = differences.clone().min() else {
+        return;
+    };
+    let excesses = differences.map(|difference| difference.wrapping_sub(least).cast_unsigned());
+    let width = 64 - excesses.clone().max().unwrap_or(0).leading_zeros();
+    out.put_signed(least);
+    out.put_unsigned(width.into());
+    let (mut pending, mut bits) = (0_u128, 0);
+    for excess in excesses {
+        pending |= u128::from(excess) << bits;
+        bits += width;
+        while bits >= 8 {
+            out.push(pending.to_le_bytes()[0]);
+            pending >>= 8;
+            bits -= 8;
+        }
+    }
+    if bits > 0 {
+        out.push(pending.to_le_bytes()[0]);
+    }
+}
+
+/// Reads `count` integers.
+pub(crate) fn read_integers<T>(
+    reader: &mut Reader<'_>,
+    count: usize,
+    make: impl Fn(i64) -> T,
+) -> Option<Vec<T>> {
+    let mut all = Vec::with_capacity(count);
+    if count == 0 {
+        return Some(all);
+    }
+    let mut integer = reader.signed()?;
+    all.push(make(integer));
+    if count == 1 {
+        return Some(all);
+    }
+    let least = reader.signed()?;
+    let width = reader.size().filter(|width| *width <= 64)?;
+    let mut bytes = reader.take(((count - 1) * width).div_ceil(8))?.iter();
+    let (mut pending, mut bits) = (0_u128, 0);
+    for _ in 1..count {
+        while bits < width {
+            pending |= u128::from(*bytes.next()?) << bits;
+            bits += 8;
+        }
+        let excess = u64::try_from(pending & ((1 << width) - 1)).ok()?;
+        pending >>= width;
+        bits -= width;
+        integer = integer.wrapping_add(least).wrapping_add_unsigned(excess);
+        all.push(make(integer));
+    }
+    Some(all)
+}
+
+/// As decimals with the digits of the longest, or else all as floats.
+pub(crate) fn put_numbers(out: &mut Vec<u8>, numbers: impl Iterator<Item = Number> + Clone) {
+    let digits = numbers.clone().map(|number| number.digits).max();
+    let digits = digits.unwrap_or(0);
+    let mut integers = Vec::with_capacity(numbers.size_hint().0);
+    let are_decimals = numbers.clone().all(|number| {
+        let scaled = number.scaled(digits);
+        integers.extend(scaled);
+        scaled.is_some()
+    });
+    if !are_decimals {
+        integers.clear();
+        integers.extend(numbers.map(|number| Number::float(number.value()).integer));
+    }
+    out.push(if are_decimals { digits } else { FLOAT });
+    put_integers(out, &integers);
+}
+
+/// Reads `count` values.
+pub(crate) fn read_values(reader: &mut Reader<'_>, count: usize) -> Option<Vec<f64>> {
+    let digits = *reader.take(1)?.first()?;
+    read_integers(reader, count, |integer| Number { digits, integer }.value())
+}

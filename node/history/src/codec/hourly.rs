@@ -1,0 +1,110 @@
+//! The hourly values of one device and day: one row, since a row for each hour and metric would take ten times the room.
+
+use std::collections::BTreeMap;
+
+use super::{
+    column::{Number, put_integers, put_numbers, read_integers, read_values},
+    row::Dictionary,
+    varint::{Put as _, Reader},
+};
+use crate::summary::Summary;
+
+const HOURS: usize = 24;
+
+/// The hours of one metric.
+pub(crate) type Hours = [Summary; HOURS];
+
+/// One day of a device.
+#[derive(Debug, Default)]
+pub(crate) struct Day {
+    /// When the first sample of each hour came: an earlier device of the same name may have sent it.
+    pub(crate) first_received: [Option<u64>; HOURS],
+    pub(crate) metrics: BTreeMap<String, Box<Hours>>,
+}
+
+/// One hour of one metric.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Hour {
+    /// Of the day.
+    pub(crate) number: u64,
+    pub(crate) first_received: u64,
+    pub(crate) summary: Summary,
+}
+
+impl Day {
+    pub(crate) fn encode(&self, dictionary: &mut Dictionary) -> Vec<u8> {
+        let mut out = Vec::new();
+        out.put_unsigned(mask(self.first_received.iter().map(Option::is_some)));
+        let times = self.first_received.iter().flatten();
+        let times: Vec<_> = times.map(|time| time.cast_signed()).collect();
+        put_integers(&mut out, &times);
+        for (metric, hours) in &self.metrics {
+            let mut columns = Vec::new();
+            columns.put_unsigned(mask(hours.iter().map(|hour| hour.count > 0)));
+            let hours = hours.iter().filter(|hour| hour.count > 0);
+            let counts: Vec<_> = hours.clone().map(|hour| hour.count.cast_signed()).collect();
+            put_integers(&mut columns, &counts);
+            put_numbers(&mut columns, hours.clone().map(|hour| Number::of(hour.min)));
+            put_numbers(&mut columns, hours.clone().map(|hour| Number::of(hour.max)));
+            put_numbers(&mut columns, hours.map(|hour| sum(hour.sum)));
+            dictionary.put(&mut out, metric);
+            out.put_bytes(&columns);
+        }
+        out
+    }
+}
+
+/// A sum of decimals is a decimal but for the errors of adding floats, which would take six bytes to keep.
+fn sum(added: f64) -> Number {
+    let rounded = (added * 1e6).round() / 1e6;
+    let is_error = (rounded - added).abs() <= added.abs() * 1e-13;
+    Number::of(if is_error { rounded } else { added })
+}
+
+fn mask(hours: impl Iterator<Item = bool>) -> u64 {
+    let bits = hours.enumerate();
+    bits.map(|(hour, is_there)| u64::from(is_there) << hour)
+        .sum()
+}
+
+fn hours_of(mask: u64) -> Vec<u64> {
+    let hours = 0..HOURS as u64;
+    hours.filter(|hour| (mask >> hour) & 1 == 1).collect()
+}
+
+/// Visits the hours of each wanted metric.
+pub(crate) fn read(
+    bytes: &[u8],
+    dictionary: &Dictionary,
+    wants: impl Fn(&str) -> bool,
+    mut visit: impl FnMut(&str, &[Hour]),
+) -> Option<()> {
+    let mut reader = Reader(bytes);
+    let all = hours_of(reader.unsigned()?);
+    let times = read_integers(&mut reader, all.len(), i64::cast_unsigned)?;
+    while !reader.is_empty() {
+        let (metric, columns) = (dictionary.read(&mut reader)?, reader.bytes()?);
+        if !wants(metric) {
+            continue;
+        }
+        let columns = &mut Reader(columns);
+        let numbers = hours_of(columns.unsigned()?);
+        let counts = read_integers(columns, numbers.len(), i64::cast_unsigned)?;
+        let mut values = || read_values(columns, numbers.len());
+        let (mins, maxes, sums) = (values()?, values()?, values()?);
+        let hours = numbers.iter().enumerate().map(|(index, number)| {
+            Some(Hour {
+                number: *number,
+                first_received: *times.get(all.binary_search(number).ok()?)?,
+                summary: Summary {
+                    count: *counts.get(index)?,
+                    min: *mins.get(index)?,
+                    max: *maxes.get(index)?,
+                    sum: *sums.get(index)?,
+                },
+            })
+        });
+        visit(metric, &hours.collect::<Option<Vec<_>>>()?);
+    }
+    Some(())
+}

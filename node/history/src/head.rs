@@ -1,0 +1,124 @@
+//! What is in the journal and in no chunk yet: a buffer for each device, in memory.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
+
+use crate::{
+    codec::batch::{self, Record},
+    key::{Key, SLOTS, next_turn},
+};
+
+/// What a device costs besides its name and its records: its place in a map, and three allocations.
+const BUFFER_BYTES: usize = 160;
+/// How many of a device's latest layouts are looked through before one is noted again.
+const LAYOUTS_LOOK: usize = 32;
+
+/// The records of one device.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Buffer {
+    pub(crate) layouts: Vec<Arc<str>>,
+    pub(crate) records: Vec<u8>,
+    last_received: u64,
+}
+
+impl Buffer {
+    /// Says by how many bytes it grew.
+    fn push(&mut self, layout: &Arc<str>, record: Record<'_>) -> usize {
+        let mut grown = 0;
+        let mut latest = self.layouts.iter().enumerate().rev().take(LAYOUTS_LOOK);
+        let known = latest.find(|(_, known)| Arc::ptr_eq(known, layout));
+        let number = known.map_or(self.layouts.len(), |(number, _)| number);
+        if number == self.layouts.len() {
+            // The first to have a layout pays for it: the set of all and the batch hold it besides.
+            let is_first = Arc::strong_count(layout) <= 2;
+            grown += size_of::<Arc<str>>() + if is_first { layout.len() } else { 0 };
+            self.layouts.push(Arc::clone(layout));
+        }
+        let capacity = self.records.capacity();
+        let needed = record.body.len() + 16;
+        if capacity - self.records.len() < needed {
+            // Doubling would leave a quarter of all memory unused.
+            self.records.reserve_exact((needed * 3).max(capacity / 3));
+        }
+        let record = Record {
+            layout: number,
+            ..record
+        };
+        record.put(&mut self.records, self.last_received);
+        self.last_received = record.received;
+        grown + self.records.capacity() - capacity
+    }
+}
+
+/// The devices that are flushed together.
+#[derive(Debug, Default)]
+pub(crate) struct Slot {
+    pub(crate) buffers: HashMap<Box<str>, Buffer>,
+    pub(crate) bytes: usize,
+    /// The first journal file that it has records of. Chunks made of this file or a later one hold what is here.
+    pub(crate) first_journal: Option<u64>,
+    /// When it is to be flushed.
+    pub(crate) due: Option<u64>,
+    /// The last journal file of which its records are in chunks.
+    pub(crate) flushed: u64,
+}
+
+/// All buffers of a table.
+#[derive(Debug, Default)]
+pub(crate) struct Head {
+    pub(crate) slots: [Slot; SLOTS],
+    layouts: HashSet<Arc<str>>,
+}
+
+impl Head {
+    /// Takes in a batch of a journal file, but for what is in chunks already.
+    pub(crate) fn apply(&mut self, bytes: &[u8], journal: u64, now: u64) -> Option<()> {
+        let Self { slots, layouts } = self;
+        let intern = |layout: &str| {
+            layouts.get(layout).cloned().unwrap_or_else(|| {
+                let layout: Arc<str> = layout.into();
+                layouts.insert(Arc::clone(&layout));
+                layout
+            })
+        };
+        batch::read(bytes, intern, |device, layout, record| {
+            let number = Key::of(device).slot();
+            let slot = slots.get_mut(number);
+            let Some(slot) = slot.filter(|slot| slot.flushed < journal) else {
+                return;
+            };
+            if slot.first_journal.is_none() {
+                slot.first_journal = Some(journal);
+                slot.due = Some(next_turn(number, record.received.min(now)));
+            }
+            slot.bytes += if let Some(buffer) = slot.buffers.get_mut(device) {
+                buffer.push(layout, record)
+            } else {
+                let buffer = slot.buffers.entry(device.into()).or_default();
+                BUFFER_BYTES + device.len() + buffer.push(layout, record)
+            };
+        })
+    }
+
+    /// The records of a slot are in chunks, up to those of this journal file. Hands them back, to be freed without a lock.
+    pub(crate) fn clear(&mut self, slot: usize, journal: u64) -> Option<Slot> {
+        let empty = Slot {
+            flushed: journal,
+            ..Slot::default()
+        };
+        Some(std::mem::replace(self.slots.get_mut(slot)?, empty))
+    }
+
+    /// Forgets the layouts that no device has any more.
+    pub(crate) fn forget_unused_layouts(&mut self) {
+        self.layouts.retain(|layout| Arc::strong_count(layout) > 1);
+    }
+
+    /// The first journal file that is still needed.
+    pub(crate) fn first_journal(&self) -> Option<u64> {
+        let slots = self.slots.iter();
+        slots.filter_map(|slot| slot.first_journal).min()
+    }
+}

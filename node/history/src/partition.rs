@@ -1,0 +1,233 @@
+//! One SQLite file: the chunks of a day, or the hourly rows of a month. All SQL is here.
+
+use std::{fs, path::Path, time::Duration};
+
+use rusqlite::{Connection, OpenFlags, OptionalExtension as _, params};
+
+use crate::{
+    codec::row::Dictionary,
+    error::FileError,
+    files::{self, Folder},
+    key::{self, Key, KeyRange, LATE},
+};
+
+/// `user_version` of our files.
+const FORMAT: i64 = 1;
+
+const SCHEMA: &str = "
+    PRAGMA journal_mode = MEMORY;
+    PRAGMA synchronous = OFF;
+    CREATE TABLE data (id INTEGER PRIMARY KEY, bytes BLOB NOT NULL);
+    CREATE TABLE late (key INTEGER, id INTEGER, first INTEGER, last INTEGER, PRIMARY KEY (key, id)) WITHOUT ROWID;
+    CREATE TABLE names (number INTEGER PRIMARY KEY, name TEXT NOT NULL);
+    CREATE TABLE marks (name TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID;
+    PRAGMA user_version = 1;
+    PRAGMA journal_mode = WAL;";
+
+/// Readers and the one writer wait for each other only while the last to close a file tidies it up.
+const BUSY_MAX: Duration = Duration::from_secs(5);
+
+/// The least and the greatest time in late chunks.
+const LATE_FIRST: &str = "late_first";
+const LATE_LAST: &str = "late_last";
+/// 1 if all chunks have gone into hourly rows.
+const ROLLED_UP: &str = "rolled_up";
+
+/// An open file, within one transaction: a reader sees it as it was when it was opened, and what is written counts from
+/// [`Self::commit`] on.
+#[derive(Debug)]
+pub(crate) struct Partition {
+    connection: Connection,
+    pub(crate) dictionary: Dictionary,
+    /// How many names of the dictionary the file has.
+    stored_names: usize,
+    /// The times that late chunks lie between.
+    late: Option<(u64, u64)>,
+}
+
+impl Partition {
+    /// Opens a file for reading; `None` if it is not there.
+    pub(crate) fn read(path: &Path) -> Result<Option<Self>, FileError> {
+        match Self::open(path, "BEGIN") {
+            // Retention was faster.
+            Err(_) if !path.exists() => Ok(None),
+            opened => opened.map(Some),
+        }
+    }
+
+    /// Opens a file for writing, and makes it if it is not there.
+    pub(crate) fn write(folder: &Folder, path: &Path) -> Result<Self, FileError> {
+        if !path.exists() {
+            // Under another name, so that a file without tables is a damaged one.
+            let new = folder.path.join("new.tmp");
+            files::remove(&new)?;
+            let file = folder.create(&new)?;
+            connect(&new)?.execute_batch(SCHEMA)?;
+            file.sync_all()?;
+            drop(file);
+            files::remove(path)?;
+            fs::rename(&new, path)?;
+            folder.sync()?;
+        }
+        Self::open(path, "PRAGMA synchronous = FULL; BEGIN IMMEDIATE")
+    }
+
+    fn open(path: &Path, begin: &str) -> Result<Self, FileError> {
+        let connection = connect(path)?;
+        connection.execute_batch(begin)?;
+        let format: i64 = connection.query_row("PRAGMA user_version", [], |row| row.get(0))?;
+        if format != FORMAT {
+            return Err(FileError::Format);
+        }
+        let mut dictionary = Dictionary::default();
+        {
+            let mut names = connection.prepare("SELECT name FROM names ORDER BY number")?;
+            for name in names.query_map([], |row| row.get::<_, String>(0))? {
+                dictionary.add(&name?);
+            }
+        }
+        let mut partition = Self {
+            connection,
+            stored_names: dictionary.names().len(),
+            dictionary,
+            late: None,
+        };
+        partition.late = partition.mark(LATE_FIRST)?.zip(partition.mark(LATE_LAST)?);
+        Ok(partition)
+    }
+
+    /// Makes all that was written durable.
+    pub(crate) fn commit(self) -> Result<(), FileError> {
+        let names = (1_i64..).zip(self.dictionary.names());
+        for (number, name) in names.skip(self.stored_names) {
+            let insert = "INSERT INTO names VALUES (?1, ?2)";
+            self.execute(insert, params![number, name.as_ref()])?;
+        }
+        if let Some((first, last)) = self.late {
+            self.set_mark(LATE_FIRST, first)?;
+            self.set_mark(LATE_LAST, last)?;
+        }
+        Ok(self.connection.execute_batch("COMMIT")?)
+    }
+
+    /// Adds a chunk with records from `first` to `last`.
+    pub(crate) fn add_chunk(
+        &mut self,
+        (window, key): (u64, Key),
+        (first, last): (u64, u64),
+        row: &[u8],
+    ) -> Result<(), FileError> {
+        let usual = key::usual_times(window);
+        let is_late = first < usual.0 || last >= usual.1;
+        let mut id = key.chunk_id(window) | if is_late { LATE } else { 0 };
+        let insert = "INSERT OR IGNORE INTO data VALUES (?1, ?2)";
+        if self.execute(insert, params![id, row])? == 0 {
+            let next = "SELECT max(id) + 1 FROM data WHERE id BETWEEN ?1 AND ?2";
+            let mut next = self.connection.prepare_cached(next)?;
+            id = next.query_row([id, id + (LATE - 2)], |row| row.get(0))?;
+            self.execute("INSERT INTO data VALUES (?1, ?2)", params![id, row])?;
+        }
+        if is_late {
+            let entry = [key.number(), id, first.cast_signed(), last.cast_signed()];
+            self.execute("INSERT INTO late VALUES (?1, ?2, ?3, ?4)", entry)?;
+            let (lowest, highest) = self.late.unwrap_or((first, last));
+            self.late = Some((lowest.min(first), highest.max(last)));
+        }
+        Ok(())
+    }
+
+    /// Writes an hourly row. Twice is once.
+    pub(crate) fn put(&self, id: i64, row: &[u8]) -> Result<(), FileError> {
+        let put = "INSERT OR REPLACE INTO data VALUES (?1, ?2)";
+        self.execute(put, params![id, row]).map(drop)
+    }
+
+    /// Visits the rows from one id to another.
+    pub(crate) fn rows(
+        &self,
+        ids: (i64, i64),
+        mut visit: impl FnMut(i64, &[u8]),
+    ) -> Result<(), FileError> {
+        let select = "SELECT id, bytes FROM data WHERE id BETWEEN ?1 AND ?2";
+        let mut select = self.connection.prepare_cached(select)?;
+        let mut rows = select.query([ids.0, ids.1])?;
+        while let Some(row) = rows.next()? {
+            let bytes = row.get_ref(1)?.as_blob().map_err(rusqlite::Error::from)?;
+            visit(row.get(0)?, bytes);
+        }
+        Ok(())
+    }
+
+    /// Id, first and last time of the late chunks of some devices that have times in a range, its end not included.
+    pub(crate) fn late_chunks(
+        &self,
+        keys: KeyRange,
+        (from, to): (u64, u64),
+    ) -> Result<Vec<(i64, u64, u64)>, FileError> {
+        let overlaps = |(first, last): (u64, u64)| last >= from && first < to;
+        if !self.late.is_some_and(overlaps) {
+            return Ok(Vec::new());
+        }
+        let select = "SELECT id, first, last FROM late WHERE key BETWEEN ?1 AND ?2 AND last >= ?3 AND first < ?4";
+        let mut select = self.connection.prepare_cached(select)?;
+        let (keys, time) = (keys.numbers(), |time| {
+            i64::try_from(time).unwrap_or(i64::MAX)
+        });
+        let found = select.query_map([keys.0, keys.1, time(from), time(to)], |row| {
+            let time = |index: usize| row.get(index).map(i64::cast_unsigned);
+            Ok((row.get(0)?, time(1)?, time(2)?))
+        })?;
+        Ok(found.collect::<Result<_, _>>()?)
+    }
+
+    /// The first and the last window of the day that has chunks.
+    pub(crate) fn windows(&self) -> Result<Option<(u64, u64)>, FileError> {
+        let select = "SELECT (SELECT min(id) FROM data), (SELECT max(id) FROM data)";
+        let (first, last): (Option<i64>, Option<i64>) =
+            self.connection
+                .query_row(select, [], |row| Ok((row.get(0)?, row.get(1)?)))?;
+        Ok(first.map(key::window_of).zip(last.map(key::window_of)))
+    }
+
+    /// The last journal file of which this file has the records of a slot.
+    pub(crate) fn flushed(&self, slot: usize) -> Result<u64, FileError> {
+        Ok(self.mark(&format!("flushed_{slot}"))?.unwrap_or(0))
+    }
+
+    pub(crate) fn set_flushed(&self, slot: usize, journal: u64) -> Result<(), FileError> {
+        self.set_mark(&format!("flushed_{slot}"), journal)
+    }
+
+    pub(crate) fn is_rolled_up(&self) -> Result<bool, FileError> {
+        Ok(self.mark(ROLLED_UP)? == Some(1))
+    }
+
+    pub(crate) fn set_rolled_up(&self, is_rolled_up: bool) -> Result<(), FileError> {
+        self.set_mark(ROLLED_UP, is_rolled_up.into())
+    }
+
+    fn mark(&self, name: &str) -> Result<Option<u64>, FileError> {
+        let select = "SELECT value FROM marks WHERE name = ?1";
+        let mut select = self.connection.prepare_cached(select)?;
+        let value = select.query_row([name], |row| row.get(0)).optional()?;
+        Ok(value.map(i64::cast_unsigned))
+    }
+
+    fn set_mark(&self, name: &str, value: u64) -> Result<(), FileError> {
+        let put = "INSERT OR REPLACE INTO marks VALUES (?1, ?2)";
+        self.execute(put, params![name, value.cast_signed()])
+            .map(drop)
+    }
+
+    fn execute(&self, sql: &str, values: impl rusqlite::Params) -> Result<usize, FileError> {
+        Ok(self.connection.prepare_cached(sql)?.execute(values)?)
+    }
+}
+
+fn connect(path: &Path) -> rusqlite::Result<Connection> {
+    // Readers, too: the last connection to a file folds its write-ahead log into it.
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let connection = Connection::open_with_flags(path, flags)?;
+    connection.busy_timeout(BUSY_MAX)?;
+    Ok(connection)
+}

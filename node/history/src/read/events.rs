@@ -1,0 +1,164 @@
+//! Timelines, and the presence of the past.
+
+use std::cell::Cell;
+
+use umbel_core::{device::Presence, time::Timestamp};
+
+use super::scan::{Found, Scan, Trouble, Wanted};
+use crate::{
+    codec::batch::Record,
+    event::{Event, Kind, Standing},
+    query::{Answer, Devices, Entry, Exceeded, FirstChange, Target, TimeRange},
+    store::Shared,
+};
+
+/// Most bytes of text in one page of a timeline.
+const TIMELINE_BYTES_MAX: usize = 4 << 20;
+/// Most devices of one answer.
+const FIRST_CHANGES_MAX: usize = 50_000;
+
+pub(super) fn timeline(
+    shared: &Shared,
+    (target, kinds): (&Target, &[Kind]),
+    range: TimeRange,
+    (until, limit): (Option<(Timestamp, Timestamp)>, u32),
+) -> Answer {
+    let (trouble, mut answer) = (Trouble::new(), Answer::default());
+    let (from, to) = range.millis();
+    let to = until.map_or(to, |(at, _)| to.min(at.millis().saturating_add(1)));
+    let wanted = Cell::new((from, to));
+    let is_wanted = |kind: Kind| kinds.is_empty() || kinds.contains(&kind);
+    let events = is_wanted(Kind::Event).then_some(&shared.events);
+    for table in std::iter::once(&shared.changes).chain(events) {
+        let scan = Scan::named(table, std::slice::from_ref(target), (from, to), &trouble);
+        scan.device(&target.device, &wanted, true, |found| {
+            let mut found = entries(found, &wanted, target.since)?;
+            found.retain(|entry| {
+                let is_before = until.is_none_or(|until| (entry.at, entry.received) <= until);
+                is_before && is_wanted(entry.event.kind())
+            });
+            // Of those in one millisecond, too, the latest comes first.
+            answer.entries.extend(found.into_iter().rev());
+            if answer.entries.len() >= limit as usize {
+                answer.trim_entries(limit);
+                let oldest = answer.entries.last();
+                wanted.set((oldest.map_or(to, |oldest| oldest.at.millis()), to));
+            }
+            Some(())
+        });
+    }
+    answer.trim_entries(limit);
+    let bytes = answer.entries.iter().map(|entry| match &entry.event {
+        Event::Presence { .. } => 0,
+        Event::Note {
+            summary, details, ..
+        } => summary.len() + details.len(),
+    });
+    answer.exceeded = (bytes.sum::<usize>() > TIMELINE_BYTES_MAX).then_some(Exceeded::Size);
+    trouble.tell(answer)
+}
+
+pub(super) fn first_changes(shared: &Shared, devices: &Devices, after: Timestamp) -> Answer {
+    let (trouble, mut answer) = (Trouble::new(), Answer::default());
+    changes(
+        shared,
+        (devices, after),
+        &trouble,
+        |device, at, (before, after)| {
+            let change = FirstChange {
+                at,
+                before,
+                is_deleted: after.is_none(),
+            };
+            answer.add_first_change(device, change);
+            answer.first_changes.len() <= FIRST_CHANGES_MAX
+        },
+    );
+    answer.exceeded = (answer.first_changes.len() > FIRST_CHANGES_MAX).then_some(Exceeded::Size);
+    trouble.tell(answer)
+}
+
+pub(super) fn outages(shared: &Shared, devices: &Devices, range: TimeRange, step: u64) -> Answer {
+    let (trouble, mut answer) = (Trouble::new(), Answer::default());
+    let (from, to) = range.millis();
+    changes(
+        shared,
+        (devices, range.from),
+        &trouble,
+        |_, at, (before, after)| {
+            // A change at the very beginning of a bucket is part of how it was at that moment.
+            let at = at.millis() - 1;
+            let start = if at < to {
+                at - (at - from) % step.max(1)
+            } else {
+                to
+            };
+            let outage = answer.outages.entry(Timestamp::from_millis(start));
+            let outage = outage.or_default();
+            let is_offline = |standing: Standing| standing.state == Presence::Offline;
+            match (before.is_some_and(is_offline), after.map(is_offline)) {
+                (false, Some(true)) => outage.went += 1,
+                (true, Some(false)) => outage.came += 1,
+                (true, None) => outage.deleted += 1,
+                (false, Some(false) | None) | (true, Some(true)) => {},
+            }
+            true
+        },
+    );
+    trouble.tell(answer)
+}
+
+/// Visits the changes of presence after some time, as long as the visitor says yes.
+fn changes(
+    shared: &Shared,
+    (devices, after): (&Devices, Timestamp),
+    trouble: &Trouble,
+    mut visit: impl FnMut(&str, Timestamp, (Option<Standing>, Option<Standing>)) -> bool,
+) {
+    let times = (after.millis().saturating_add(1), u64::MAX);
+    let wanted = Cell::new(times);
+    let mut read = |device: &str, since: Timestamp, found: Found<'_>| {
+        for entry in entries(found, &wanted, since)? {
+            if let Event::Presence { before, after } = entry.event
+                && !visit(device, entry.at, (before, after))
+            {
+                wanted.set((0, 0));
+            }
+        }
+        Some(())
+    };
+    match devices {
+        Devices::Named(targets) => {
+            let scan = Scan::named(&shared.changes, targets, times, trouble);
+            for Target { device, since } in targets {
+                scan.device(device, &wanted, false, |found| read(device, *since, found));
+            }
+        },
+        Devices::Share(keys) => {
+            let scan = Scan::share(&shared.changes, *keys, times, trouble);
+            scan.all(*keys, &wanted, |device, found| {
+                read(device, Timestamp::default(), found)
+            });
+        },
+    }
+}
+
+/// The entries at the wanted times, in the order in which they were noted.
+fn entries(found: Found<'_>, wanted: &Wanted, since: Timestamp) -> Option<Vec<Entry>> {
+    let bytes = match found {
+        Found::Buffer(buffer) => buffer.records.as_slice(),
+        Found::Chunk(bytes, _) => bytes,
+    };
+    let (from, to) = wanted.get();
+    let records = Record::all(bytes);
+    let records =
+        records.filter(|one| (from..to).contains(&one.at) && one.received >= since.millis());
+    let entries = records.map(|record| {
+        Some(Entry {
+            at: Timestamp::from_millis(record.at),
+            received: Timestamp::from_millis(record.received),
+            event: Event::decode(record.body)?,
+        })
+    });
+    entries.collect()
+}

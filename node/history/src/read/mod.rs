@@ -1,0 +1,49 @@
+//! Answers to queries, from the head and from files. Readers open their own connections, and hold up the writer only while they
+//! copy from the head.
+
+mod events;
+mod samples;
+mod scan;
+mod series;
+
+use crate::{
+    query::{Answer, Query},
+    store::Shared,
+};
+
+pub(crate) fn answer(shared: &Shared, query: &Query) -> Answer {
+    match query {
+        Query::Samples {
+            devices,
+            metrics,
+            range,
+            after,
+            limit,
+        } => samples::page(shared, (devices, metrics), *range, (*after, *limit)),
+        Query::Series {
+            devices,
+            metrics,
+            range,
+            step,
+            by_device,
+        } => series::buckets(shared, (devices, metrics), (*range, *step), *by_device),
+        Query::Timeline {
+            device,
+            kinds,
+            range,
+            until,
+            limit,
+        } => events::timeline(shared, (device, kinds), *range, (*until, *limit)),
+        Query::FirstChanges { devices, after } => events::first_changes(shared, devices, *after),
+        Query::Outages {
+            devices,
+            range,
+            step,
+        } => events::outages(shared, devices, *range, *step),
+    }
+}
+
+/// Whether a metric is one of those that are asked for.
+fn is_wanted(metrics: &[String], metric: &str) -> bool {
+    metrics.is_empty() || metrics.iter().any(|wanted| wanted == metric)
+}

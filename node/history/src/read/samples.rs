@@ -1,0 +1,83 @@
+//! Samples as they were sent, page by page.
+
+use std::{cell::Cell, sync::Arc};
+
+use umbel_core::time::Timestamp;
+
+use super::{
+    is_wanted,
+    scan::{Found, Scan, Trouble},
+};
+use crate::{
+    codec::chunk::{self, Column},
+    query::{Answer, Position, Sample, Target, TimeRange},
+    store::Shared,
+};
+
+pub(super) fn page(
+    shared: &Shared,
+    (devices, metrics): (&[Target], &[String]),
+    range: TimeRange,
+    (after, limit): (Option<Position>, u32),
+) -> Answer {
+    let trouble = Trouble::new();
+    let scan = Scan::named(&shared.samples, devices, range.millis(), &trouble);
+    let mut answer = Answer::default();
+    let mut trim_at = 2 * limit as usize;
+    for (device, target) in (0..).zip(devices) {
+        let from = match after {
+            Some(after) if after.device > device => continue,
+            Some(after) if after.device == device => after.at.max(range.from),
+            Some(_) | None => range.from,
+        };
+        let wanted = Cell::new((from.millis(), range.to.millis()));
+        scan.device(&target.device, &wanted, false, |found| {
+            let read = columns(found, metrics, |column| {
+                let ((from, to), metric) = (wanted.get(), Arc::<str>::from(column.metric));
+                let samples = column.samples().filter(|(at, ..)| (from..to).contains(at));
+                let samples = samples.map(|(at, received, value)| Sample {
+                    position: Position {
+                        device,
+                        at: Timestamp::from_millis(at),
+                        received: Timestamp::from_millis(received),
+                    },
+                    metric: Arc::clone(&metric),
+                    value,
+                });
+                answer
+                    .samples
+                    .extend(samples.filter(|Sample { position, .. }| {
+                        position.received >= target.since && Some(*position) > after
+                    }));
+            });
+            if answer.samples.len() > trim_at {
+                answer.trim_samples(limit);
+                trim_at = 2 * answer.samples.len();
+                let cut = answer.cut.filter(|cut| cut.device == device);
+                wanted.set((from.millis(), cut.map_or(0, |cut| cut.at.millis() + 1)));
+            }
+            read
+        });
+        if answer.cut.is_some() || answer.samples.len() > limit as usize {
+            break;
+        }
+    }
+    answer.trim_samples(limit);
+    trouble.tell(answer)
+}
+
+/// Visits the wanted columns of what was found.
+pub(super) fn columns(
+    found: Found<'_>,
+    metrics: &[String],
+    visit: impl FnMut(Column<'_>),
+) -> Option<()> {
+    let wants = |metric: &str| is_wanted(metrics, metric);
+    match found {
+        Found::Buffer(buffer) => {
+            chunk::read_records(&buffer.records, &buffer.layouts, wants, visit);
+            Some(())
+        },
+        Found::Chunk(bytes, dictionary) => chunk::read(bytes, dictionary, wants, visit),
+    }
+}

@@ -1,0 +1,168 @@
+//! Samples added up by steps of time. Each day file counts once: by its chunks, or by the hourly rows that were made of it.
+
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use umbel_core::time::Timestamp;
+
+use super::{
+    is_wanted,
+    samples::columns,
+    scan::{Open, Scan, Trouble},
+};
+use crate::{
+    codec::hourly,
+    files::Folder,
+    key::{DAY, HOUR, Key},
+    query::{Answer, Bucket, Exceeded, Target, TimeRange},
+    store::Shared,
+    summary::Summary,
+};
+
+/// Most buckets of one answer: some megabytes.
+const BUCKETS_MAX: usize = 20_000;
+
+pub(super) fn buckets(
+    shared: &Shared,
+    (devices, metrics): (&[Target], &[String]),
+    (range, step): (TimeRange, u64),
+    by_device: bool,
+) -> Answer {
+    let (trouble, (from, to)) = (Trouble::new(), range.millis());
+    let mut scan = Scan::named(&shared.samples, devices, (from, to), &trouble);
+    if [from, to, step].iter().all(|time| time % HOUR == 0) {
+        let is_rolled_up = |file: &Open| file.partition.is_rolled_up().unwrap_or(false);
+        scan.files.retain(|(file, _)| !is_rolled_up(file));
+    }
+    let months = Months {
+        folder: &shared.hourly,
+        files: trouble.open(&shared.hourly, (from, to), |month| {
+            month.first_day * DAY < to && month.end_day * DAY > from
+        }),
+        read_raw: scan.files.iter().map(|(file, _)| file.first_day).collect(),
+        trouble: &trouble,
+    };
+    let mut totals = Totals {
+        range: (from, to),
+        step: step.max(1),
+        metrics: BTreeMap::new(),
+        count: 0,
+    };
+    let mut devices: Vec<_> = (0..).zip(devices).collect();
+    // Neighbours in this order are neighbours on disk.
+    devices.sort_by_cached_key(|(_, target)| Key::of(&target.device));
+    let wanted = Cell::new((from, to));
+    for (index, target) in devices {
+        let device = if by_device { index } else { 0 };
+        scan.device(&target.device, &wanted, false, |found| {
+            columns(found, metrics, |column| {
+                let own = column.samples();
+                let own = own.filter(|(_, received, _)| *received >= target.since.millis());
+                let own = own.map(|(at, _, value)| (at, Summary::of(value)));
+                totals.add(device, column.metric, own);
+            })
+        });
+        months.add(target, metrics, device, &mut totals);
+        if totals.count > BUCKETS_MAX || trouble.is_late() {
+            break;
+        }
+    }
+    trouble.tell(totals.into_answer())
+}
+
+/// The hourly rows of a query.
+struct Months<'a> {
+    folder: &'a Folder,
+    files: Vec<Open>,
+    /// The day files whose chunks are read instead.
+    read_raw: BTreeSet<u64>,
+    trouble: &'a Trouble,
+}
+
+impl Months<'_> {
+    fn add(&self, target: &Target, metrics: &[String], device: u32, totals: &mut Totals) {
+        let (key, (from, to)) = (Key::of(&target.device), totals.range);
+        let wants = |metric: &str| is_wanted(metrics, metric);
+        for file in &self.files {
+            for day in file.first_day.max(from / DAY)..file.end_day.min(to.div_ceil(DAY)) {
+                let ids = key.hourly_ids(day - file.first_day);
+                self.trouble.rows((self.folder, file), ids, |_, row| {
+                    if row.device != target.device || self.read_raw.contains(&row.source) {
+                        return Some(());
+                    }
+                    hourly::read(
+                        row.body,
+                        &file.partition.dictionary,
+                        wants,
+                        |metric, hours| {
+                            let own = hours.iter();
+                            let own =
+                                own.filter(|hour| hour.first_received >= target.since.millis());
+                            let own =
+                                own.map(|hour| (day * DAY + hour.number * HOUR, hour.summary));
+                            totals.add(device, metric, own);
+                        },
+                    )
+                });
+            }
+        }
+    }
+}
+
+struct Totals {
+    range: (u64, u64),
+    step: u64,
+    /// By metric, then by device and the beginning of the bucket.
+    metrics: BTreeMap<Arc<str>, BTreeMap<(u32, u64), Summary>>,
+    count: usize,
+}
+
+impl Totals {
+    /// Takes in values that come in the order of their times.
+    fn add(&mut self, device: u32, metric: &str, values: impl Iterator<Item = (u64, Summary)>) {
+        let (from, to) = self.range;
+        let mut values = values.filter(|(at, _)| (from..to).contains(at)).peekable();
+        if values.peek().is_none() || self.count > BUCKETS_MAX {
+            return;
+        }
+        if !self.metrics.contains_key(metric) {
+            self.metrics.insert(metric.into(), BTreeMap::new());
+        }
+        let Some(buckets) = self.metrics.get_mut(metric) else {
+            return;
+        };
+        while let Some((at, first)) = values.next() {
+            let start = at - (at - from) % self.step;
+            let total = buckets.entry((device, start)).or_default();
+            self.count += usize::from(total.count == 0);
+            total.merge(first);
+            let end = start.saturating_add(self.step);
+            while let Some((_, next)) = values.next_if(|(at, _)| (start..end).contains(at)) {
+                total.merge(next);
+            }
+        }
+    }
+
+    fn into_answer(self) -> Answer {
+        let buckets = self.metrics.into_iter().flat_map(|(metric, buckets)| {
+            buckets
+                .into_iter()
+                .map(move |((device, at), summary)| Bucket {
+                    device,
+                    at: Timestamp::from_millis(at),
+                    metric: Arc::clone(&metric),
+                    summary,
+                })
+        });
+        let mut answer = Answer {
+            buckets: buckets.collect(),
+            exceeded: (self.count > BUCKETS_MAX).then_some(Exceeded::Size),
+            ..Answer::default()
+        };
+        answer.sort_buckets();
+        answer
+    }
+}

@@ -1,0 +1,195 @@
+//! The store with real files and its real thread, by a clock and a disk gauge that tests set.
+
+mod faults;
+mod presence;
+mod samples;
+
+use std::{
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use tempfile::TempDir;
+use umbel_core::{stream::Readings, time::Timestamp};
+
+use crate::{
+    Answer, Config, Environment, History, Query, Target, TimeRange,
+    key::{DAY, HOUR, MINUTE},
+};
+
+/// 2026-12-05T00:00:00Z.
+const START: u64 = 20_792 * DAY;
+
+struct Machine {
+    now: AtomicU64,
+    free: AtomicU64,
+}
+
+impl Environment for Machine {
+    fn now(&self) -> Timestamp {
+        at(self.now.load(Ordering::Relaxed))
+    }
+
+    fn free_bytes(&self) -> u64 {
+        self.free.load(Ordering::Relaxed)
+    }
+}
+
+struct Bed {
+    history: History,
+    machine: Arc<Machine>,
+    config: Config,
+    _folder: TempDir,
+}
+
+/// Beginning, average, minimum, maximum and count.
+type Point = (u64, f64, f64, f64, u64);
+
+impl Bed {
+    fn new() -> Self {
+        Self::with(|_| {})
+    }
+
+    fn with(change: impl FnOnce(&mut Config)) -> Self {
+        // Hundreds of commits: in memory where the system has such a place.
+        let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+        let folder = folder.unwrap();
+        let mut config = Config {
+            folder: folder.path().join("history"),
+            keep_raw: Duration::from_millis(7 * DAY),
+            keep_hourly: Duration::from_millis(396 * DAY),
+            keep_events: Duration::from_millis(30 * DAY),
+            bytes_max: 1 << 30,
+            free_bytes_min: 1 << 20,
+            memory_bytes_max: 64 << 20,
+        };
+        change(&mut config);
+        let machine = Arc::new(Machine {
+            now: START.into(),
+            free: u64::MAX.into(),
+        });
+        Self {
+            history: History::start(config.clone(), Arc::clone(&machine) as _).unwrap(),
+            machine,
+            config,
+            _folder: folder,
+        }
+    }
+
+    /// There is no clean end, so this leaves what a kill leaves.
+    fn restart(&mut self, meanwhile: impl FnOnce(&Self)) {
+        self.history.stop();
+        meanwhile(self);
+        self.history = History::start(self.config.clone(), Arc::clone(&self.machine) as _).unwrap();
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.config.folder.join(name)
+    }
+
+    /// What lies in a folder, but for what SQLite keeps beside its files.
+    fn files(&self, part: &str) -> Vec<String> {
+        let entries = std::fs::read_dir(self.path(part)).into_iter().flatten();
+        let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let mut names: Vec<_> = names.filter(|name| !name.contains(".db-")).collect();
+        names.sort();
+        names
+    }
+
+    fn now(&self) -> u64 {
+        self.machine.now().millis()
+    }
+
+    /// Lets the time come, and all be done that is due.
+    fn go_to(&self, now: u64) {
+        self.history.settle();
+        self.machine.now.store(now, Ordering::Relaxed);
+        self.history.settle();
+    }
+
+    fn send(&self, device: &str, time: u64, values: &[(&str, f64)]) {
+        let mut readings = Readings::default();
+        for (name, value) in values {
+            readings.push(name, *value).unwrap();
+        }
+        let now = self.machine.now();
+        self.history.record(device, at(time), now, &readings);
+    }
+
+    fn ask(&self, query: &Query) -> Answer {
+        self.history.settle();
+        self.history.answer(query).unwrap()
+    }
+
+    /// Time and value of all samples of `t`, read in small pages.
+    fn samples(&self, device: &str) -> Vec<(u64, f64)> {
+        let (mut all, mut after) = (Vec::new(), None);
+        loop {
+            let answer = self.ask(&Query::Samples {
+                devices: vec![target(device)],
+                metrics: vec!["t".to_owned()],
+                range: range(0, u64::MAX),
+                after,
+                limit: 500,
+            });
+            let samples = answer.samples.iter();
+            all.extend(samples.map(|sample| (sample.position.at.millis(), sample.value)));
+            after = answer.cut;
+            if after.is_none() {
+                return all;
+            }
+        }
+    }
+
+    fn series(&self, devices: &[Target], (from, to): (u64, u64), step: u64) -> Answer {
+        self.ask(&Query::Series {
+            devices: devices.to_vec(),
+            metrics: vec!["t".to_owned()],
+            range: range(from, to),
+            step,
+            by_device: false,
+        })
+    }
+
+    /// The hours of `t`, whenever they were.
+    fn hours(&self, device: &str) -> Vec<Point> {
+        let whenever = (START - 400 * DAY, START + 400 * DAY);
+        points(&self.series(&[target(device)], whenever, HOUR))
+    }
+}
+
+fn points(answer: &Answer) -> Vec<Point> {
+    let points = answer.buckets.iter().map(|bucket| {
+        let all = bucket.summary;
+        (
+            bucket.at.millis(),
+            all.average(),
+            all.min,
+            all.max,
+            all.count,
+        )
+    });
+    points.collect()
+}
+
+const fn at(millis: u64) -> Timestamp {
+    Timestamp::from_millis(millis)
+}
+
+const fn range(from: u64, to: u64) -> TimeRange {
+    TimeRange {
+        from: at(from),
+        to: at(to),
+    }
+}
+
+fn target(device: &str) -> Target {
+    Target {
+        device: device.to_owned(),
+        since: at(0),
+    }
+}

@@ -1,0 +1,241 @@
+use std::collections::BTreeMap;
+
+use super::{
+    Answer, Bed, DAY, HOUR, MINUTE, Ordering, Point, Query, START, Target, at, points, range,
+    target,
+};
+use crate::{Exceeded, Summary, key::Key};
+
+/// What a chart has to show of these samples.
+fn expected(sent: &[(u64, f64)], step: u64) -> Vec<Point> {
+    let mut buckets = BTreeMap::<u64, Summary>::new();
+    for (time, value) in sent {
+        let bucket = buckets.entry(time - time % step).or_default();
+        bucket.merge(Summary::of(*value));
+    }
+    let buckets = buckets.into_iter();
+    let points = buckets.map(|(at, all)| (at, all.average(), all.min, all.max, all.count));
+    points.collect()
+}
+
+#[test]
+fn a_day_comes_back_as_it_was_sent_and_its_hours_outlive_it() {
+    let mut bed = Bed::new();
+    let mut sent = Vec::new();
+    for minute in 0..1440_u32 {
+        let now = START + u64::from(minute) * MINUTE + u64::from(minute * 7 % 250);
+        bed.machine.now.store(now, Ordering::Relaxed);
+        let value = f64::from(minute * 37 % 400) / 8.0 - 10.0;
+        match minute % 3 {
+            0 => bed.send("a", now, &[("t", value), ("h", 1.0 / 3.0)]),
+            _ => bed.send("a", now, &[("t", value)]),
+        }
+        bed.send("b", now, &[("t", 1000.0)]);
+        sent.push((now, value));
+        if minute % 10 == 0 {
+            bed.history.settle();
+        }
+        if minute % 410 == 409 {
+            bed.restart(|_| {});
+        }
+    }
+    let day = (START, START + DAY);
+    // Partly in memory; then all in chunks, and rolled up.
+    for now in [bed.now(), START + DAY + HOUR, START + 7 * DAY] {
+        bed.go_to(now);
+        assert_eq!(bed.samples("a"), sent);
+        assert_eq!(bed.hours("a"), expected(&sent, HOUR));
+        let fine = bed.series(&[target("a")], day, 5 * MINUTE);
+        assert_eq!(points(&fine), expected(&sent, 5 * MINUTE));
+        let both = bed.series(&[target("a"), target("b")], day, DAY);
+        assert_eq!(both.buckets[0].summary.count, 2880);
+    }
+    assert_eq!(bed.files("samples"), ["2026-12-05.db", "2026-12-06.db"]);
+
+    bed.go_to(START + 9 * DAY);
+    assert_eq!(bed.files("samples"), [""; 0]);
+    assert_eq!(bed.samples("a"), []);
+    assert_eq!(bed.hours("a"), expected(&sent, HOUR));
+    let fine = bed.series(&[target("a")], day, 5 * MINUTE);
+    assert_eq!(points(&fine), expected(&sent, HOUR));
+
+    bed.go_to(START + 396 * DAY);
+    assert_eq!(bed.files("hourly"), ["2026-12.db"]);
+    bed.go_to(START + 424 * DAY);
+    assert_eq!(bed.files("hourly"), [""; 0]);
+}
+
+#[test]
+fn late_samples_correct_their_hour_also_weeks_later() {
+    let bed = Bed::new();
+    let eight = START + 8 * HOUR;
+    bed.go_to(eight + HOUR);
+    bed.send("a", eight, &[("t", 20.0)]);
+    bed.send("a", eight + HOUR, &[("t", 99.0)]);
+    bed.go_to(eight + 2 * HOUR);
+    bed.go_to(START + 3 * DAY);
+    bed.send("a", eight + HOUR - 1000, &[("t", 26.0)]);
+    bed.go_to(START + 3 * DAY + HOUR);
+    bed.go_to(START + 40 * DAY);
+    bed.send("a", eight + 30 * MINUTE, &[("t", 23.0)]);
+    let hours = [
+        (eight, 23.0, 20.0, 26.0, 3),
+        (eight + HOUR, 99.0, 99.0, 99.0, 1),
+    ];
+    for days in [40, 41, 42] {
+        bed.go_to(START + days * DAY);
+        assert_eq!(bed.hours("a"), hours);
+        assert_eq!(bed.samples("a"), [(eight + 30 * MINUTE, 23.0)]);
+    }
+    bed.go_to(START + 60 * DAY);
+    assert_eq!(bed.hours("a"), hours);
+}
+
+#[test]
+fn a_wrong_clock_keeps_its_samples_and_makes_no_month_files() {
+    let bed = Bed::new();
+    bed.send("a", 5000, &[("t", 1.0)]);
+    bed.send("a", START + 9000 * DAY, &[("t", 2.0)]);
+    bed.go_to(START + HOUR);
+    bed.go_to(START + 2 * DAY);
+    assert_eq!(bed.samples("a"), [(5000, 1.0), (START + 9000 * DAY, 2.0)]);
+    assert_eq!(bed.files("hourly"), [""; 0]);
+}
+
+#[test]
+fn a_message_that_is_sent_again_counts_once_if_it_has_its_own_time() {
+    let bed = Bed::new();
+    for _ in 0..3 {
+        bed.send("timed", START - 1000, &[("t", 1.0)]);
+        bed.send("untimed", START, &[("t", 1.0)]);
+    }
+    bed.send("timed", START - 1000, &[("t", 2.0)]);
+    for now in [START, START + HOUR] {
+        bed.go_to(now);
+        assert_eq!(
+            bed.samples("timed"),
+            [(START - 1000, 1.0), (START - 1000, 2.0)]
+        );
+        assert_eq!(bed.samples("untimed").len(), 3);
+    }
+}
+
+#[test]
+fn what_an_earlier_device_of_the_name_sent_can_be_left_out() {
+    let bed = Bed::new();
+    bed.send("a", START, &[("t", 1.0)]);
+    bed.go_to(START + 5 * HOUR);
+    let later = [Target {
+        device: "a".to_owned(),
+        since: at(bed.now()),
+    }];
+    // Its own late samples are its own, whenever it measured them.
+    bed.send("a", START - HOUR, &[("t", 2.0)]);
+    for now in [bed.now(), START + 6 * HOUR, START + 20 * DAY] {
+        bed.go_to(now);
+        let own = bed.series(&later, (START - DAY, START + DAY), HOUR);
+        assert_eq!(points(&own), [(START - HOUR, 2.0, 2.0, 2.0, 1)]);
+        assert_eq!(bed.hours("a").len(), 2);
+    }
+}
+
+#[test]
+fn two_devices_with_the_same_key_keep_their_own_samples() {
+    let mut seen = BTreeMap::new();
+    let mut names = (0_u32..).map(|number| format!("d{number}"));
+    let twins = names.find_map(|name| Some((seen.insert(Key::of(&name), name.clone())?, name)));
+    let (one, other) = twins.unwrap();
+    let bed = Bed::new();
+    bed.send(&one, START, &[("t", 1.0)]);
+    bed.send(&other, START, &[("t", 2.0)]);
+    for now in [START + HOUR, START + 20 * DAY] {
+        bed.go_to(now);
+        assert_eq!(bed.hours(&one), [(START, 1.0, 1.0, 1.0, 1)]);
+        assert_eq!(bed.hours(&other), [(START, 2.0, 2.0, 2.0, 1)]);
+    }
+}
+
+#[test]
+fn readers_meet_each_sample_once_while_little_memory_makes_the_writer_flush() {
+    let bed = Bed::with(|config| config.memory_bytes_max = 30 * 2000);
+    let query = Query::Series {
+        devices: vec![target("a")],
+        metrics: Vec::new(),
+        range: range(START, START + DAY),
+        step: DAY,
+        by_device: false,
+    };
+    std::thread::scope(|threads| {
+        let writer = threads.spawn(|| {
+            for number in 0..6000_u32 {
+                bed.send("a", START + u64::from(number), &[("t", f64::from(number))]);
+                if number % 100 == 0 {
+                    bed.history.settle();
+                }
+            }
+        });
+        while !writer.is_finished() {
+            // The first n numbers, each once.
+            for bucket in bed.history.answer(&query).unwrap().buckets {
+                let Summary { max, sum, .. } = bucket.summary;
+                assert_eq!(sum.to_bits(), (max * (max + 1.0) / 2.0).to_bits());
+            }
+        }
+    });
+    assert_eq!(bed.samples("a").len(), 6000);
+    assert!(bed.files("samples").contains(&"2026-12-05.db".to_owned()));
+}
+
+#[test]
+fn pages_of_two_nodes_merge_without_a_gap_or_a_repeat() {
+    let nodes = [Bed::new(), Bed::new()];
+    let mut sent = Vec::new();
+    for (device, name) in [(0, "a"), (1, "b")] {
+        for number in 0..50_u32 {
+            let time = START - 1000 + u64::from(number);
+            let node = &nodes[usize::from(number % 7 > 1)];
+            node.send(name, time, &[("t", 1.0), ("h", 2.0)]);
+            sent.extend([(device, time); 2]);
+        }
+    }
+    let (mut read, mut after) = (Vec::new(), None);
+    while read.is_empty() || after.is_some() {
+        let query = Query::Samples {
+            devices: vec![target("a"), target("b")],
+            metrics: Vec::new(),
+            range: range(0, START),
+            after,
+            limit: 9,
+        };
+        let mut all = Answer::default();
+        for node in &nodes {
+            all.merge(node.ask(&query), &query);
+        }
+        assert!(all.samples.len() <= 10);
+        let places = all.samples.iter().map(|sample| sample.position);
+        read.extend(places.map(|place| (place.device, place.at.millis())));
+        after = all.cut;
+    }
+    assert_eq!(read, sent);
+}
+
+#[test]
+fn a_device_that_invents_names_costs_others_nothing() {
+    let bed = Bed::new();
+    for number in 0..21_000 {
+        bed.send("rogue", START, &[(&format!("m{number}"), 1.0)]);
+    }
+    bed.go_to(START + HOUR);
+    bed.send("a", bed.now(), &[("t", 1.0)]);
+    bed.go_to(START + 2 * HOUR);
+    let all = bed.ask(&Query::Series {
+        devices: vec![target("rogue")],
+        metrics: Vec::new(),
+        range: range(START, START + DAY),
+        step: DAY,
+        by_device: false,
+    });
+    assert_eq!(all.exceeded, Some(Exceeded::Size));
+    bed.go_to(START + 20 * DAY);
+    assert_eq!(bed.hours("a"), [(START + HOUR, 1.0, 1.0, 1.0, 1)]);
+}

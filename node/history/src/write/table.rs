@@ -1,0 +1,207 @@
+//! From the journal through the head into chunks.
+//!
+//! Law: a record that reached the journal is read exactly once, whenever the process ends. The commit that holds the chunks of a
+//! slot also says up to which journal file they go, and a start passes over those records.
+
+use std::sync::Arc;
+
+use super::journal::{self, Journal};
+use crate::{
+    codec::{
+        batch::Record,
+        chunk::{self, RECORDS_MAX},
+        row::Row,
+    },
+    error::FileError,
+    files::Part,
+    head::Slot,
+    key::{DAY, Key, SLOTS, WINDOW},
+    partition::Partition,
+    store::Table,
+};
+
+/// Most events of one chunk: each may have 16 KiB.
+const EVENTS_MAX: usize = 64;
+
+/// The writing side of a table.
+#[derive(Debug)]
+pub(super) struct TableWriter {
+    table: Arc<Table>,
+    journal: Journal,
+    /// A slot that holds more is flushed before its turn.
+    slot_bytes_max: usize,
+}
+
+impl TableWriter {
+    /// Reads what the journal has and chunks have not.
+    pub(super) fn open(table: Arc<Table>, bytes_max: usize, now: u64) -> Result<Self, FileError> {
+        let flushed = flushed(&table)?;
+        for (slot, flushed) in table.head.write().slots.iter_mut().zip(flushed) {
+            *slot = Slot {
+                flushed,
+                ..Slot::default()
+            };
+        }
+        let highest = flushed.into_iter().max().unwrap_or(0);
+        let writer = Self {
+            journal: Journal::open(&table.folder, highest)?,
+            slot_bytes_max: bytes_max / SLOTS,
+            table,
+        };
+        for number in writer.journal.numbers() {
+            let Table { folder, head } = writer.table.as_ref();
+            journal::replay(folder, number, |batch| {
+                head.write().apply(batch, number, now)
+            });
+            let full = writer.slots(|slot| slot.bytes > writer.slot_bytes_max);
+            if let Err(error) = writer.flush(&full, number, now) {
+                // The writer's next turn tries again, and tells.
+                tracing::debug!(%error, "a flush during the replay of the journal");
+            }
+        }
+        Ok(writer)
+    }
+
+    /// Persists a batch, and then lets readers see it.
+    pub(super) fn append(&mut self, batch: &[u8], now: u64) -> Result<(), FileError> {
+        let number = self.journal.append(&self.table.folder, batch, now)?;
+        let applied = self.table.head.write().apply(batch, number, now);
+        applied.ok_or(FileError::Format)
+    }
+
+    pub(super) const fn is_synced(&self) -> bool {
+        self.journal.is_synced()
+    }
+
+    pub(super) fn sync(&mut self) -> Result<(), FileError> {
+        Ok(self.journal.sync()?)
+    }
+
+    /// Flushes the slots whose turn it is or that are full.
+    pub(super) fn flush_due(&mut self, now: u64) -> Result<(), FileError> {
+        // A turn that is more than a window ahead was worked out before the clock was set back.
+        let is_due = |due: u64| due <= now || due > now + WINDOW;
+        let slots =
+            self.slots(|slot| slot.due.is_some_and(is_due) || slot.bytes > self.slot_bytes_max);
+        if !slots.is_empty() {
+            let number = self.journal.rotate()?;
+            self.flush(&slots, number, now)?;
+        }
+        let needed = self.table.head.read().first_journal();
+        Ok(self.journal.trim(&self.table.folder, needed)?)
+    }
+
+    fn slots(&self, wanted: impl Fn(&Slot) -> bool) -> Vec<usize> {
+        let head = self.table.head.read();
+        let slots = head.slots.iter().enumerate();
+        let wanted = slots.filter_map(|(number, slot)| wanted(slot).then_some(number));
+        wanted.collect()
+    }
+
+    /// Writes the buffers of some slots, which hold all records up to those of a journal file, as chunks.
+    fn flush(&self, slots: &[usize], journal: u64, now: u64) -> Result<(), FileError> {
+        if slots.is_empty() {
+            return Ok(());
+        }
+        let Table { folder, head } = self.table.as_ref();
+        let path = folder.period(now / DAY).path;
+        let write = || {
+            let mut partition = Partition::write(folder, &path)?;
+            // Nobody else writes to the head, so readers are not held up.
+            let head = head.read();
+            for (number, slot) in head.slots.iter().enumerate() {
+                if slots.contains(&number) {
+                    write_slot(&mut partition, folder.part, slot, journal, now / WINDOW)?;
+                    partition.set_flushed(number, journal)?;
+                }
+            }
+            // It may have been, if the clock was set back.
+            partition.set_rolled_up(false)?;
+            partition.commit()
+        };
+        match write() {
+            Err(error) if error.is_damage() => {
+                folder.set_aside(&path, &error)?;
+                write()?;
+            },
+            written => written?,
+        }
+        for slot in slots {
+            let cleared = head.write().clear(*slot, journal);
+            drop(cleared);
+        }
+        head.write().forget_unused_layouts();
+        Ok(())
+    }
+}
+
+/// For each slot, the last journal file of which its records are in chunks.
+fn flushed(table: &Table) -> Result<[u64; SLOTS], FileError> {
+    let mut flushed = [0; SLOTS];
+    let periods = table.folder.periods()?;
+    for period in periods.iter().filter(|period| !period.is_set_aside) {
+        let mut read = || {
+            let Some(partition) = Partition::read(&period.path)? else {
+                return Ok(());
+            };
+            for (slot, flushed) in flushed.iter_mut().enumerate() {
+                *flushed = partition.flushed(slot)?.max(*flushed);
+            }
+            Ok::<_, FileError>(())
+        };
+        match read() {
+            // What the journal still has of it is taken in again.
+            Err(error) if error.is_damage() => table.folder.set_aside(&period.path, &error)?,
+            read => read?,
+        }
+    }
+    Ok(flushed)
+}
+
+fn write_slot(
+    partition: &mut Partition,
+    part: Part,
+    slot: &Slot,
+    journal: u64,
+    window: u64,
+) -> Result<(), FileError> {
+    let buffers = slot.buffers.iter();
+    let mut buffers: Vec<_> = buffers
+        .map(|(device, buffer)| (Key::of(device), device, buffer))
+        .collect();
+    buffers.sort_unstable_by_key(|(key, ..)| *key);
+    for (key, device, buffer) in buffers {
+        let mut records = Vec::with_capacity(32);
+        records.extend(Record::all(&buffer.records));
+        let (mut records, most) = match part {
+            Part::Samples => (chunk::sorted(records), RECORDS_MAX),
+            Part::Changes | Part::Events | Part::Hourly => (records, EVENTS_MAX),
+        };
+        for records in records.chunks_mut(most) {
+            let times = records.iter().fold((u64::MAX, 0), |(first, last), record| {
+                (first.min(record.at), last.max(record.at))
+            });
+            let body = if part == Part::Samples {
+                chunk::encode(records, &buffer.layouts, &mut partition.dictionary)
+            } else {
+                one_after_the_other(records)
+            };
+            let row = Row {
+                device,
+                source: journal,
+                body: &body,
+            };
+            partition.add_chunk((window, key), times, &row.encode())?;
+        }
+    }
+    Ok(())
+}
+
+fn one_after_the_other(records: &[Record<'_>]) -> Vec<u8> {
+    let (mut out, mut previous) = (Vec::new(), 0);
+    for record in records {
+        record.put(&mut out, previous);
+        previous = record.received;
+    }
+    out
+}

@@ -1,0 +1,245 @@
+//! One turn of the writer: what came goes into the journal, what is due into chunks, then upkeep.
+
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use metrics::counter;
+
+use super::{
+    retention::{self, Room},
+    rollup::Rollup,
+    table::TableWriter,
+};
+use crate::{
+    codec::batch::Batch,
+    error::FileError,
+    files::{Part, Period},
+    key::DAY,
+    metrics::{DROPPED, NO_ROOM, WRITE_FAILED, WRITTEN},
+    store::Shared,
+};
+
+/// What a power cut may cost.
+const SYNC_EVERY: Duration = Duration::from_secs(1);
+/// How often the clock and the disk are looked at while nothing comes, and a write that failed is tried again.
+const UPKEEP_EVERY: Duration = Duration::from_secs(10);
+/// They are looked at after so many bytes, too.
+const UPKEEP_AFTER_BYTES: u64 = 1 << 20;
+/// The memory for changes, and that for events, as a part of that for samples.
+const EVENTS_MEMORY_DIVISOR: usize = 4;
+
+/// A table, as far as it could be opened.
+#[derive(Debug)]
+struct Lane {
+    part: Part,
+    writer: Option<TableWriter>,
+    /// Nothing is taken until a try at the next upkeep succeeds, so that memory does not grow meanwhile.
+    has_failed: bool,
+}
+
+/// Everything that writes.
+pub(crate) struct Writer {
+    shared: Arc<Shared>,
+    lanes: [Lane; 3],
+    rollup: Option<Rollup>,
+    /// Day files that are known to be rolled up.
+    rolled_up: BTreeSet<u64>,
+    /// The roll-up waits for the next upkeep.
+    is_rollup_paused: bool,
+    room: Room,
+    synced_at: Instant,
+    upkept_at: Instant,
+    bytes_since_upkeep: u64,
+}
+
+impl Writer {
+    /// Reads the journals.
+    pub(crate) fn start(shared: Arc<Shared>) -> Self {
+        let mut writer = Self {
+            shared,
+            lanes: [Part::Samples, Part::Changes, Part::Events].map(|part| Lane {
+                part,
+                writer: None,
+                has_failed: false,
+            }),
+            rollup: None,
+            rolled_up: BTreeSet::new(),
+            is_rollup_paused: false,
+            room: Room::Enough,
+            synced_at: Instant::now(),
+            upkept_at: Instant::now(),
+            bytes_since_upkeep: 0,
+        };
+        writer.upkeep(writer.shared.environment.now().millis());
+        writer
+    }
+
+    /// How long it may wait if nothing comes.
+    pub(crate) fn patience(&self) -> Duration {
+        let mut writers = self.lanes.iter().flat_map(|lane| &lane.writer);
+        if self.is_rolling_up() {
+            Duration::ZERO
+        } else if writers.all(TableWriter::is_synced) {
+            UPKEEP_EVERY.saturating_sub(self.upkept_at.elapsed())
+        } else {
+            SYNC_EVERY.saturating_sub(self.synced_at.elapsed())
+        }
+    }
+
+    /// Writes batches, in the order of the tables. A `thorough` turn leaves nothing for later that could be done now.
+    pub(crate) fn turn(&mut self, batches: &[Batch; 3], thorough: bool) {
+        let now = self.shared.environment.now().millis();
+        let often = UPKEEP_AFTER_BYTES.min(self.shared.config.bytes_max / 32);
+        if thorough || self.upkept_at.elapsed() >= UPKEEP_EVERY || self.bytes_since_upkeep > often {
+            self.upkeep(now);
+        }
+        for (lane, batch) in self.lanes.iter_mut().zip(batches) {
+            self.bytes_since_upkeep += lane.append(batch, self.room, now);
+        }
+        if thorough || self.synced_at.elapsed() >= SYNC_EVERY {
+            self.sync();
+        }
+        while self.is_rolling_up() {
+            self.roll_up(now);
+            if !thorough {
+                break;
+            }
+        }
+    }
+
+    pub(crate) fn sync(&mut self) {
+        self.synced_at = Instant::now();
+        for lane in &mut self.lanes {
+            lane.attempt(TableWriter::sync);
+        }
+    }
+
+    fn upkeep(&mut self, now: u64) {
+        (self.upkept_at, self.bytes_since_upkeep) = (Instant::now(), 0);
+        self.is_rollup_paused = false;
+        for lane in &mut self.lanes {
+            lane.upkeep(&self.shared, now);
+        }
+        if let Err(error) = self.retire(now) {
+            tracing::warn!(%error, "old history files cannot be deleted");
+        }
+    }
+
+    /// Looks for a day to roll up, and deletes what is too old or too much.
+    fn retire(&mut self, now: u64) -> std::io::Result<()> {
+        let shared = Arc::clone(&self.shared);
+        let (config, today) = (&shared.config, now / DAY);
+        // Today's file takes chunks, also if the clock was set back to it.
+        self.rolled_up.retain(|day| *day < today);
+        let waits =
+            |period: &Period| !period.is_set_aside && !self.rolled_up.contains(&period.first_day);
+        let folders = Part::ALL.map(|part| shared.folder(part));
+        for folder in folders {
+            let keep = match folder.part {
+                Part::Samples => config.keep_raw,
+                Part::Hourly => config.keep_hourly,
+                Part::Changes | Part::Events => config.keep_events,
+            };
+            let needed = |period: &Period| folder.part == Part::Samples && waits(period);
+            retention::expire(folder, keep, now, needed)?;
+        }
+        let room = retention::make_room(folders, config, shared.environment.as_ref(), now)?;
+        if room == Room::Enough && self.room != Room::Enough {
+            tracing::info!("the history takes reports again");
+        } else if room != Room::Enough && self.room == Room::Enough {
+            let why = retention::why(room);
+            tracing::warn!(why, "the history takes no reports");
+        }
+        self.room = room;
+        if self.rollup.is_none() {
+            let mut periods = shared.folder(Part::Samples).periods()?.into_iter();
+            let next = periods.find(|period| period.end_day <= today && waits(period));
+            let first_day = retention::first_day(config.keep_hourly, now);
+            self.rollup = next.map(|period| Rollup::new(period, first_day));
+        }
+        Ok(())
+    }
+
+    fn is_rolling_up(&self) -> bool {
+        self.rollup.is_some() && !self.is_rollup_paused && self.room != Room::DiskFull
+    }
+
+    fn roll_up(&mut self, now: u64) {
+        let Some(rollup) = &mut self.rollup else {
+            return;
+        };
+        let folder = |part| self.shared.folder(part);
+        match rollup.step(folder(Part::Samples), folder(Part::Hourly)) {
+            Ok(false) => {},
+            Ok(true) => {
+                self.rolled_up.insert(rollup.day());
+                self.rollup = None;
+                self.upkeep(now);
+            },
+            Err(error) => {
+                self.is_rollup_paused = true;
+                tracing::warn!(%error, "hourly values cannot be written; it is tried again");
+            },
+        }
+    }
+}
+
+impl Lane {
+    /// Says how many bytes were written.
+    fn append(&mut self, batch: &Batch, room: Room, now: u64) -> u64 {
+        if batch.count() == 0 {
+            return 0;
+        }
+        let dropped = |reason| counter!(DROPPED, "reason" => reason).increment(batch.count());
+        if !room.takes(self.part) {
+            dropped(NO_ROOM);
+            return 0;
+        }
+        if self.has_failed || !self.attempt(|writer| writer.append(batch.bytes(), now)) {
+            dropped(WRITE_FAILED);
+            return 0;
+        }
+        counter!(WRITTEN, "part" => self.part.name()).increment(batch.count());
+        self.attempt(|writer| writer.flush_due(now));
+        batch.bytes().len() as u64
+    }
+
+    fn upkeep(&mut self, shared: &Shared, now: u64) {
+        if self.writer.is_none()
+            && let Some(table) = shared.table(self.part)
+        {
+            let bytes_max = match self.part {
+                Part::Samples => shared.config.memory_bytes_max,
+                Part::Changes | Part::Events | Part::Hourly => {
+                    shared.config.memory_bytes_max / EVENTS_MEMORY_DIVISOR
+                },
+            };
+            match TableWriter::open(Arc::clone(table), bytes_max, now) {
+                Ok(writer) => self.writer = Some(writer),
+                Err(error) => self.fail(&error),
+            }
+        }
+        if self.attempt(|writer| writer.flush_due(now)) {
+            self.has_failed = false;
+        }
+    }
+
+    fn attempt(&mut self, work: impl FnOnce(&mut TableWriter) -> Result<(), FileError>) -> bool {
+        match self.writer.as_mut().map(work) {
+            Some(Ok(())) => return true,
+            Some(Err(error)) => self.fail(&error),
+            None => {},
+        }
+        false
+    }
+
+    fn fail(&mut self, error: &FileError) {
+        if !std::mem::replace(&mut self.has_failed, true) {
+            let part = self.part.name();
+            tracing::error!(part, %error, "the history cannot be written; what comes is dropped until it can");
+        }
+    }
+}

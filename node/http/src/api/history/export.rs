@@ -1,0 +1,303 @@
+//! History as a file, of any size: no more than one answer of the nodes is in memory.
+//!
+//! Whatever goes wrong on the way breaks the connection, so that nobody takes a part for the whole.
+
+mod format;
+
+use std::{io, sync::Arc};
+
+use axum::{
+    Extension,
+    body::Body,
+    extract::State,
+    http::{HeaderMap, HeaderName, HeaderValue, header},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, stream};
+use tokio::sync::OwnedSemaphorePermit;
+use umbel_actors::Filter;
+use umbel_core::{
+    access::{Area, Verb},
+    ids::DeviceId,
+    time::Timestamp,
+};
+use umbel_history::{Position, Query, Target, TimeRange};
+
+use self::format::Format;
+use super::{
+    input::{self, During, SAMPLES_MAX, Steps},
+    targets::{Fleet, Subject, targets},
+};
+use crate::{
+    api::{
+        Context,
+        devices::filter::{Wanted, Which, filter_beside},
+        docs::OnOne,
+        input::Parameters,
+    },
+    guard::{Principal, Proof, Scope},
+    history::{Inquiry, too_large, when::DAY},
+    model::history::Gaps,
+    problem::{Kind, Problem},
+};
+
+/// Names the nodes whose part is not in the file, or not all of it.
+const INCOMPLETE: HeaderName = HeaderName::from_static("umbel-incomplete-nodes");
+
+/// What is exported, and as what.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `download` reads")]
+struct What {
+    /// One device, instead of a filter. It need not exist any more.
+    #[param(required = false, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
+    device: String,
+    /// These metrics; all, unless it is said.
+    #[param(required = false)]
+    metric: Vec<String>,
+    /// `csv`, unless this or the header `Accept` says otherwise.
+    #[param(required = false, pattern = "^(csv|ndjson)$")]
+    format: String,
+}
+
+/// Samples as CSV or NDJSON, in the order of device and time: the last 24 hours unless it is said; with `step`, their averages,
+/// minima, maxima and counts. If nodes are missing, the header `Umbel-Incomplete-Nodes` names them, and so does a last line of
+/// NDJSON. If one goes missing during an export of CSV, the connection breaks.
+#[utoipa::path(
+    get,
+    path = "/api/v1/history/export",
+    operation_id = "exportHistory",
+    tag = "history",
+    params(What, Which, Wanted, During, Steps),
+    responses(
+        (status = 200, description = "A line for each sample or step",
+            content((String = "text/csv"), (String = "application/x-ndjson"))),
+        OnOne
+    )
+)]
+pub(super) async fn download(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    parameters: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let backend = Arc::clone(&context.backend);
+    let own = ["device", "format", "from", "to", "step"];
+    let filter = filter_beside(&parameters, (&own, &["metric"]), backend.catalog())?;
+    let range = input::range(&parameters, backend.shared_now(), DAY)?;
+    let step = input::step(&parameters, range, "raw")?;
+    let (format, metrics) = (
+        Format::of(&parameters, &headers)?,
+        input::metrics(&parameters)?,
+    );
+    let subject = match device(&parameters, &filter)? {
+        Some(id) => Some(Subject::new(backend.as_ref(), id, &scope, false).await?),
+        None => None,
+    };
+    let permit = Arc::clone(&context.streams).try_acquire_owned();
+    let mut export = Export {
+        _permit: permit.map_err(|_full| {
+            Problem::new(Kind::Overloaded).with_detail("too many event streams and exports")
+        })?,
+        context,
+        principal,
+        scope,
+        format,
+        metrics,
+        range: step.map_or(range, |step| input::aligned(range, step)),
+        step,
+        fleet: subject.is_none().then(|| Fleet::new(filter, None)),
+        parts: Vec::new(),
+        gaps: Gaps::default(),
+    };
+    if let Some(subject) = &subject {
+        export.add(vec![subject.target.clone()]);
+    }
+    // Before the head of the answer, which can still say what is wrong.
+    let first = export.next().await?.unwrap_or_default();
+    if let Some(subject) = &subject {
+        let has_history = !first.is_empty();
+        let known = subject.is_known(backend.as_ref(), has_history, &export.gaps);
+        known.await?;
+    }
+    let headers = head(format, subject.as_ref(), &export.gaps);
+    let first = Bytes::from(format.head(step.is_some()).to_owned() + &first);
+    let body = stream::iter([Ok(first)]).chain(export.rest());
+    Ok((headers, Body::from_stream(body)).into_response())
+}
+
+fn device(parameters: &Parameters, filter: &Filter) -> Result<Option<DeviceId>, Problem> {
+    let wrong = |detail: String| Problem::invalid("query:device", "malformed", detail);
+    let id = parameters.one("device").map(DeviceId::parse).transpose();
+    let id = id.map_err(|error| wrong(error.to_string()))?;
+    if id.is_some() && *filter != Filter::default() {
+        return Err(wrong("say either `device` or a filter".to_owned()));
+    }
+    Ok(id)
+}
+
+fn head(format: Format, subject: Option<&Subject>, gaps: &Gaps) -> HeaderMap {
+    let whose = subject.map_or("history", |subject| subject.id.as_str());
+    // A browser shows no header.
+    let mark = if gaps.is_empty() { "" } else { "-incomplete" };
+    let name = format!("{}{mark}.{}", whose.replace(':', "_"), format.ending());
+    let nodes = gaps.missing_nodes.union(&gaps.damaged_nodes);
+    let nodes: Vec<_> = nodes.map(u64::to_string).collect();
+    let texts = [
+        (header::CONTENT_TYPE, format.media_type().to_owned()),
+        (
+            header::CONTENT_DISPOSITION,
+            format!("attachment; filename=\"{name}\""),
+        ),
+        (INCOMPLETE, nodes.join(", ")),
+    ];
+    let said = texts.into_iter().filter(|(_, text)| !text.is_empty());
+    said.filter_map(|(name, text)| Some((name, HeaderValue::try_from(text).ok()?)))
+        .collect()
+}
+
+/// What is still to be asked for.
+struct Part {
+    devices: Vec<Target>,
+    range: TimeRange,
+    after: Option<Position>,
+}
+
+impl Part {
+    /// Its earlier and its later half: by devices, or of one device by time.
+    fn halves(mut self, step: u64) -> Option<[Self; 2]> {
+        let (mut range, steps) = (self.range, input::length(self.range) / step);
+        let devices = if self.devices.len() > 1 {
+            self.devices.split_off(self.devices.len() / 2)
+        } else if steps > 1 {
+            range.from = Timestamp::from_millis(range.from.millis() + steps / 2 * step);
+            self.range.to = range.from;
+            self.devices.clone()
+        } else {
+            return None;
+        };
+        let later = Self {
+            devices,
+            range,
+            after: None,
+        };
+        Some([self, later])
+    }
+}
+
+struct Export {
+    context: Context,
+    principal: Principal,
+    scope: Scope,
+    format: Format,
+    metrics: Vec<String>,
+    range: TimeRange,
+    step: Option<u64>,
+    /// Where more devices come from.
+    fleet: Option<Fleet>,
+    /// The next one last.
+    parts: Vec<Part>,
+    gaps: Gaps,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Export {
+    fn add(&mut self, devices: Vec<Target>) {
+        self.parts.push(Part {
+            devices,
+            range: self.range,
+            after: None,
+        });
+    }
+
+    /// The next lines, which may be none; `None` at the end.
+    async fn next(&mut self) -> Result<Option<String>, Problem> {
+        let backend = Arc::clone(&self.context.backend);
+        if self.parts.is_empty()
+            && let Some(fleet) = &mut self.fleet
+            && let Some(devices) = fleet.next(backend.as_ref(), &self.scope).await?
+        {
+            self.add(targets(&devices, &self.scope));
+        }
+        while let Some(part) = self.parts.pop() {
+            let mut inquiry = Inquiry::new(backend.as_ref());
+            inquiry.gaps = std::mem::take(&mut self.gaps);
+            let answer = inquiry.try_ask(self.query(&part)).await;
+            self.gaps = inquiry.gaps;
+            let Some(answer) = answer? else {
+                let halves = self.step.and_then(|step| part.halves(step));
+                let halves = halves.ok_or_else(too_large)?;
+                self.parts.extend(halves.into_iter().rev());
+                continue;
+            };
+            let lines = self.format.lines(&answer, &part.devices);
+            self.parts.extend(answer.cut.map(|cut| Part {
+                // Those that are done need not be looked at again.
+                devices: part.devices.into_iter().skip(cut.device as usize).collect(),
+                range: part.range,
+                after: Some(Position { device: 0, ..cut }),
+            }));
+            return Ok(Some(lines));
+        }
+        Ok(None)
+    }
+
+    fn query(&self, part: &Part) -> Query {
+        let (devices, metrics) = (part.devices.clone(), self.metrics.clone());
+        match self.step {
+            Some(step) => Query::Series {
+                devices,
+                metrics,
+                range: part.range,
+                step,
+                by_device: true,
+            },
+            None => Query::Samples {
+                devices,
+                metrics,
+                range: part.range,
+                after: part.after,
+                limit: SAMPLES_MAX,
+            },
+        }
+    }
+
+    fn rest(self) -> impl Stream<Item = io::Result<Bytes>> + Send {
+        stream::try_unfold(Some(self), async |export| {
+            let Some(mut export) = export else {
+                return Ok(None);
+            };
+            match export.go_on().await {
+                Ok(Some(lines)) => Ok(Some((Bytes::from(lines), Some(export)))),
+                Ok(None) => Ok(Some((export.format.tail(&export.gaps).into(), None))),
+                Err(why) => {
+                    tracing::warn!(why, "an export of history was given up");
+                    Err(io::Error::other(why))
+                },
+            }
+        })
+    }
+
+    /// As [`Self::next`], once the head of the answer is out.
+    async fn go_on(&mut self) -> Result<Option<String>, String> {
+        if *self.context.stop.borrow() {
+            return Err("the node stops".to_owned());
+        }
+        if !matches!(self.principal.by, Proof::Local | Proof::Nothing) {
+            let now = self.context.gatekeeper.again(&self.principal).ok();
+            let reach = now.map(|now| now.rights.reach(Area::Devices, Verb::Read));
+            if reach.as_ref() != Some(&self.scope.0) {
+                return Err("the rights of its reader have changed".to_owned());
+            }
+        }
+        let before = self.gaps.clone();
+        let lines = self.next().await;
+        let lines = lines.map_err(|problem| problem.kind.title().to_owned())?;
+        if self.format == Format::Csv && self.gaps != before {
+            return Err("a node stopped answering, or cannot read a file".to_owned());
+        }
+        Ok(lines)
+    }
+}

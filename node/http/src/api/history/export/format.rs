@@ -1,0 +1,152 @@
+//! The lines of an export.
+
+use std::{borrow::Cow, fmt::Write as _};
+
+use axum::http::{HeaderMap, header};
+use serde_json::{Value, json};
+use umbel_core::time::Timestamp;
+use umbel_history::{Answer, Target};
+
+use crate::{
+    api::input::Parameters,
+    model::history::{Aggregate, Gaps},
+    problem::Problem,
+    time::Moment,
+};
+
+const NDJSON: &str = "application/x-ndjson";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    /// RFC 4180, in UTF-8.
+    Csv,
+    /// A JSON object a line.
+    Ndjson,
+}
+
+impl Format {
+    pub(super) fn of(parameters: &Parameters, headers: &HeaderMap) -> Result<Self, Problem> {
+        let accept = headers.get(header::ACCEPT);
+        let wants_lines = accept.is_some_and(|one| one.as_bytes().starts_with(NDJSON.as_bytes()));
+        let said = parameters.one("format").map(str::to_ascii_lowercase);
+        match said.as_deref() {
+            None if wants_lines => Ok(Self::Ndjson),
+            None | Some("csv") => Ok(Self::Csv),
+            Some("ndjson") => Ok(Self::Ndjson),
+            Some(_) => {
+                let detail = "a format is `csv` or `ndjson`";
+                Err(Problem::invalid("query:format", "unknown", detail))
+            },
+        }
+    }
+
+    pub(super) const fn media_type(self) -> &'static str {
+        match self {
+            Self::Csv => "text/csv; charset=utf-8",
+            Self::Ndjson => NDJSON,
+        }
+    }
+
+    pub(super) const fn ending(self) -> &'static str {
+        match self {
+            Self::Csv => "csv",
+            Self::Ndjson => "ndjson",
+        }
+    }
+
+    pub(super) const fn head(self, has_steps: bool) -> &'static str {
+        match self {
+            Self::Csv if has_steps => "device,metric,at,avg,min,max,count\r\n",
+            Self::Csv => "device,metric,at,value,received_at\r\n",
+            Self::Ndjson => "",
+        }
+    }
+
+    pub(super) fn tail(self, gaps: &Gaps) -> String {
+        match self {
+            Self::Ndjson if !gaps.is_empty() => format!("{}\n", json!(gaps)),
+            Self::Csv | Self::Ndjson => String::new(),
+        }
+    }
+
+    pub(super) fn lines(self, answer: &Answer, devices: &[Target]) -> String {
+        let mut out = String::new();
+        let name = |index: u32| devices.get(index as usize).map_or("", |one| &one.device);
+        for sample in &answer.samples {
+            let (position, value) = (sample.position, json!(sample.value));
+            self.begin(&mut out, name(position.device), &sample.metric, position.at);
+            let received = Moment(position.received);
+            let written = match self {
+                Self::Csv => write!(out, ",{value},{received}\r\n"),
+                Self::Ndjson => writeln!(out, r#","value":{value},"received_at":"{received}"}}"#),
+            };
+            written.unwrap_or_default();
+        }
+        for bucket in &answer.buckets {
+            self.begin(&mut out, name(bucket.device), &bucket.metric, bucket.at);
+            let all = Aggregate::from(bucket.summary);
+            let ([avg, min, max], count) =
+                ([all.avg, all.min, all.max].map(Value::from), all.count);
+            let written = match self {
+                Self::Csv => write!(out, ",{avg},{min},{max},{count}\r\n"),
+                Self::Ndjson => {
+                    writeln!(
+                        out,
+                        r#","avg":{avg},"min":{min},"max":{max},"count":{count}}}"#
+                    )
+                },
+            };
+            written.unwrap_or_default();
+        }
+        out
+    }
+
+    fn begin(self, out: &mut String, device: &str, metric: &str, at: Timestamp) {
+        let at = Moment(at);
+        let written = match self {
+            Self::Csv => write!(out, "{},{},{at}", field(device), field(metric)),
+            Self::Ndjson => {
+                let (device, metric) = (json!(device), json!(metric));
+                write!(out, r#"{{"device":{device},"metric":{metric},"at":"{at}""#)
+            },
+        };
+        written.unwrap_or_default();
+    }
+}
+
+/// A name in CSV. Devices choose the names of their metrics, and a spreadsheet runs what begins like a formula: an apostrophe
+/// makes it text. Some part lines at semicolons and mind no quotes inside a field, so it follows each of those, too.
+fn field(name: &str) -> Cow<'_, str> {
+    let is_formula = |text: &str| {
+        text.trim_start_matches([' ', '"'])
+            .starts_with(['=', '+', '-', '@'])
+    };
+    if !name.contains([',', ';', '"']) && !is_formula(name) {
+        return name.into();
+    }
+    let parts = name.split(';').map(|part| {
+        let mark = if is_formula(part) { "'" } else { "" };
+        format!("{mark}{}", part.replace('"', "\"\""))
+    });
+    format!("\"{}\"", parts.collect::<Vec<_>>().join(";")).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_stays_one_field_and_is_never_a_formula() {
+        for (name, written) in [
+            ("room.temp-1 °C", "room.temp-1 °C"),
+            ("a,b", r#""a,b""#),
+            (r#"5" pipe"#, r#""5"" pipe""#),
+            ("=1+1", r#""'=1+1""#),
+            (" @SUM(A1)", r#""' @SUM(A1)""#),
+            ("-7", r#""'-7""#),
+            ("a;=1+1", r#""a;'=1+1""#),
+        ] {
+            assert_eq!(field(name), written);
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The heartbeats of a device. Their numbers are samples like any other, marked by one more.
+
+use std::collections::BTreeMap;
+
+use axum::{
+    Json,
+    extract::State,
+    response::{IntoResponse, Response},
+};
+use umbel_history::{Bucket, Query, Sample};
+
+use super::{
+    input::{self, Cursor, During, SAMPLES_MAX},
+    targets::Subject,
+};
+use crate::{
+    api::{
+        Context,
+        docs::OnDevice,
+        input::{DevicePath, Parameters},
+    },
+    history::{HEARTBEAT, Inquiry, when::DAY},
+    model::history::{HeartbeatDay, HeartbeatDays, PastHeartbeat, PastHeartbeats},
+    problem::Problem,
+};
+
+/// The heartbeats of a device with their numbers, the oldest first: those of the last 24 hours unless it is said.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/heartbeats",
+    operation_id = "listHeartbeats",
+    tag = "history",
+    params(DevicePath, During, Cursor),
+    responses(
+        (status = 200, description = "A page of heartbeats", body = PastHeartbeats,
+            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
+        OnDevice
+    )
+)]
+pub(super) async fn list(
+    State(context): State<Context>,
+    subject: Subject,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["from", "to", "cursor"], &[])?;
+    let backend = context.backend.as_ref();
+    let query = Query::Samples {
+        devices: vec![subject.target.clone()],
+        metrics: Vec::new(),
+        range: input::range(&parameters, backend.shared_now(), DAY)?,
+        after: parameters.after(input::position)?,
+        limit: SAMPLES_MAX,
+    };
+    let mut inquiry = Inquiry::new(backend);
+    let answer = inquiry.ask(query).await?;
+    let has_history = !answer.samples.is_empty() || parameters.one("cursor").is_some();
+    subject
+        .is_known(backend, has_history, &inquiry.gaps)
+        .await?;
+    let samples = &answer.samples;
+    let reports = samples.chunk_by(|one, other| one.position == other.position);
+    let next = answer.cut.map(input::key);
+    Ok(parameters.page(next.as_deref(), |next| PastHeartbeats {
+        items: reports.filter_map(heartbeat).collect(),
+        next,
+        gaps: inquiry.gaps,
+    }))
+}
+
+/// For each day in UTC, how many heartbeats a device sent, and average, minimum and maximum of its metrics: the last 30 days
+/// unless it is said.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/heartbeats/daily",
+    operation_id = "listHeartbeatDays",
+    tag = "history",
+    params(DevicePath, During),
+    responses((status = 200, description = "The days with heartbeats", body = HeartbeatDays), OnDevice)
+)]
+pub(super) async fn daily(
+    State(context): State<Context>,
+    subject: Subject,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["from", "to"], &[])?;
+    let backend = context.backend.as_ref();
+    let range = input::range(&parameters, backend.shared_now(), 30 * DAY)?;
+    let query = Query::Series {
+        devices: vec![subject.target.clone()],
+        metrics: Vec::new(),
+        range: input::aligned(range, DAY),
+        step: DAY,
+        by_device: false,
+    };
+    let mut inquiry = Inquiry::new(backend);
+    let buckets = inquiry.ask(query).await?.buckets;
+    let has_history = !buckets.is_empty();
+    subject
+        .is_known(backend, has_history, &inquiry.gaps)
+        .await?;
+    let days = buckets.chunk_by(|one, other| one.at == other.at);
+    let days = HeartbeatDays {
+        items: days.filter_map(day).collect(),
+        gaps: inquiry.gaps,
+    };
+    Ok(Json(days).into_response())
+}
+
+fn heartbeat(report: &[Sample]) -> Option<PastHeartbeat> {
+    let samples = report.iter();
+    let mut metrics: BTreeMap<_, _> = samples
+        .map(|sample| (sample.metric.as_ref().to_owned(), sample.value))
+        .collect();
+    metrics.remove(HEARTBEAT)?;
+    Some(PastHeartbeat {
+        at: report.first()?.position.at.into(),
+        metrics,
+    })
+}
+
+fn day(buckets: &[Bucket]) -> Option<HeartbeatDay> {
+    let named = |bucket: &Bucket| (bucket.metric.as_ref().to_owned(), bucket.summary.into());
+    let mut day = HeartbeatDay {
+        date: buckets.first()?.at.rfc3339().split('T').next()?.to_owned(),
+        heartbeats: 0,
+        metrics: buckets.iter().map(named).collect(),
+    };
+    day.heartbeats = day.metrics.remove(HEARTBEAT)?.count;
+    Some(day)
+}

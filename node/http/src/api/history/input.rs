@@ -1,0 +1,199 @@
+//! Times, steps and metrics in a query.
+
+use umbel_core::{
+    stream::{METRIC_BYTES_MAX, is_metric_name},
+    time::Timestamp,
+};
+use umbel_history::{Position, TimeRange};
+
+use crate::{
+    api::input::Parameters,
+    history::when::{self, DAY, HOUR, MINUTE, SECOND},
+    problem::Problem,
+};
+
+/// Most steps of one series.
+const STEPS_MAX: u64 = 10_000;
+/// Most steps that `auto` makes: a chart has about so many points across.
+const AUTO_STEPS_MAX: u64 = 500;
+/// What `auto` chooses from. Beyond, it is whole days.
+const AUTO_STEPS: [u64; 13] = [
+    SECOND,
+    5 * SECOND,
+    10 * SECOND,
+    30 * SECOND,
+    MINUTE,
+    2 * MINUTE,
+    5 * MINUTE,
+    10 * MINUTE,
+    15 * MINUTE,
+    HOUR,
+    3 * HOUR,
+    6 * HOUR,
+    12 * HOUR,
+];
+/// Without `to`, what was sent a moment ago is shown also if its clock is a little ahead.
+const CLOCKS_DIFFER: u64 = 2 * SECOND;
+/// About so many samples are in a page.
+pub(super) const SAMPLES_MAX: u32 = 10_000;
+
+/// Which time.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `range` reads")]
+pub(super) struct During {
+    /// The beginning: RFC 3339, a date, a date and time in UTC, `now`, `-24h`, or seconds or milliseconds since 1970.
+    #[param(required = false, example = "-24h")]
+    from: String,
+    /// The end, which is not included; now, unless it is said.
+    #[param(required = false, example = "now")]
+    to: String,
+}
+
+/// In which steps.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `step` reads")]
+pub(super) struct Steps {
+    /// Like `10s`, `5m`, `1h` or `1d`; `auto` for at most 500 steps; `raw` for single samples, where there can be such.
+    #[param(required = false, example = "1h")]
+    step: String,
+}
+
+/// Where to go on.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `Parameters` reads")]
+pub(super) struct Cursor {
+    /// The `next` of the page before, unchanged.
+    #[param(required = false)]
+    cursor: String,
+}
+
+pub(super) fn time(
+    parameters: &Parameters,
+    name: &str,
+    now: Timestamp,
+) -> Result<Option<Timestamp>, Problem> {
+    let read = parameters.one(name).map(|text| {
+        when::time(text, now).ok_or_else(|| {
+            let detail = format!("`{name}` must be {}", when::TIMES);
+            Problem::invalid(format!("query:{name}"), "malformed", detail)
+        })
+    });
+    read.transpose()
+}
+
+/// `from` and `to`; without `from` it is so many milliseconds.
+pub(super) fn range(
+    parameters: &Parameters,
+    now: Timestamp,
+    length: u64,
+) -> Result<TimeRange, Problem> {
+    let to = time(parameters, "to", now)?;
+    let end = to.unwrap_or(now).millis();
+    let range = TimeRange {
+        from: time(parameters, "from", now)?
+            .unwrap_or_else(|| Timestamp::from_millis(end.saturating_sub(length))),
+        to: to.unwrap_or_else(|| Timestamp::from_millis(end + CLOCKS_DIFFER)),
+    };
+    if range.from >= range.to {
+        let (from, to) = (range.from.rfc3339(), range.to.rfc3339());
+        let detail = format!(
+            "`from` ({from}) must be before `to` ({to}), which is not included; a date means its beginning"
+        );
+        return Err(Problem::invalid("query:from", "out-of-range", detail));
+    }
+    Ok(range)
+}
+
+/// Milliseconds of a step; `None` for single samples. `absent` is what it is unless it is said.
+pub(super) fn step(
+    parameters: &Parameters,
+    range: TimeRange,
+    absent: &str,
+) -> Result<Option<u64>, Problem> {
+    let text = parameters.one("step").unwrap_or(absent).trim();
+    if text.eq_ignore_ascii_case("raw") {
+        return Ok(None);
+    }
+    if text.eq_ignore_ascii_case("auto") {
+        let least = length(range).div_ceil(AUTO_STEPS_MAX);
+        let step = AUTO_STEPS.into_iter().find(|step| *step >= least);
+        return Ok(Some(step.unwrap_or_else(|| least.next_multiple_of(DAY))));
+    }
+    let step = when::span(text).or_else(|| when::span(&format!("{text}s")));
+    let step = step.filter(|step| *step > 0 && step % SECOND == 0);
+    step.map(Some).ok_or_else(|| {
+        let detail = "`step` must be whole seconds, like 10s, 5m, 1h or 1d, or `auto`, or `raw`";
+        Problem::invalid("query:step", "malformed", detail)
+    })
+}
+
+/// The same where there are no single samples.
+pub(super) fn some_step(parameters: &Parameters, range: TimeRange) -> Result<u64, Problem> {
+    step(parameters, range, "auto")?.ok_or_else(|| {
+        let detail = "`raw` is for the history of one device, and for /api/v1/history/export";
+        Problem::invalid("query:step", "unknown", detail)
+    })
+}
+
+pub(super) const fn length(range: TimeRange) -> u64 {
+    range.to.millis() - range.from.millis()
+}
+
+/// Widened to whole steps, counted from 1970 in UTC.
+pub(super) const fn aligned(range: TimeRange, step: u64) -> TimeRange {
+    let from = range.from.millis();
+    TimeRange {
+        from: Timestamp::from_millis(from - from % step),
+        to: Timestamp::from_millis(range.to.millis().next_multiple_of(step)),
+    }
+}
+
+/// The same, if it has not too many of them.
+pub(super) fn in_steps(range: TimeRange, step: u64) -> Result<TimeRange, Problem> {
+    let steps = length(range) / step;
+    if steps > STEPS_MAX {
+        let detail = format!(
+            "this would be {steps} steps, and at most {STEPS_MAX} are answered: take a longer step or a shorter time"
+        );
+        return Err(Problem::invalid("query:step", "out-of-range", detail));
+    }
+    Ok(aligned(range, step))
+}
+
+/// Every `metric`.
+pub(super) fn metrics(parameters: &Parameters) -> Result<Vec<String>, Problem> {
+    let named = parameters.all("metric").map(|name| {
+        is_metric_name(name).then(|| name.to_owned()).ok_or_else(|| {
+            let detail = format!(
+                "the name of a metric has 1 to {METRIC_BYTES_MAX} bytes and no control characters"
+            );
+            Problem::invalid("query:metric", "malformed", detail)
+        })
+    });
+    named.collect()
+}
+
+/// The one `metric`.
+pub(super) fn metric(parameters: &Parameters) -> Result<String, Problem> {
+    metrics(parameters)?.pop().ok_or_else(|| {
+        let detail = "say which `metric`; this path with /metrics behind it lists them";
+        Problem::invalid("query:metric", "missing", detail)
+    })
+}
+
+/// The key of a cursor among the samples of one device.
+pub(super) fn key(position: Position) -> String {
+    format!("{}-{}", position.at.millis(), position.received.millis())
+}
+
+pub(super) fn position(key: &str) -> Option<Position> {
+    let (at, received) = key.split_once('-')?;
+    Some(Position {
+        device: 0,
+        at: Timestamp::from_millis(at.parse().ok()?),
+        received: Timestamp::from_millis(received.parse().ok()?),
+    })
+}

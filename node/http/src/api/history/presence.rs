@@ -1,0 +1,266 @@
+//! Who was there when. The past is worked out backwards from the present, so it takes no snapshots of the fleet.
+
+use axum::{
+    Json,
+    extract::State,
+    response::{IntoResponse, Response},
+};
+use umbel_actors::{DeviceView, Filter};
+use umbel_core::{device::Presence, ids::DeviceId, time::Timestamp};
+use umbel_history::{Answer, Devices, FirstChange, KeyRange, Outage, Query, Standing, TimeRange};
+
+use super::{
+    input::{self, During, Steps},
+    targets::{Fleet, Subject, targets},
+};
+use crate::{
+    api::{
+        Context,
+        devices::filter::{Wanted, Which, filter},
+        docs::{Always, OnDevice},
+        input::{DevicePath, Paging, Parameters},
+    },
+    guard::Scope,
+    history::{
+        Inquiry,
+        when::{DAY, SECOND},
+    },
+    model::{
+        self,
+        history::{OutagePoint, Outages, PastDevice, PastDevices, PastState},
+    },
+    problem::Problem,
+};
+
+/// Pages of devices that are looked through for one page of those in some state.
+const LOOKS: usize = 20;
+
+/// When.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `moment` reads")]
+struct At {
+    /// RFC 3339, a date, a date and time in UTC, `now`, `-3h`, or seconds or milliseconds since 1970.
+    #[param(required = false, example = "-3h")]
+    at: String,
+}
+
+/// Which of them.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `of_fleet` reads")]
+struct Was {
+    /// Those that had this state then. All other filters are about how devices are now.
+    #[param(required = false)]
+    was: model::State,
+}
+
+/// Whether a device was there at some time, why, and since when.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/presence",
+    operation_id = "getPastPresence",
+    tag = "history",
+    params(DevicePath, At),
+    responses((status = 200, description = "How it was", body = PastDevice), OnDevice)
+)]
+pub(super) async fn of_device(
+    State(context): State<Context>,
+    subject: Subject,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["at"], &[])?;
+    let backend = context.backend.as_ref();
+    let at = moment(&parameters, backend.shared_now())?;
+    let view = backend.device(&subject.id).await?;
+    let query = Query::FirstChanges {
+        devices: Devices::Named(vec![subject.target.clone()]),
+        after: at,
+    };
+    let mut inquiry = Inquiry::new(backend);
+    let change = inquiry.ask(query).await?.first_changes.into_values().next();
+    let has_history = change.is_some() || view.is_some();
+    subject
+        .is_known(backend, has_history, &inquiry.gaps)
+        .await?;
+    let past = PastDevice {
+        at: at.into(),
+        device: PastState::new(subject.id.as_str(), standing(view.as_ref(), change, at)),
+        gaps: inquiry.gaps,
+    };
+    Ok(Json(past).into_response())
+}
+
+/// How devices were at some time, in id order: those that there are now, and that there were then. A page may hold fewer than
+/// `limit` and still have a `next`.
+#[utoipa::path(
+    get,
+    path = "/api/v1/history/presence",
+    operation_id = "listPastPresence",
+    tag = "history",
+    params(At, Was, Which, Wanted, Paging),
+    responses(
+        (status = 200, description = "A page of devices", body = PastDevices,
+            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
+        Always
+    )
+)]
+pub(super) async fn of_fleet(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let backend = context.backend.as_ref();
+    let own = ["at", "was", "limit", "cursor"];
+    let filter = filter(&parameters, &own, backend.catalog())?;
+    let (at, limit) = (
+        moment(&parameters, backend.shared_now())?,
+        parameters.limit()?,
+    );
+    let was = parameters.one("was").map(|word| {
+        let detail = "a state is one of never, online, stale, offline";
+        model::presence(word).ok_or_else(|| Problem::invalid("query:was", "unknown-state", detail))
+    });
+    let was = was.transpose()?;
+    let mut fleet = Fleet::new(filter, parameters.after(|key| DeviceId::parse(key).ok())?);
+    let (mut inquiry, mut found) = (Inquiry::new(backend), Vec::new());
+    for _ in 0..LOOKS {
+        let Some(devices) = fleet.next(backend, &scope).await? else {
+            break;
+        };
+        let query = Query::FirstChanges {
+            devices: Devices::Named(targets(&devices, &scope)),
+            after: at,
+        };
+        let mut changes = inquiry.ask(query).await?.first_changes;
+        let existed = devices.iter().filter(|view| view.record.created_at <= at);
+        found.extend(existed.filter_map(|view| {
+            let then = standing(Some(view), changes.remove(view.id.as_str()), at);
+            let state = then.as_ref().map(|then| then.state);
+            (was.is_none() || was == state).then(|| (view.id.as_str().to_owned(), then))
+        }));
+        if found.len() >= limit {
+            break;
+        }
+    }
+    let next = match found.get(limit - 1..) {
+        Some([(last, _), _, ..]) => Some(last.clone()),
+        Some(_) | None => fleet.place().map(|id| id.as_str().to_owned()),
+    };
+    let items = found.into_iter().take(limit);
+    Ok(parameters.page(next.as_deref(), |next| PastDevices {
+        at: at.into(),
+        items: items.map(|(id, then)| PastState::new(&id, then)).collect(),
+        next,
+        gaps: inquiry.gaps,
+    }))
+}
+
+/// How many devices were offline over time, and how many went and came back: in the last 24 hours unless it is said.
+#[utoipa::path(
+    get,
+    path = "/api/v1/history/outages",
+    operation_id = "getOutages",
+    tag = "history",
+    params(Which, Wanted, During, Steps),
+    responses((status = 200, description = "Their numbers", body = Outages), Always)
+)]
+pub(super) async fn outages(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let backend = context.backend.as_ref();
+    let now = backend.shared_now();
+    let filter = filter(&parameters, &["from", "to", "step"], backend.catalog())?;
+    let range = input::range(&parameters, now, DAY)?;
+    let step = input::some_step(&parameters, range)?;
+    let range = input::in_steps(range, step)?;
+    let query = |devices| Query::Outages {
+        devices,
+        range,
+        step,
+    };
+    let (mut inquiry, mut all, mut offline) = (Inquiry::new(backend), Answer::default(), 0);
+    if scope.is_whole() && is_everybody(&filter) {
+        let filter = Filter {
+            presences: vec![Presence::Offline],
+            ..Filter::default()
+        };
+        let counted = backend.tally(filter, None).await?;
+        if !counted.missing.is_empty() {
+            return Err(umbel_actors::Refused::Unavailable.into());
+        }
+        offline = counted.tally.count;
+        all = inquiry.ask(query(Devices::Share(KeyRange::ALL))).await?;
+    } else {
+        let mut fleet = Fleet::bounded(backend, filter, &scope).await?;
+        while let Some(devices) = fleet.next(backend, &scope).await? {
+            let is_offline = |view: &&DeviceView| view.record.presence == Presence::Offline;
+            offline += devices.iter().filter(is_offline).count() as u64;
+            let query = query(Devices::Named(targets(&devices, &scope)));
+            all.merge(inquiry.ask(query.clone()).await?, &query);
+        }
+    }
+    let mut points = backwards(&all, offline, range, step);
+    points.retain(|point| point.at.0 <= now);
+    let outages = Outages {
+        from: range.from.into(),
+        to: range.to.into(),
+        step_seconds: step / SECOND,
+        points,
+        gaps: inquiry.gaps,
+    };
+    Ok(Json(outages).into_response())
+}
+
+fn is_everybody(filter: &Filter) -> bool {
+    let others = Filter {
+        query: None,
+        ..filter.clone()
+    };
+    let query = filter.query.as_ref();
+    others == Filter::default() && query.is_none_or(|query| query.to_string() == "*")
+}
+
+/// Takes back the changes of one step after the other, from those that are offline now.
+fn backwards(changes: &Answer, offline: u64, range: TimeRange, step: u64) -> Vec<OutagePoint> {
+    let of = |at: Timestamp| changes.outages.get(&at).copied().unwrap_or_default();
+    let before = |after: u64, change: Outage| {
+        // Less than none, if a node is missing that saw them come back.
+        (after + change.came + change.deleted).saturating_sub(change.went)
+    };
+    let mut offline = before(offline, of(range.to));
+    let steps = (0..input::length(range) / step).rev();
+    let points = steps.map(|number| {
+        let at = Timestamp::from_millis(range.from.millis() + number * step);
+        let change = of(at);
+        offline = before(offline, change);
+        OutagePoint {
+            at: at.into(),
+            offline,
+            went_offline: change.went,
+            came_back: change.came,
+        }
+    });
+    let mut points: Vec<_> = points.collect();
+    points.reverse();
+    points
+}
+
+fn moment(parameters: &Parameters, now: Timestamp) -> Result<Timestamp, Problem> {
+    Ok(input::time(parameters, "at", now)?.unwrap_or(now).min(now))
+}
+
+/// How a device was until its first change after some time, or how it is. If that began later, changes are missing in between.
+fn standing(
+    now: Option<&DeviceView>,
+    change: Option<FirstChange>,
+    at: Timestamp,
+) -> Option<Standing> {
+    let standing = match change {
+        Some(change) => change.before,
+        None => now.map(|view| Standing::from(view.record.as_ref())),
+    };
+    standing.filter(|standing| standing.since <= at)
+}

@@ -1,0 +1,224 @@
+//! A metric over time, and which metrics there are.
+
+use axum::{
+    Json,
+    extract::State,
+    response::{IntoResponse, Response},
+};
+use umbel_history::{Answer, Bucket, Query, Target, TimeRange};
+
+use super::{
+    input::{self, Cursor, During, SAMPLES_MAX, Steps},
+    targets::{Fleet, Subject, targets},
+};
+use crate::{
+    api::{
+        Context,
+        devices::filter::{Wanted, Which, filter},
+        docs::{Always, OnDevice},
+        input::{DevicePath, Parameters},
+    },
+    guard::Scope,
+    history::{
+        Inquiry,
+        when::{DAY, HOUR, SECOND},
+    },
+    model::history::{Metric, Metrics, Point, Series},
+    problem::Problem,
+};
+
+/// Which metric.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `input::metric` reads")]
+struct Named {
+    /// Its name.
+    #[param(min_length = 1, max_length = 128, example = "temperature")]
+    metric: String,
+}
+
+/// A metric of a device over time, the last 24 hours unless it is said. Without `step`: each sample, some 10,000 a page. Where
+/// samples are not kept any more, steps have hourly values. History outlives its device; who has rights for some devices only
+/// does not see that of an earlier device of the same name.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/history",
+    operation_id = "getDeviceHistory",
+    tag = "history",
+    params(DevicePath, Named, During, Steps, Cursor),
+    responses((status = 200, description = "Its points", body = Series), OnDevice)
+)]
+pub(super) async fn of_device(
+    State(context): State<Context>,
+    subject: Subject,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["metric", "from", "to", "step", "cursor"], &[])?;
+    let backend = context.backend.as_ref();
+    let metric = input::metric(&parameters)?;
+    let range = input::range(&parameters, backend.shared_now(), DAY)?;
+    let step = input::step(&parameters, range, "raw")?;
+    let range = step.map_or(Ok(range), |step| input::in_steps(range, step))?;
+    let after = parameters.after(input::position)?;
+    let (devices, metrics) = (vec![subject.target.clone()], vec![metric.clone()]);
+    let query = match step {
+        Some(step) => together(devices, metrics, range, step),
+        None => Query::Samples {
+            devices,
+            metrics,
+            range,
+            after,
+            limit: SAMPLES_MAX,
+        },
+    };
+    let mut inquiry = Inquiry::new(backend);
+    let answer = inquiry.ask(query).await?;
+    let samples = answer.samples.iter().map(Point::from);
+    let points: Vec<_> = samples.chain(answer.buckets.iter().map(point)).collect();
+    let has_history = !points.is_empty() || after.is_some();
+    subject
+        .is_known(backend, has_history, &inquiry.gaps)
+        .await?;
+    let next = answer.cut.map(input::key);
+    Ok(parameters.page(next.as_deref(), |next| Series {
+        metric,
+        from: range.from.into(),
+        to: range.to.into(),
+        step_seconds: step.map(|step| step / SECOND),
+        devices: None,
+        points,
+        next,
+        gaps: inquiry.gaps,
+    }))
+}
+
+/// A metric over time, of all samples of the devices that a filter chooses now: a site, or a query. The last 24 hours in at most
+/// 500 steps, unless it is said.
+#[utoipa::path(
+    get,
+    path = "/api/v1/history",
+    operation_id = "getFleetHistory",
+    tag = "history",
+    params(Named, Which, Wanted, During, Steps),
+    responses((status = 200, description = "Its points", body = Series), Always)
+)]
+pub(super) async fn of_fleet(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let backend = context.backend.as_ref();
+    let own = ["metric", "from", "to", "step"];
+    let filter = filter(&parameters, &own, backend.catalog())?;
+    let metric = input::metric(&parameters)?;
+    let range = input::range(&parameters, backend.shared_now(), DAY)?;
+    let step = input::some_step(&parameters, range)?;
+    let range = input::in_steps(range, step)?;
+    let mut fleet = Fleet::bounded(backend, filter, &scope).await?;
+    let (mut inquiry, mut all, mut count) = (Inquiry::new(backend), Answer::default(), 0);
+    while let Some(devices) = fleet.next(backend, &scope).await? {
+        count += devices.len();
+        let query = together(targets(&devices, &scope), vec![metric.clone()], range, step);
+        all.merge(inquiry.ask(query.clone()).await?, &query);
+    }
+    let series = Series {
+        metric,
+        from: range.from.into(),
+        to: range.to.into(),
+        step_seconds: Some(step / SECOND),
+        devices: Some(count),
+        points: all.buckets.iter().map(point).collect(),
+        next: None,
+        gaps: inquiry.gaps,
+    };
+    Ok(Json(series).into_response())
+}
+
+/// The metrics of which a device has samples, in the last 7 days unless it is said.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/history/metrics",
+    operation_id = "listDeviceHistoryMetrics",
+    tag = "history",
+    params(DevicePath, During),
+    responses((status = 200, description = "Their names", body = Metrics), OnDevice)
+)]
+pub(super) async fn metrics_of_device(
+    State(context): State<Context>,
+    subject: Subject,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["from", "to"], &[])?;
+    let backend = context.backend.as_ref();
+    let range = input::range(&parameters, backend.shared_now(), 7 * DAY)?;
+    let metrics = metrics(Inquiry::new(backend), vec![subject.target.clone()], range).await?;
+    let has_history = !metrics.items.is_empty();
+    subject
+        .is_known(backend, has_history, &metrics.gaps)
+        .await?;
+    Ok(Json(metrics).into_response())
+}
+
+/// The metrics of the first 1,000 devices that a filter chooses, in the last 24 hours unless it is said.
+#[utoipa::path(
+    get,
+    path = "/api/v1/history/metrics",
+    operation_id = "listFleetHistoryMetrics",
+    tag = "history",
+    params(Which, Wanted, During),
+    responses((status = 200, description = "Their names", body = Metrics), Always)
+)]
+pub(super) async fn metrics_of_fleet(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let backend = context.backend.as_ref();
+    let filter = filter(&parameters, &["from", "to"], backend.catalog())?;
+    let range = input::range(&parameters, backend.shared_now(), DAY)?;
+    let devices = Fleet::new(filter, None).next(backend, &scope).await?;
+    let devices = targets(&devices.unwrap_or_default(), &scope);
+    Ok(Json(metrics(Inquiry::new(backend), devices, range).await?).into_response())
+}
+
+async fn metrics(
+    mut inquiry: Inquiry<'_>,
+    devices: Vec<Target>,
+    range: TimeRange,
+) -> Result<Metrics, Problem> {
+    let range = input::aligned(range, HOUR);
+    let query = together(devices, Vec::new(), range, input::length(range));
+    let buckets = inquiry.ask(query).await?.buckets.into_iter();
+    let items = buckets.map(|bucket| Metric {
+        name: bucket.metric.as_ref().to_owned(),
+        aggregate: bucket.summary.into(),
+    });
+    Ok(Metrics {
+        items: items.collect(),
+        gaps: inquiry.gaps,
+    })
+}
+
+const fn together(
+    devices: Vec<Target>,
+    metrics: Vec<String>,
+    range: TimeRange,
+    step: u64,
+) -> Query {
+    Query::Series {
+        devices,
+        metrics,
+        range,
+        step,
+        by_device: false,
+    }
+}
+
+fn point(bucket: &Bucket) -> Point {
+    Point {
+        at: bucket.at.into(),
+        aggregate: bucket.summary.into(),
+        value: None,
+        received_at: None,
+    }
+}

@@ -1,0 +1,147 @@
+//! Whose history is read, and from when.
+//!
+//! History goes by name, and outlives its device. A right that is for some devices is judged by the device that has the name now,
+//! so it does not reach to what an earlier one sent; nor does a device's own certificate.
+
+use axum::{extract::FromRequestParts, http::request::Parts};
+use umbel_actors::{DeviceView, Filter};
+use umbel_core::{ids::DeviceId, time::Timestamp};
+use umbel_history::Target;
+
+use crate::{
+    api::{
+        Context,
+        input::{DevicePath, Segments},
+    },
+    guard::{Asker, Scope},
+    limits::PAGE_MAX,
+    model::history::Gaps,
+    port::Backend,
+    problem::Problem,
+};
+
+/// Most devices whose samples are added up in one answer. An export takes any number.
+const DEVICES_MAX: u64 = 100_000;
+
+/// One device, as far as whoever asks may see it.
+pub(super) struct Subject {
+    pub(super) id: DeviceId,
+    pub(super) target: Target,
+}
+
+impl FromRequestParts<Context> for Subject {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, Problem> {
+        let Segments(DevicePath { id }) = Segments::from_request_parts(parts, context).await?;
+        let scope = Scope::from_request_parts(parts, context).await?;
+        let asker = parts.extensions.get::<Asker>();
+        let is_itself = asker.is_some_and(|asker| asker.caller().is_some());
+        Self::new(context.backend.as_ref(), id, &scope, is_itself).await
+    }
+}
+
+impl Subject {
+    pub(super) async fn new(
+        backend: &dyn Backend,
+        id: DeviceId,
+        scope: &Scope,
+        is_itself: bool,
+    ) -> Result<Self, Problem> {
+        let since = if scope.is_whole() && !is_itself {
+            Timestamp::default()
+        } else {
+            let view = backend.device(&id).await?.filter(|view| scope.has(view));
+            let view = view.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
+            view.record.created_at
+        };
+        let device = id.as_str().to_owned();
+        Ok(Self {
+            id,
+            target: Target { device, since },
+        })
+    }
+
+    /// A name that has neither a device nor a history was mistyped.
+    pub(super) async fn is_known(
+        &self,
+        backend: &dyn Backend,
+        has_history: bool,
+        gaps: &Gaps,
+    ) -> Result<(), Problem> {
+        if !has_history && gaps.is_empty() && matches!(backend.device(&self.id).await, Ok(None)) {
+            return Err(Problem::not_found("device", self.id.as_str()));
+        }
+        Ok(())
+    }
+}
+
+/// The devices that a filter chooses now, page by page.
+pub(super) struct Fleet {
+    filter: Filter,
+    after: Option<DeviceId>,
+    is_at_end: bool,
+}
+
+impl Fleet {
+    pub(super) const fn new(filter: Filter, after: Option<DeviceId>) -> Self {
+        Self {
+            filter,
+            after,
+            is_at_end: false,
+        }
+    }
+
+    /// The same, if they are not too many to be read for one answer.
+    pub(super) async fn bounded(
+        backend: &dyn Backend,
+        filter: Filter,
+        scope: &Scope,
+    ) -> Result<Self, Problem> {
+        let counted = backend.tally(scope.narrow(filter.clone()), None).await?;
+        let count = counted.tally.count;
+        if count > DEVICES_MAX {
+            let detail = format!(
+                "these are {count} devices, and at most {DEVICES_MAX} are read for one answer: choose fewer, or use \
+                 /api/v1/history/export"
+            );
+            return Err(Problem::invalid("query:q", "too-many", detail));
+        }
+        Ok(Self::new(filter, None))
+    }
+
+    /// Where the next page begins (after it), if there may be one.
+    pub(super) const fn place(&self) -> Option<&DeviceId> {
+        self.after.as_ref()
+    }
+
+    pub(super) async fn next(
+        &mut self,
+        backend: &dyn Backend,
+        scope: &Scope,
+    ) -> Result<Option<Vec<DeviceView>>, Problem> {
+        while !self.is_at_end {
+            let filter = scope.narrow(self.filter.clone());
+            let mut page = backend.devices(filter, self.after.take(), PAGE_MAX).await?;
+            page.devices.retain(|device| scope.has(device));
+            self.is_at_end = page.next.is_none();
+            self.after = page.next;
+            if !page.devices.is_empty() {
+                return Ok(Some(page.devices));
+            }
+        }
+        Ok(None)
+    }
+}
+
+pub(super) fn targets(devices: &[DeviceView], scope: &Scope) -> Vec<Target> {
+    let targets = devices.iter().map(|device| Target {
+        device: device.id.as_str().to_owned(),
+        since: if scope.is_whole() {
+            Timestamp::default()
+        } else {
+            device.record.created_at
+        },
+    });
+    targets.collect()
+}

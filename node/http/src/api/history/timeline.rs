@@ -1,0 +1,131 @@
+//! What happened to a device, the latest first.
+
+use axum::{extract::State, response::Response};
+use umbel_core::time::Timestamp;
+use umbel_history::{Entry, Kind, Query, TimeRange};
+
+use super::{
+    input::{self, During},
+    targets::Subject,
+};
+use crate::{
+    api::{
+        Context,
+        docs::OnDevice,
+        input::{DevicePath, Paging, Parameters},
+    },
+    history::{Inquiry, too_large},
+    model::history::Timeline,
+    problem::Problem,
+};
+
+/// Which entries.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `kinds` reads")]
+struct Kinds {
+    /// Any of these: `presence`, `configuration`, `execution`, `error`, `registry`, `event`.
+    #[param(required = false)]
+    kind: Vec<String>,
+}
+
+/// Where a page ended: at these two times, after so many entries that have both.
+#[derive(Clone, Copy)]
+struct Place {
+    times: (Timestamp, Timestamp),
+    shown: u16,
+}
+
+impl Place {
+    fn parse(key: &str) -> Option<Self> {
+        let (position, shown) = key.split_once('/')?;
+        let position = input::position(position)?;
+        Some(Self {
+            times: (position.at, position.received),
+            shown: shown.parse().ok()?,
+        })
+    }
+
+    /// Behind these entries, which begin at the times of the place before.
+    fn behind(entries: &[Entry]) -> Option<String> {
+        let times = |entry: &Entry| (entry.at.millis(), entry.received.millis());
+        let (at, received) = times(entries.last()?);
+        let same = entries.iter().filter(|one| times(one) == (at, received));
+        Some(format!("{at}-{received}/{}", same.count()))
+    }
+}
+
+/// What happened to a device, the latest first: presence with its reasons, configurations, commands and rollouts, errors, changes
+/// of the registry, and the events of streams.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/timeline",
+    operation_id = "getDeviceTimeline",
+    tag = "history",
+    params(DevicePath, Kinds, During, Paging),
+    responses(
+        (status = 200, description = "A page of entries", body = Timeline,
+            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
+        OnDevice
+    )
+)]
+pub(super) async fn list(
+    State(context): State<Context>,
+    subject: Subject,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["from", "to", "limit", "cursor"], &["kind"])?;
+    let backend = context.backend.as_ref();
+    let mut range: TimeRange = input::range(&parameters, backend.shared_now(), u64::MAX)?;
+    if parameters.one("to").is_none() {
+        // Also the events of a device whose clock is ahead.
+        range.to = Timestamp::from_millis(u64::MAX);
+    }
+    let (kinds, place) = (kinds(&parameters)?, parameters.after(Place::parse)?);
+    let shown = place.map_or(0, |place| usize::from(place.shown));
+    let (mut inquiry, mut limit) = (Inquiry::new(backend), parameters.limit()?);
+    let mut entries = loop {
+        let query = Query::Timeline {
+            device: subject.target.clone(),
+            kinds: kinds.clone(),
+            range,
+            until: place.map(|place| place.times),
+            limit: u32::try_from(shown + limit + 1).unwrap_or(u32::MAX),
+        };
+        match inquiry.try_ask(query).await? {
+            Some(answer) => break answer.entries,
+            None if limit > 1 => limit = limit.div_ceil(4),
+            None => return Err(too_large()),
+        }
+    };
+    let has_history = !entries.is_empty() || place.is_some();
+    subject
+        .is_known(backend, has_history, &inquiry.gaps)
+        .await?;
+    let is_shown = |entry: &&Entry| place.is_some_and(|at| at.times == (entry.at, entry.received));
+    let shown = entries.iter().take(shown).take_while(is_shown).count();
+    let has_more = entries.len() > shown + limit;
+    entries.truncate(shown + limit);
+    let next = Place::behind(&entries).filter(|_| has_more);
+    Ok(parameters.page(next.as_deref(), |next| Timeline {
+        items: entries.into_iter().skip(shown).map(Into::into).collect(),
+        next,
+        gaps: inquiry.gaps,
+    }))
+}
+
+fn kinds(parameters: &Parameters) -> Result<Vec<Kind>, Problem> {
+    let words = parameters.all("kind").flat_map(|words| words.split(','));
+    let kinds = words.map(|word| {
+        let mut all = Kind::ALL.into_iter();
+        let kind = all.find(|kind| kind.as_str().eq_ignore_ascii_case(word.trim()));
+        kind.ok_or_else(|| {
+            let detail = format!(
+                "a kind is one of {}",
+                Kind::ALL.map(Kind::as_str).join(", ")
+            );
+            Problem::invalid("query:kind", "unknown", detail)
+        })
+    });
+    kinds.collect()
+}

@@ -1,0 +1,179 @@
+//! Times and spans as people type them.
+
+use umbel_core::{text::quantity, time::Timestamp};
+
+use crate::time::Moment;
+
+pub(crate) const SECOND: u64 = 1000;
+pub(crate) const MINUTE: u64 = 60 * SECOND;
+pub(crate) const HOUR: u64 = 60 * MINUTE;
+pub(crate) const DAY: u64 = 24 * HOUR;
+
+/// What a refusal advises.
+pub(crate) const TIMES: &str = "a time like 2026-11-20T17:14:33Z, 2026-11-20, 2026-11-20 17:14 (UTC), now, -24h, or seconds or \
+                                milliseconds since 1970";
+
+const UNITS: [(&str, u64); 8] = [
+    ("ms", 1),
+    ("s", SECOND),
+    ("m", MINUTE),
+    ("min", MINUTE),
+    ("h", HOUR),
+    ("d", DAY),
+    ("w", 7 * DAY),
+    ("y", 365 * DAY),
+];
+
+/// The end of the year 9999.
+const LAST: u64 = 253_402_300_799_999;
+/// Numbers from here on are milliseconds: as seconds they would be in the year 5138.
+const MILLIS_FROM: u64 = 100_000_000_000;
+/// Fewer digits are more likely a year or a date than a time in the 1970s.
+const EPOCH_DIGITS_MIN: usize = 9;
+
+/// Milliseconds of `90s`, `5m`, `1h`, `7d`, `2w`. A capital `M` is a month elsewhere, and so no minute here.
+pub(crate) fn span(text: &str) -> Option<u64> {
+    let text = Some(text.trim()).filter(|text| !text.ends_with('M'))?;
+    quantity(&text.to_ascii_lowercase(), &UNITS).filter(|span| *span <= LAST)
+}
+
+/// A point in time. Without a zone it is UTC.
+pub(crate) fn time(text: &str, now: Timestamp) -> Option<Timestamp> {
+    let (text, now) = (text.trim(), now.millis());
+    let after_now = text.split_at_checked(3);
+    let after_now = after_now.filter(|(word, _)| word.eq_ignore_ascii_case("now"));
+    let millis = if let Some((_, rest)) = after_now {
+        match rest.split_at_checked(1) {
+            None if rest.is_empty() => now,
+            Some(("-", ago)) => now.saturating_sub(span(ago)?),
+            // A plus that nobody escaped comes as a blank.
+            Some(("+" | " ", ahead)) => now + span(ahead)?,
+            Some(_) | None => return None,
+        }
+    } else if text.eq_ignore_ascii_case("today") {
+        now - now % DAY
+    } else if text.eq_ignore_ascii_case("yesterday") {
+        (now - now % DAY).saturating_sub(DAY)
+    } else if let Some(ago) = span(text.strip_prefix('-').unwrap_or(text)) {
+        now.saturating_sub(ago)
+    } else {
+        since_1970(text).or_else(|| date_and_time(text))?
+    };
+    (millis <= LAST).then_some(Timestamp::from_millis(millis))
+}
+
+fn since_1970(text: &str) -> Option<u64> {
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
+    let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+    if !is_number(whole) || !is_number(fraction) || (whole.len() < EPOCH_DIGITS_MIN && text != "0")
+    {
+        return None;
+    }
+    let number: u64 = whole.parse().ok()?;
+    let millis: u64 = format!("{fraction:0<3}").get(..3)?.parse().ok()?;
+    Some(if number < MILLIS_FROM {
+        number * SECOND + millis
+    } else {
+        number
+    })
+}
+
+/// Fills in what RFC 3339 wants and people leave out.
+fn date_and_time(text: &str) -> Option<u64> {
+    let (date, rest) = text.split_at_checked("2026-11-20".len())?;
+    let rest = match rest {
+        "" => "00:00",
+        rest => rest.strip_prefix(['T', 't', ' '])?,
+    };
+    let is_clock = |c: char| c.is_ascii_digit() || matches!(c, ':' | '.' | ',');
+    let (clock, zone) = rest.split_at(rest.find(|c| !is_clock(c)).unwrap_or(rest.len()));
+    let pad = if clock.find(':') == Some(1) { "0" } else { "" };
+    let seconds = if clock.matches(':').count() == 1 {
+        ":00"
+    } else {
+        ""
+    };
+    let zone = match zone.trim().to_ascii_uppercase().as_str() {
+        "" | "Z" | "UTC" | "GMT" => "Z".to_owned(),
+        zone => {
+            let sign = if zone.starts_with('-') { '-' } else { '+' };
+            let digits = zone.strip_prefix(['+', '-']).unwrap_or(zone);
+            let (hours, minutes) = digits.split_at_checked(2)?;
+            let minutes = minutes.strip_prefix(':').unwrap_or(minutes);
+            let minutes = if minutes.is_empty() { "00" } else { minutes };
+            format!("{sign}{hours}:{minutes}")
+        },
+    };
+    let clock = clock.replace(',', ".");
+    let moment = Moment::parse(&format!("{date}T{pad}{clock}{seconds}{zone}"))?;
+    Some(moment.0.millis())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str) -> Option<String> {
+        let now = Timestamp::parse("2026-11-20T17:14:33Z").expect("a time");
+        time(text, now).map(Timestamp::rfc3339)
+    }
+
+    #[test]
+    fn a_time_is_read_as_people_type_it() {
+        let same = |expected: &str, texts: &[&str]| {
+            for text in texts {
+                assert_eq!(read(text).as_deref(), Some(expected), "{text}");
+            }
+        };
+        same(
+            "2026-11-20T17:14:33Z",
+            &[
+                "now",
+                " NOW ",
+                "1795194873",
+                "1795194873000",
+                "1795194873.0",
+            ],
+        );
+        same("2026-11-19T17:14:33Z", &["-24h", "now-1d", "24H", "-1440m"]);
+        same("2026-11-20T18:14:33Z", &["now+1h", "now 1h"]);
+        same("2026-11-20T00:00:00Z", &["2026-11-20", "today"]);
+        same("2026-11-19T00:00:00Z", &["yesterday"]);
+        same(
+            "2026-11-20T03:00:00Z",
+            &[
+                "2026-11-20 03:00",
+                "2026-11-20 3:00 UTC",
+                "2026-11-20t03:00:00,000z",
+                "2026-11-20T04:00:00+01:00",
+                "2026-11-20T04:00:00 01:00",
+                "2026-11-20 04:00+0100",
+                "2026-11-19 22:00:00-05",
+            ],
+        );
+    }
+
+    #[test]
+    fn what_could_mean_two_times_or_none_is_refused() {
+        for text in [
+            "",
+            "-",
+            "2026",
+            "20261120",
+            "11/12/2026",
+            "20.11.2026",
+            "2026-02-30",
+            "2026-11-20 25:00",
+            "2026-11-20 03:00 CET",
+            "2026-11-20 03:00 pm",
+            "-1M",
+            "nowhere",
+            "now-",
+            "noü",
+            "now+9000y",
+            "99999999999999999999",
+        ] {
+            assert_eq!(read(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,417 @@
+//! What devices measured, and what happened to them. Times go to the server as they were typed: it reads them, by its clock.
+
+use std::{
+    collections::BTreeSet,
+    io::{ErrorKind, Write as _, stdout},
+};
+
+use clap::{Args, Subcommand, ValueEnum};
+use http_body_util::BodyExt as _;
+use serde_json::Value;
+
+use super::{
+    PAGE, Printed, args,
+    client::Client,
+    failure::Failure,
+    show::{self, Style, cell, items},
+    table::{Cell, columns},
+    wanted,
+};
+
+type Query = Vec<(&'static str, String)>;
+
+/// Commands about the past.
+#[derive(Clone, Debug, Subcommand)]
+pub enum HistoryCommand {
+    /// A metric over time, of a device, a site or a query; without a metric, which ones there are.
+    History(HistoryArgs),
+    /// What happened to a device, the latest first.
+    Timeline {
+        /// Which device.
+        device: String,
+        /// Only these: presence, configuration, execution, error, registry, event.
+        #[arg(long)]
+        kind: Vec<String>,
+        /// When.
+        #[command(flatten)]
+        during: During,
+        /// How many.
+        #[command(flatten)]
+        most: Most,
+    },
+    /// Who was online at some time, and why not.
+    Presence {
+        /// One device.
+        #[arg(conflicts_with_all = ["site", "query", "was"])]
+        device: Option<String>,
+        /// When: -3h, 2026-11-20 03:00 (UTC), 2026-11-20T03:00:00+01:00.
+        #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+        at: Option<String>,
+        /// Only those that had this state then.
+        #[arg(long, value_name = "STATE")]
+        was: Option<String>,
+        /// Of whom.
+        #[command(flatten)]
+        fleet: Fleet,
+        /// How many.
+        #[command(flatten)]
+        most: Most,
+    },
+    /// How many devices were offline, over time.
+    Outages {
+        /// Like 5m, 1h or 1d.
+        #[arg(long, default_value = "1h")]
+        step: String,
+        /// Of whom.
+        #[command(flatten)]
+        fleet: Fleet,
+        /// When.
+        #[command(flatten)]
+        during: During,
+    },
+    /// The heartbeats of a device, with their numbers.
+    Heartbeats {
+        /// Which device.
+        device: String,
+        /// One line for each day, with averages.
+        #[arg(long)]
+        daily: bool,
+        /// When.
+        #[command(flatten)]
+        during: During,
+    },
+}
+
+/// Which samples.
+#[derive(Clone, Debug, Args)]
+pub struct HistoryArgs {
+    /// One device.
+    #[arg(conflicts_with_all = ["site", "query"])]
+    device: Option<String>,
+    /// Its metric.
+    #[arg(value_name = "METRIC")]
+    name: Option<String>,
+    /// The metric of a site or query; an export takes several.
+    #[arg(long, short)]
+    metric: Vec<String>,
+    /// Like 5m, 1h or 1d, or `auto`. Without it, one device shows each sample.
+    #[arg(long)]
+    step: Option<String>,
+    /// Write a file of any size to standard output.
+    #[arg(long, value_name = "FORMAT", ignore_case = true)]
+    export: Option<Format>,
+    #[command(flatten)]
+    fleet: Fleet,
+    #[command(flatten)]
+    during: During,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Format {
+    Csv,
+    Ndjson,
+}
+
+/// Which devices.
+#[derive(Clone, Debug, Args)]
+pub struct Fleet {
+    /// The devices of this site.
+    #[arg(long)]
+    site: Option<String>,
+    /// Those that a query wants, like 'type:camera AND region:eu'.
+    #[arg(long, short)]
+    query: Option<String>,
+}
+
+/// Which time.
+#[derive(Clone, Debug, Args)]
+pub struct During {
+    /// From when: -24h, 2026-11-20, 2026-11-20 03:00 (UTC), 2026-11-20T03:00:00+01:00.
+    #[arg(long, alias = "since", value_name = "TIME", allow_hyphen_values = true)]
+    from: Option<String>,
+    /// Up to when, not included.
+    #[arg(long, alias = "until", value_name = "TIME", allow_hyphen_values = true)]
+    to: Option<String>,
+}
+
+/// How many entries.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct Most {
+    /// Most entries to list.
+    #[arg(long, default_value_t = 100, value_parser = args::limit)]
+    limit: usize,
+    /// List all of them.
+    #[arg(long)]
+    all: bool,
+}
+
+impl Fleet {
+    fn query(self) -> Query {
+        said([("site", self.site), ("q", self.query)])
+    }
+}
+
+impl During {
+    fn query(self) -> Query {
+        said([("from", self.from), ("to", self.to)])
+    }
+}
+
+fn said<const N: usize>(texts: [(&'static str, Option<String>); N]) -> Query {
+    let texts = texts.into_iter();
+    texts
+        .filter_map(|(name, text)| Some((name, text?)))
+        .collect()
+}
+
+/// A request, and how its answer is shown.
+struct Listing {
+    device: Option<String>,
+    /// Behind the device, or behind `history`.
+    route: &'static [&'static str],
+    query: Query,
+    most: Option<Most>,
+    show: fn(&Value, Style) -> String,
+}
+
+pub(super) async fn run(
+    client: &Client,
+    command: HistoryCommand,
+    style: Style,
+) -> Result<Printed, Failure> {
+    let listing = match command {
+        HistoryCommand::History(args) => match args.export {
+            Some(format) => return export(client, args, format).await,
+            None => samples(args)?,
+        },
+        HistoryCommand::Timeline {
+            device,
+            kind,
+            during,
+            most,
+        } => {
+            let kinds = kind.into_iter().map(|kind| ("kind", kind));
+            Listing {
+                device: Some(device),
+                route: &["timeline"],
+                query: kinds.chain(during.query()).collect(),
+                most: Some(most),
+                show: timeline,
+            }
+        },
+        HistoryCommand::Presence {
+            device,
+            at,
+            was,
+            fleet,
+            most,
+        } => Listing {
+            most: device.is_none().then_some(most),
+            device,
+            route: &["presence"],
+            query: [said([("at", at), ("was", was)]), fleet.query()].concat(),
+            show: presence,
+        },
+        HistoryCommand::Outages {
+            step,
+            fleet,
+            during,
+        } => Listing {
+            device: None,
+            route: &["outages"],
+            query: [vec![("step", step)], fleet.query(), during.query()].concat(),
+            most: None,
+            show: outages,
+        },
+        HistoryCommand::Heartbeats {
+            device,
+            daily,
+            during,
+        } => Listing {
+            device: Some(device),
+            route: if daily {
+                &["heartbeats", "daily"]
+            } else {
+                &["heartbeats"]
+            },
+            query: during.query(),
+            most: None,
+            show: if daily { days } else { heartbeats },
+        },
+    };
+    listing.print(client, style).await
+}
+
+fn samples(args: HistoryArgs) -> Result<Listing, Failure> {
+    let mut metrics: Vec<_> = args.name.into_iter().chain(args.metric).collect();
+    let metric = metrics.pop();
+    if !metrics.is_empty() {
+        let detail = "one metric is shown at a time; --export csv takes several";
+        return Err(Failure::Usage(detail.to_owned()));
+    }
+    let has_metric = metric.is_some();
+    let own = said([
+        ("metric", metric),
+        ("step", args.step.filter(|_| has_metric)),
+    ]);
+    Ok(Listing {
+        route: match (args.device.is_some(), has_metric) {
+            (true, true) => &["history"],
+            (true, false) => &["history", "metrics"],
+            (false, true) => &[],
+            (false, false) => &["metrics"],
+        },
+        device: args.device,
+        query: [own, args.fleet.query(), args.during.query()].concat(),
+        most: None,
+        show: if has_metric { points } else { names },
+    })
+}
+
+impl Listing {
+    /// Reads page after page into one answer.
+    async fn print(self, client: &Client, style: Style) -> Result<Printed, Failure> {
+        let start = match &self.device {
+            Some(device) => vec!["api", "v1", "devices", device],
+            None => vec!["api", "v1", "history"],
+        };
+        let path = [start.as_slice(), self.route].concat();
+        let limit = self.most.map(|most| wanted(most.limit, most.all));
+        let (mut all, mut count) = (Value::Null, 0);
+        let is_more = loop {
+            let mut query = self.query.clone();
+            query.extend(limit.map(|limit| ("limit", PAGE.min(limit - count).to_string())));
+            let cursor = all.get("next").and_then(Value::as_str);
+            query.extend(cursor.map(|cursor| ("cursor", cursor.to_owned())));
+            all = joined(all, client.get(&path, &query).await?);
+            count = items(&all, "items").count();
+            let is_more = all.get("next").is_some_and(Value::is_string);
+            if !is_more || limit.is_some_and(|limit| count >= limit) {
+                break is_more;
+            }
+        };
+        let mut note = gaps(&all);
+        if is_more {
+            note.push_str("there are more: use --limit or --all\n");
+        }
+        let out = style.value(&all, self.show);
+        Ok(Printed { out, note })
+    }
+}
+
+/// A page, with the lists of those before it in front of its own.
+fn joined(mut before: Value, mut page: Value) -> Value {
+    for name in ["items", "points", "missing_nodes", "damaged_nodes"] {
+        if let (Some(Value::Array(all)), Some(Value::Array(more))) =
+            (before.get_mut(name), page.get_mut(name))
+        {
+            more.retain(|entry| !entry.is_number() || !all.contains(entry));
+            all.append(more);
+            *more = std::mem::take(all);
+        }
+    }
+    page
+}
+
+fn gaps(body: &Value) -> String {
+    let both = [
+        ("missing_nodes", "did not answer"),
+        ("damaged_nodes", "have damaged files, which their logs name"),
+    ];
+    let notes = both.into_iter().filter_map(|(name, why)| {
+        let nodes: BTreeSet<_> = items(body, name).filter_map(Value::as_u64).collect();
+        let nodes: Vec<_> = nodes.iter().map(u64::to_string).collect();
+        let nodes = Some(nodes.join(", ")).filter(|nodes| !nodes.is_empty())?;
+        Some(format!("this is not all: these nodes {why}: {nodes}\n"))
+    });
+    notes.collect()
+}
+
+async fn export(client: &Client, args: HistoryArgs, format: Format) -> Result<Printed, Failure> {
+    let format = match format {
+        Format::Csv => "csv",
+        Format::Ndjson => "ndjson",
+    };
+    let mut query = said([("device", args.device), ("step", args.step)]);
+    query.push(("format", format.to_owned()));
+    let metrics = args.name.into_iter().chain(args.metric);
+    query.extend(metrics.map(|metric| ("metric", metric)));
+    query.extend([args.fleet.query(), args.during.query()].concat());
+    let path = ["api", "v1", "history", "export"];
+    let (head, mut body) = client.download(&path, &query).await?.into_parts();
+    let broken = |why: &dyn std::fmt::Display| {
+        Failure::Incomplete(format!("the export is not complete: {why}"))
+    };
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| broken(&error))?;
+        let lines = frame.into_data().unwrap_or_default();
+        match stdout().write_all(&lines) {
+            // Nobody has to read it all.
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => break,
+            written => written.map_err(|error| broken(&error))?,
+        }
+    }
+    match head.headers.get("umbel-incomplete-nodes") {
+        Some(nodes) => Err(broken(&format_args!(
+            "these nodes did not answer, or have damaged files: {}",
+            nodes.to_str().unwrap_or_default()
+        ))),
+        None => Ok(Printed::default()),
+    }
+}
+
+/// A table whose heads are the names of the members that it shows.
+fn table<'a>(rows: impl Iterator<Item = &'a Value>, members: &[&str], style: Style) -> String {
+    let heads: Vec<_> = members.iter().map(|name| name.to_uppercase()).collect();
+    let heads: Vec<_> = heads.iter().map(String::as_str).collect();
+    let rows = rows.map(|row| members.iter().map(|name| cell(row, name)).collect());
+    columns(&heads, rows.collect(), style.is_colored)
+}
+
+fn points(body: &Value, style: Style) -> String {
+    let members: &[&str] = if body["step_seconds"].is_null() {
+        &["at", "value", "received_at"]
+    } else {
+        &["at", "avg", "min", "max", "count"]
+    };
+    table(items(body, "points"), members, style)
+}
+
+fn names(body: &Value, style: Style) -> String {
+    let members = ["name", "avg", "min", "max", "count"];
+    table(items(body, "items"), &members, style)
+}
+
+fn timeline(body: &Value, style: Style) -> String {
+    table(items(body, "items"), &["at", "kind", "summary"], style)
+}
+
+fn presence(body: &Value, style: Style) -> String {
+    let one = Some(body).filter(|body| body.get("id").is_some());
+    let members = ["id", "state", "reason", "since"];
+    table(items(body, "items").chain(one), &members, style)
+}
+
+fn outages(body: &Value, style: Style) -> String {
+    let members = ["at", "offline", "went_offline", "came_back"];
+    table(items(body, "points"), &members, style)
+}
+
+fn heartbeats(body: &Value, style: Style) -> String {
+    let rows = items(body, "items").map(|one| vec![cell(one, "at"), numbers(one)]);
+    columns(&["AT", "METRICS"], rows.collect(), style.is_colored)
+}
+
+fn days(body: &Value, style: Style) -> String {
+    let row = |day: &Value| vec![cell(day, "date"), cell(day, "heartbeats"), numbers(day)];
+    let rows = items(body, "items").map(row).collect();
+    columns(&["DATE", "HEARTBEATS", "AVERAGES"], rows, style.is_colored)
+}
+
+/// The values of a heartbeat, or the averages of a day.
+fn numbers(item: &Value) -> Cell {
+    let metrics = item["metrics"].as_object().into_iter().flatten();
+    let numbers = metrics
+        .map(|(name, value)| format!("{name}={}", show::text(value.get("avg").unwrap_or(value))));
+    Cell::new(&numbers.collect::<Vec<_>>().join(" "))
+}

@@ -1,0 +1,143 @@
+//! Makes samples and entries of timelines out of what the fleet tells.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use umbel_actors::{FleetEventKind, ports::Observer};
+use umbel_core::{
+    configuration::Version,
+    device::{self, DeviceRecord},
+    ids::ClientId,
+    stream::{HistoryPort, Report},
+    time::Timestamp,
+};
+use umbel_history::{Event, History, Kind, Standing};
+use umbel_http::history::HEARTBEAT;
+
+/// The stream whose reports are heartbeats.
+const HEARTBEATS: &str = "heartbeats";
+
+pub(super) struct Recorder(pub(super) Arc<History>);
+
+impl HistoryPort for Recorder {
+    fn append(&self, reports: Vec<Report>) {
+        for mut report in reports {
+            if report.stream.as_ref() == HEARTBEATS {
+                // A heartbeat has fewer numbers than a report may have.
+                report.readings.push(HEARTBEAT, 1.0).unwrap_or_default();
+            }
+            let (device, at, received) = (report.device.as_str(), report.at, report.received_at);
+            self.0.record(device, at, received, &report.readings);
+            if let Some(event) = report.event {
+                let (stream, name) = (json!(report.stream), json!(event.kind));
+                let details = format!(
+                    r#"{{"stream":{stream},"name":{name},"data":{}}}"#,
+                    event.data
+                );
+                let note = Event::Note {
+                    kind: Kind::Event,
+                    summary: event.kind,
+                    details,
+                };
+                self.0.note(device, at, received, &note);
+            }
+        }
+    }
+}
+
+impl Observer for Recorder {
+    fn record_changed(
+        &self,
+        client: &ClientId,
+        before: Option<&DeviceRecord>,
+        after: Option<&DeviceRecord>,
+        now: Timestamp,
+    ) {
+        // Apps come and go under ever new names.
+        let is_device = |record: &&DeviceRecord| record.kind == device::Kind::Device;
+        let (before, after) = (before.filter(is_device), after.filter(is_device));
+        let presence = |record: &DeviceRecord| (record.presence, record.reason, record.epoch);
+        let keep = |event: Event| self.0.note(client.as_str(), now, now, &event);
+        if before.map(presence) != after.map(presence) {
+            keep(Event::Presence {
+                before: before.map(Standing::from),
+                after: after.map(Standing::from),
+            });
+        }
+        if let (Some(before), Some(after)) = (before, after) {
+            notes(before, after, keep);
+        }
+    }
+
+    fn event(&self, client: &ClientId, event: &FleetEventKind, at: Timestamp) {
+        let event = match event {
+            FleetEventKind::Execution {
+                name,
+                is_rollout,
+                status,
+                reason,
+            } => {
+                let what = if *is_rollout { "rollout" } else { "command" };
+                let why = reason.as_ref().map(|reason| format!(" ({reason})"));
+                let summary = format!("{what} {name}: {status}{}", why.unwrap_or_default());
+                let details = json!({ "name": name, "is_rollout": is_rollout, "status": status, "reason": reason });
+                note(Kind::Execution, &summary, &details)
+            },
+            FleetEventKind::Quarantined => {
+                let summary = "quarantined: its actor failed too often";
+                note(Kind::Error, summary, &json!({ "quarantined": true }))
+            },
+            FleetEventKind::Released => {
+                let summary = "released from quarantine";
+                note(Kind::Registry, summary, &json!({ "quarantined": false }))
+            },
+            // The record tells these; shadows and certificates need other rights than a timeline.
+            FleetEventKind::Presence { .. }
+            | FleetEventKind::Attributes { .. }
+            | FleetEventKind::Deleted
+            | FleetEventKind::Shadow { .. }
+            | FleetEventKind::Expiring { .. } => return,
+        };
+        self.0.note(client.as_str(), at, at, &event);
+    }
+}
+
+/// What else changed in the record of a device.
+fn notes(before: &DeviceRecord, after: &DeviceRecord, keep: impl Fn(Event)) {
+    if before.revision != after.revision {
+        let details = json!({ "revision": after.revision });
+        keep(note(Kind::Registry, "attributes changed", &details));
+    }
+    let (known, issued) = (&before.attributes.derived, &after.attributes.derived);
+    let issued = issued.issued.keys();
+    for version in issued.filter(|version| !known.issued.contains_key(version)) {
+        let summary = format!("told to run configuration {version}");
+        let details = json!({ "desired": version.to_string() });
+        keep(note(Kind::Configuration, &summary, &details));
+    }
+    if before.config_version != after.config_version {
+        let name = |number| Version::from_number(number).map(|version| version.to_string());
+        let (previous, running) = (name(before.config_version), name(after.config_version));
+        let summary = match &running {
+            Some(version) => format!("runs configuration {version}"),
+            None => "runs no known configuration".to_owned(),
+        };
+        let details = json!({ "running": running, "previous": previous });
+        keep(note(Kind::Configuration, &summary, &details));
+    }
+    if let Some(error) = &after.last_error
+        && before.last_error.as_ref() != Some(error)
+    {
+        let details = json!({ "message": error.message });
+        keep(note(Kind::Error, &error.message, &details));
+    }
+}
+
+fn note(kind: Kind, summary: &str, details: &Value) -> Event {
+    Event::Note {
+        kind,
+        // Devices have a say in it.
+        summary: summary.replace(char::is_control, " "),
+        details: details.to_string(),
+    }
+}

@@ -1,0 +1,463 @@
+//! What devices sent, and what happened to them, as people and charts ask for it.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use umbel_core::time::Timestamp;
+use umbel_tests::{Answer, Node, Session, eventually, umbel};
+
+const JSON: (&str, &str) = ("content-type", "application/json");
+const MINUTE: u64 = 60_000;
+const HOUR: u64 = 60 * MINUTE;
+const DAY: u64 = 24 * HOUR;
+
+fn send(node: &Node, method: &str, path: &str, body: &Value) -> Value {
+    let key = fs::read_to_string(node.folder().join("data/state/local-admin-token")).unwrap();
+    let bearer = format!("Bearer {}", key.trim());
+    let (path, body) = (format!("/api/v1/{path}"), body.to_string());
+    let answer = node.http(
+        method,
+        &path,
+        &[JSON, ("authorization", &bearer)],
+        body.as_bytes(),
+    );
+    assert!(answer.status < 300, "{method} {path}: {}", answer.text());
+    serde_json::from_slice(&answer.body).unwrap_or_default()
+}
+
+fn ask(node: &Node, path: &str) -> Answer {
+    node.http("GET", &format!("/api/v1/{path}"), &[], b"")
+}
+
+fn get(node: &Node, path: &str) -> Value {
+    let answer = ask(node, path);
+    assert_eq!(answer.status, 200, "{path}: {}", answer.text());
+    answer.json()
+}
+
+/// The list of this name, once it has so many entries.
+fn awaited(node: &Node, path: &str, list: &str, count: usize) -> Vec<Value> {
+    eventually(format!("{count} {list} at {path}"), || {
+        let entries = ask(node, path).json()[list].as_array()?.clone();
+        (entries.len() == count).then_some(entries)
+    })
+}
+
+fn ctl(node: &Node, line: &str) -> String {
+    let server = format!("http://{}", node.endpoints.http);
+    let words = ["ctl", "--server", &server]
+        .into_iter()
+        .chain(line.split(' '));
+    let done = umbel(&words.collect::<Vec<_>>());
+    assert_eq!(done.code, Some(0), "{line}: {done:?}");
+    done.out
+}
+
+fn connect(node: &Node, client: &str) -> Session {
+    let mut session = Session::new(client);
+    assert_eq!(session.try_open(node.endpoints.mqtt), Some(0));
+    session
+}
+
+fn report(session: &mut Session, device: &str, values: &Value) {
+    let topic = format!("umbel/devices/{device}/telemetry");
+    assert!(session.publish(&topic, &values.to_string()) < 0x80);
+}
+
+fn millis(time: &Value) -> u64 {
+    Timestamp::parse(time.as_str().unwrap()).unwrap().millis()
+}
+
+/// By the clock of the node.
+fn now(node: &Node) -> u64 {
+    millis(&get(node, "history/presence?limit=1")["at"])
+}
+
+/// Time, average, minimum, maximum and count of each point.
+fn chart(series: &Value) -> Vec<Value> {
+    let points = series["points"].as_array().unwrap().iter();
+    let point = |one: &Value| {
+        json!([
+            millis(&one["at"]),
+            one["avg"],
+            one["min"],
+            one["max"],
+            one["count"]
+        ])
+    };
+    points.map(point).collect()
+}
+
+fn member(entries: &[Value], name: &str) -> Vec<String> {
+    let texts = entries.iter().map(|entry| entry[name].as_str().unwrap());
+    texts.map(str::to_owned).collect()
+}
+
+#[test]
+fn the_chart_of_a_day_is_what_was_sent_also_after_a_kill() {
+    let mut node = Node::start();
+    let yesterday = now(&node) / DAY * DAY - DAY;
+    for (device, site) in [("oven", "hq"), ("probe", "hq"), ("far", "away")] {
+        send(
+            &node,
+            "PUT",
+            &format!("devices/{device}"),
+            &json!({ "site": site }),
+        );
+    }
+    let value = |minute: u64| f64::from(u16::try_from(minute * 37 % 400).unwrap()) / 4.0 - 10.0;
+    let mut oven = connect(&node, "oven");
+    // The latest hour first, as after an outage.
+    for hour in (0..24).rev() {
+        let minutes = hour * 60..(hour + 1) * 60;
+        let at = |minute| json!({ "timestamp": yesterday + minute * MINUTE, "t": value(minute), "=h,1": 0.1 });
+        report(&mut oven, "oven", &minutes.map(at).collect());
+    }
+    // H-06: an hour has its beginning and not its end.
+    let eight = yesterday + 8 * HOUR;
+    for (after, t) in [(0, 20), (HOUR, 99), (HOUR - 1000, 26), (HOUR / 2, 23)] {
+        for device in ["probe", "far"] {
+            let values = json!({ "timestamp": eight + after, "t": t });
+            report(&mut connect(&node, device), device, &values);
+        }
+    }
+    awaited(
+        &node,
+        "devices/far/history?metric=t&from=yesterday",
+        "points",
+        4,
+    );
+    awaited(
+        &node,
+        "devices/probe/history?metric=t&from=yesterday",
+        "points",
+        4,
+    );
+    let raw = "devices/oven/history?metric=t&from=-3d";
+    awaited(&node, raw, "points", 1440);
+    node.kill();
+    node.restart();
+
+    let sent = |minute| {
+        json!([
+            yesterday + minute * MINUTE,
+            value(minute),
+            value(minute),
+            value(minute),
+            1
+        ])
+    };
+    let samples = get(&node, raw);
+    assert_eq!(chart(&samples), (0..1440).map(sent).collect::<Vec<_>>());
+    assert!(millis(&samples["points"][0]["received_at"]) >= yesterday + DAY);
+    let two_minutes = |minute| {
+        let (one, other) = (value(minute), value(minute + 1));
+        json!([
+            yesterday + minute * MINUTE,
+            one.midpoint(other),
+            one.min(other),
+            one.max(other),
+            2
+        ])
+    };
+    let steps = get(&node, &format!("{raw}&step=2m"));
+    assert_eq!(
+        chart(&steps),
+        (0..1440).step_by(2).map(two_minutes).collect::<Vec<_>>()
+    );
+    let hour = format!("metric=t&from={eight}&to={}&step=1h", eight + HOUR);
+    let probe = get(&node, &format!("devices/probe/history?{hour}"));
+    assert_eq!(chart(&probe), [json!([eight, 23.0, 20.0, 26.0, 3])]);
+    assert_eq!(probe["missing_nodes"], json!([]));
+    for fleet in ["site=hq", "q=site:hq"] {
+        let site = get(&node, &format!("history?{fleet}&{hour}"));
+        assert_eq!(
+            (&site["devices"], &site["points"][0]["count"]),
+            (&json!(2), &json!(63))
+        );
+    }
+    let names = awaited(&node, "devices/oven/history/metrics", "items", 2);
+    assert_eq!(member(&names, "name"), ["=h,1", "t"]);
+
+    exports_have_everything(&node);
+    mistakes_are_named(&node);
+}
+
+fn exports_have_everything(node: &Node) {
+    let csv = ctl(node, "history --site hq --from -3d --export csv");
+    let lines: Vec<_> = csv.split_terminator("\r\n").collect();
+    assert_eq!(lines.len(), 1 + 2 * 1440 + 4);
+    assert_eq!(lines[0], "device,metric,at,value,received_at");
+    let guarded = lines
+        .iter()
+        .filter(|line| line.starts_with(r#"oven,"'=h,1","#));
+    assert_eq!(guarded.count(), 1440);
+    let ndjson = ctl(node, "history probe t --from -3d --step 1h --export ndjson");
+    let hours = ndjson
+        .lines()
+        .map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let averages: Vec<_> = hours.map(|hour| hour["avg"].clone()).collect();
+    assert_eq!(averages, [23.0, 99.0]);
+    let table = ctl(node, "history probe t --from -3d --step 1h");
+    let first = table.lines().nth(1).unwrap().split_whitespace().skip(1);
+    assert_eq!(first.collect::<Vec<_>>(), ["23.0", "20.0", "26.0", "3"]);
+
+    // More than one answer of a node holds, as samples and as steps.
+    let mut wide = connect(node, "wide");
+    let start = now(node) - HOUR;
+    for batch in 0..6 {
+        let reports = (0..40).map(|number| {
+            let metrics = (0..100).map(|metric| (format!("m{metric}"), json!(metric)));
+            let time = (
+                "timestamp".to_owned(),
+                json!(start + (batch * 40 + number) * 1000),
+            );
+            Value::Object(metrics.chain([time]).collect())
+        });
+        report(&mut wide, "wide", &reports.collect());
+    }
+    awaited(node, "devices/wide/history?metric=m0", "points", 240);
+    for step in ["raw", "1s"] {
+        let csv = ctl(node, &format!("history wide --step {step} --export csv"));
+        let lines: std::collections::BTreeSet<_> = csv.lines().collect();
+        assert_eq!(
+            (lines.len(), csv.lines().count()),
+            (24_001, 24_001),
+            "{step}"
+        );
+    }
+}
+
+fn mistakes_are_named(node: &Node) {
+    for (query, place) in [
+        ("from=-1h", "metric"),
+        ("metric=t&from=12/05/2026", "from"),
+        ("metric=t&from=now&to=-1h", "from"),
+        ("metric=t&step=0", "step"),
+        ("metric=t&step=1s&from=-1y", "step"),
+        ("metric=t&cursor=x", "cursor"),
+    ] {
+        let refused = ask(node, &format!("devices/oven/history?{query}"));
+        assert_eq!(refused.status, 400, "{query}");
+        assert_eq!(
+            refused.json()["errors"][0]["pointer"],
+            format!("query:{place}")
+        );
+    }
+    assert_eq!(ask(node, "devices/owen/history?metric=t").status, 404);
+}
+
+#[test]
+fn a_timeline_tells_what_happened_and_the_past_who_was_there() {
+    let node = Node::start();
+    let doors = json!({ "topics": ["doors/{device}"], "event": { "kind_pointer": "/type" } });
+    send(&node, "PUT", "streams/doors", &json!({ "spec": doors }));
+    let timeline = |count| awaited(&node, "devices/door/timeline", "items", count);
+    send(&node, "PUT", "devices/door", &json!({ "site": "hq" }));
+    let mut door = connect(&node, "door");
+    let _lamp = connect(&node, "lamp");
+    door.publish("doors/door", r#"{"type":"opened"}"#);
+    timeline(3);
+    let online = now(&node);
+    eventually("the clock goes on", || (now(&node) > online).then_some(()));
+    door.disconnect();
+    let offline = millis(&timeline(4)[0]["at"]);
+    send(
+        &node,
+        "POST",
+        "devices/door/commands",
+        &json!({ "name": "reboot", "id": "r-17" }),
+    );
+    timeline(5);
+    send(
+        &node,
+        "PUT",
+        "devices/door",
+        &json!({ "site": "hq", "region": "eu" }),
+    );
+    let _door = connect(&node, "door");
+    let entries = eventually("it is back", || {
+        let entries = get(&node, "devices/door/timeline")["items"]
+            .as_array()?
+            .clone();
+        (entries
+            .iter()
+            .filter(|entry| entry["kind"] == "presence")
+            .count()
+            == 3)
+            .then_some(entries)
+    });
+    let mut summaries = member(&entries, "summary");
+    summaries.reverse();
+    let expected = [
+        "registered",
+        "online: CONNECTED",
+        "opened",
+        "offline: CLIENT_INITIATED_DISCONNECT",
+        "command r-17: QUEUED",
+        "attributes changed",
+        "online: CONNECTED",
+    ];
+    assert_eq!(summaries[..7], expected);
+    let (mut paged, mut cursor) = (Vec::new(), Some(String::new()));
+    while let Some(more) = cursor {
+        let page = get(&node, &format!("devices/door/timeline?limit=2{more}"));
+        paged.extend(page["items"].as_array().unwrap().clone());
+        cursor = page["next"].as_str().map(|next| format!("&cursor={next}"));
+    }
+    assert!(paged.ends_with(&entries), "{paged:?}");
+    assert_eq!(ctl(&node, "timeline door --kind event").lines().count(), 2);
+
+    let then = |at: u64| get(&node, &format!("devices/door/presence?at={at}"));
+    assert_eq!(then(online)["state"], "online");
+    assert_eq!(then(offline)["reason"], "CLIENT_INITIATED_DISCONNECT");
+    assert_eq!(then(online - HOUR)["state"], Value::Null);
+    let away = awaited(
+        &node,
+        &format!("history/presence?at={offline}&was=offline"),
+        "items",
+        1,
+    );
+    assert_eq!(member(&away, "id"), ["door"]);
+    assert!(ctl(&node, &format!("presence --at {offline}")).contains("lamp"));
+    for (fleet, times) in [("q=*", 1), ("site=hq", 1), ("site=away", 0)] {
+        let outages = get(&node, &format!("history/outages?from=-10m&step=1m&{fleet}"));
+        let points = outages["points"].as_array().unwrap();
+        let sum = |name: &str| {
+            points
+                .iter()
+                .map(|one| one[name].as_u64().unwrap())
+                .sum::<u64>()
+        };
+        assert_eq!(
+            (sum("went_offline"), sum("came_back")),
+            (times, times),
+            "{fleet}"
+        );
+        assert_eq!(points[0]["offline"], 0);
+    }
+    heartbeats_are_listed_and_counted(&node);
+}
+
+fn heartbeats_are_listed_and_counted(node: &Node) {
+    send(node, "PUT", "devices/meter", &json!({}));
+    for (count, words) in (1..).zip([json!({ "queue": 4 }), json!({}), json!({ "queue": 8 })]) {
+        let began = now(node);
+        eventually("the clock goes on", || (now(node) > began).then_some(()));
+        send(node, "POST", "devices/meter/heartbeat", &words);
+        let beats = awaited(node, "devices/meter/heartbeats", "items", count);
+        assert_eq!(
+            beats[count - 1]["metrics"]["queue"].as_f64(),
+            words["queue"].as_f64()
+        );
+    }
+    let days = get(node, "devices/meter/heartbeats/daily");
+    // Two, around midnight.
+    let days = days["items"].as_array().unwrap();
+    let counts = days.iter().map(|day| day["heartbeats"].as_u64().unwrap());
+    assert_eq!(counts.sum::<u64>(), 3);
+    assert_eq!(days.last().unwrap()["metrics"]["queue"]["max"], 8.0);
+    assert!(ctl(node, "heartbeats meter --daily").contains("queue="));
+}
+
+#[test]
+fn a_right_for_one_site_shows_neither_other_sites_nor_an_earlier_device_of_the_same_name() {
+    let node = Node::start();
+    let anna = json!({ "password": "correct horse battery", "roles": ["viewer"] });
+    send(
+        &node,
+        "POST",
+        "users",
+        &json!({ "name": "anna", "spec": anna }),
+    );
+    let token = json!({ "name": "hq", "spec": { "user": "anna", "devices": "site:hq" } });
+    let token = send(&node, "POST", "tokens", &token);
+    let bearer = format!("Bearer {}", token["token"].as_str().unwrap());
+    let as_anna = |path: &str| {
+        node.http(
+            "GET",
+            &format!("/api/v1/{path}"),
+            &[("authorization", &bearer)],
+            b"",
+        )
+    };
+
+    let live = |device: &str, site: &str, values: Value| {
+        send(
+            &node,
+            "PUT",
+            &format!("devices/{device}"),
+            &json!({ "site": site }),
+        );
+        let mut session = connect(&node, device);
+        report(&mut session, device, &values);
+        session
+    };
+    let _vault = live("vault", "lab", json!({ "t": 666, "secret": 1 }));
+    live("cam", "lab", json!({ "t": 666, "secret": 1 })).disconnect();
+    awaited(&node, "devices/cam/timeline?kind=presence", "items", 2);
+    awaited(&node, "devices/cam/history?metric=t", "points", 1);
+    assert_eq!(as_anna("devices/cam/history?metric=t").status, 404);
+    let before = now(&node);
+    send(&node, "DELETE", "devices/cam", &Value::Null);
+    let deleted = now(&node);
+    eventually("the clock goes on", || (now(&node) > deleted).then_some(()));
+    let _cam = live("cam", "hq", json!({ "t": 21 }));
+    // Whose right is for all devices sees both.
+    awaited(&node, "devices/cam/history?metric=t", "points", 2);
+
+    for path in [
+        "devices/cam/history?metric=t",
+        "devices/cam/history?metric=t&step=1d",
+        "history?metric=t&q=*",
+    ] {
+        let points = chart(&as_anna(path).json());
+        assert_eq!((points.len(), &points[0][3]), (1, &json!(21.0)), "{path}");
+    }
+    for path in ["devices/cam/history/metrics", "history/metrics"] {
+        assert_eq!(
+            member(as_anna(path).json()["items"].as_array().unwrap(), "name"),
+            ["t"]
+        );
+    }
+    for path in ["history/export", "history/export?device=cam"] {
+        let csv = as_anna(path).text();
+        assert!(
+            csv.contains("cam,t,") && !csv.contains("666.0") && !csv.contains("vault"),
+            "{csv}"
+        );
+    }
+    let timeline = as_anna("devices/cam/timeline").json();
+    assert_eq!(
+        member(timeline["items"].as_array().unwrap(), "summary"),
+        ["online: CONNECTED", "registered"]
+    );
+    assert_eq!(
+        as_anna(&format!("devices/cam/presence?at={before}")).json()["state"],
+        Value::Null
+    );
+    assert_eq!(
+        as_anna(&format!("history/presence?at={before}")).json()["items"],
+        json!([])
+    );
+    assert!(
+        !as_anna("history/outages")
+            .text()
+            .contains(r#""went_offline":1"#)
+    );
+    for route in [
+        "history?metric=t",
+        "history/metrics",
+        "timeline",
+        "presence",
+        "heartbeats",
+        "heartbeats/daily",
+    ] {
+        assert_eq!(
+            as_anna(&format!("devices/vault/{route}")).status,
+            404,
+            "{route}"
+        );
+    }
+    assert_eq!(as_anna("history/export?device=vault").status, 404);
+}
