@@ -37,5 +37,6 @@ export default defineConfig(
     // ESLint does not know the types of components, and takes what passes through them for `any`. svelte-check knows them.
     files: ['**/*.svelte'],
     extends: [ts.configs.disableTypeChecked],
+    rules: { 'no-undef': 'off' },
   },
 );

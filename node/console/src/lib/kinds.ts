@@ -102,9 +102,10 @@ export const KINDS: Record<string, Kind> = {
   configurations: {
     label: 'Configurations',
     singular: 'configuration',
-    about: 'What devices should run, in versions.',
+    about:
+      'What devices should run, in versions. All devices of its type and site get the active one as soon as it is made.',
     columns: ['type', 'site', 'active'],
-    example: { type: 'camera', active: 'v1.0', versions: { 'v1.0': { interval: 30 } } },
+    example: { type: 'sensor', active: 'v1.0', versions: { 'v1.0': { interval: 30 } } },
     home: '/configurations',
   },
   rollouts: {

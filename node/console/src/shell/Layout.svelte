@@ -101,7 +101,7 @@
       </span>
     {/if}
     <Button variant="quiet" small title="Switch between UTC and local time" onclick={() => clock.toggle()}>
-      {clock.utc ? 'UTC' : 'Local'}
+      {clock.utc ? 'UTC' : 'Local time'}
     </Button>
     <Button
       variant="quiet"

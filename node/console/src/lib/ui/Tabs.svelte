@@ -4,11 +4,13 @@
     $props();
 </script>
 
-<nav aria-label={label}>
-  {#each tabs as tab (tab.href)}
-    <a href={tab.href} aria-current={tab.current ? 'page' : undefined}>{tab.label}</a>
-  {/each}
-</nav>
+{#if tabs.length > 0}
+  <nav aria-label={label}>
+    {#each tabs as tab (tab.href)}
+      <a href={tab.href} aria-current={tab.current ? 'page' : undefined}>{tab.label}</a>
+    {/each}
+  </nav>
+{/if}
 
 <style>
   nav {

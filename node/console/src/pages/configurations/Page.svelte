@@ -11,7 +11,7 @@
   import { Button, Card, Empty, Loaded, Page, Time } from '$lib/ui';
   import { activeVersion, audience, versions, type ConfigurationSpec } from '$lib/versions';
 
-  const FIRST = `echo '{"kind": "configuration", "name": "sensors", "spec": {"versions": {"v1.0": {"interval": 30}}}}' | umbel ctl apply -f -`;
+  const FIRST = `echo '{"kind": "configuration", "name": "sensors", "spec": {"type": "sensor", "versions": {"v1.0": {"interval": 30}}}}' | umbel ctl apply -f -`;
 
   const listing = load((signal) => catalog.page<ConfigurationSpec>('configurations', router.param('cursor'), signal), {
     on: ['catalog'],

@@ -57,7 +57,9 @@
             {:else if name === 'site' && text}
               <td title={text}><a class="site truncate" dir="auto" href={link.site(text)} tabindex="-1">{text}</a></td>
             {:else}
-              <td title={text} class={{ muted: name === 'reason' && device.state === 'online' }}><bdi class="truncate">{text}</bdi></td>
+              <td title={text} class={{ muted: name === 'reason' && device.state === 'online' }}>
+                <bdi class="truncate">{text}</bdi>
+              </td>
             {/if}
           {/each}
         </tr>

@@ -16,6 +16,7 @@
   import { Button, Card, Empty, Loaded, Page, Status } from '$lib/ui';
   import { concerns } from './attention';
   import ConcernRow from './ConcernRow.svelte';
+  import Throughput from './Throughput.svelte';
 
   const CONCERNS_SHOWN = 6;
   const PLACES_SHOWN = 5;
@@ -68,6 +69,7 @@
 </script>
 
 <Page title="Overview">
+  {#snippet actions()}{#if session.may('streams')}<Throughput />{/if}{/snippet}
   {#if all.length > 0}
     <Card flush title="Needs attention">
       {#snippet actions()}

@@ -38,11 +38,12 @@ const SEVERITY: Record<string, Tone> = { critical: 'bad', warning: 'warn' };
 
 export function concerns(known: Known): Concern[] {
   const alerts = (known.alerts ?? []).filter((alert) => alert.state !== 'pending');
-  const isTold = (by: string, group: string | number) =>
-    alerts.some((alert) => alert.by === by && alert.group === String(group));
+  const isTold = (by: string, group: string) => alerts.some((alert) => alert.by === by && alert.group === group);
+  // The one alert for all nodes is about no group and no devices.
+  const areNodesTold = alerts.some((alert) => alert.cause === 'ours' && !alert.by && !alert.query);
   const all = [
     ...ofShards(known.cluster),
-    ...(known.nodes ?? []).filter((node) => !isTold('node', node.id)).flatMap(ofNode),
+    ...(areNodesTold ? [] : (known.nodes ?? [])).flatMap(ofNode),
     ...alerts.map(ofAlert),
     ...(known.fleet?.sites ?? []).filter((site) => !isTold('site', site.name)).flatMap(ofSite),
     ...ofFleet(known.fleet, alerts),
@@ -89,7 +90,8 @@ function ofWarning(text: string): Concern {
 
 function ofQuarantine([first, ...others]: Schemas['Quarantined'][]): Concern[] {
   if (!first) return [];
-  const title = others.length > 0 ? `${first.id} and ${count(others.length)} more are quarantined` : `${first.id} is quarantined`;
+  const title =
+    others.length > 0 ? `${first.id} and ${count(others.length)} more are quarantined` : `${first.id} is quarantined`;
   const about = { detail: capital(first.reason), since: first.since, href: link.device(first.id) };
   return [{ key: 'quarantine', tone: 'warn', title, side: 'ours', ...about, button: 'Open device' }];
 }

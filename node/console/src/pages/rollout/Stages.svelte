@@ -32,7 +32,10 @@
     {const released = $derived(hasBegun ? (devices?.released ?? 0) : 0)}
     <li aria-current={isLive && at + 1 === status.stage ? 'step' : undefined}>
       <div class="row head">
-        <strong>Stage {at + 1} {#if String(stage.size).endsWith('%') || !devices}<span class="muted">to {stage.size}</span>{/if}</strong>
+        <strong>
+          Stage {at + 1}
+          {#if String(stage.size).endsWith('%') || !devices}<span class="muted">to {stage.size}</span>{/if}
+        </strong>
         {#if devices}<span class="muted num">{count(released)} of {count(devices.size)}</span>{/if}
       </div>
       <div class="track {tone(at + 1)}">

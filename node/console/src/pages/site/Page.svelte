@@ -103,7 +103,7 @@
         <Card>
           <Empty
             title="No device is at this site"
-            command={`umbel ctl edit -q 'id:door-*' '{"site": "${isName ? name : 'hq'}"}'`}
+            command={`umbel ctl edit -q 'id:door-7' '{"site": "${isName ? name : 'hq'}"}'`}
           />
         </Card>
       {/if}
@@ -163,11 +163,10 @@
                     <tr><th>Zone</th><th><span class="sr-only">By state</span></th><th class="num">Online</th></tr>
                   </thead>
                   <tbody>
-                    {#each site.value.zones as { name: zone = '', device_count: devices = 0, online = 0 } (zone)}
+                    {#each site.value.zones as { zone = '', devices = 0, online = 0 } (zone)}
                       <tr>
                         <th scope="row">
-                          <a class="truncate" href={link.devices(both(here, term('zone', zone)))} dir="auto">{zone}
-                          </a>
+                          <a class="truncate" href={link.devices(both(here, term('zone', zone)))} dir="auto">{zone} </a>
                         </th>
                         <td>
                           <Bar

@@ -61,7 +61,7 @@
       {#if places.length === 0}
         <Empty
           title="No {isRegions ? 'regions' : 'sites'} yet"
-          command={`umbel ctl edit -q 'id:door-*' '{"site": "hq", "region": "europe"}'`}
+          command={`umbel ctl edit -q 'id:door-7' '{"site": "hq", "region": "europe"}'`}
         >
           A device is where its record says.
         </Empty>

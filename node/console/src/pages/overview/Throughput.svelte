@@ -1,0 +1,28 @@
+<!-- @component Telemetry messages a second, from two readings of the streams' counters. -->
+<script lang="ts">
+  import { api, ok } from '$lib/api';
+  import { count } from '$lib/format';
+  import { load } from '$lib/load.svelte';
+  import { link } from '$lib/router.svelte';
+
+  let last: { messages: number; at: number } | undefined;
+
+  const rate = load(
+    async (signal) => {
+      const { items, missing_nodes } = await ok(api.GET('/api/v1/stream-status', { signal }));
+      const before = last;
+      const now = { messages: items.reduce((sum, stream) => sum + stream.messages, 0), at: performance.now() };
+      // Counters of a node that is missing, or began again, would look like a drop and then like a flood.
+      last = missing_nodes.length === 0 ? now : undefined;
+      if (!before || !last || now.messages < before.messages || now.messages === 0) return undefined;
+      return (1000 * (now.messages - before.messages)) / (now.at - before.at);
+    },
+    { every: 10 },
+  );
+</script>
+
+{#if rate.value !== undefined}
+  <a class="muted" href={link.resource('streams')}>
+    {count(Number(rate.value.toFixed(rate.value < 10 ? 1 : 0)))} telemetry messages a second
+  </a>
+{/if}
