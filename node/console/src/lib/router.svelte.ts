@@ -2,6 +2,8 @@
 /* eslint-disable svelte/prefer-svelte-reactivity -- addresses are only taken apart here, never kept */
 import { untrack } from 'svelte';
 
+export { link } from './links';
+
 const url = $state({ pathname: '', search: '' });
 /** One by one, so that what depends on one parameter does not load again for another. */
 const params = $state<Record<string, string>>({});
@@ -57,15 +59,3 @@ addEventListener('click', (event) => {
   event.preventDefault();
   router.go(anchor.pathname + anchor.search);
 });
-
-const part = encodeURIComponent;
-
-export const link = {
-  device: (id: string) => `/devices/${part(id)}`,
-  devices: (query = '') => (query ? `/devices?q=${part(query)}` : '/devices'),
-  site: (name: string) => `/sites/${part(name)}`,
-  alert: (id: string) => `/alerts/${part(id)}`,
-  rollout: (name: string) => `/rollouts/${part(name)}`,
-  configuration: (name: string) => `/configurations/${part(name)}`,
-  resource: (kinds: string, name?: string) => `/catalog/${kinds}${name === undefined ? '' : `/${part(name)}`}`,
-};

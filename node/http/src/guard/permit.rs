@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::{
     Extension,
     extract::{MatchedPath, RawPathParams, Request, State, rejection::RawPathParamsRejection},
-    http::{HeaderMap, HeaderValue, Method},
+    http::{HeaderMap, HeaderValue, Method, header},
     middleware::Next,
     response::Response,
 };
@@ -122,6 +122,10 @@ impl Asker {
                 "log in (POST /api/v1/login), or send a token: `Authorization: Bearer umbel_pat_…`";
             return Err(Problem::new(Kind::Unauthorized).with_detail(detail));
         }
+        if self.principal.by == Proof::Local && method != "get" && is_cross_origin(headers) {
+            let detail = "a page of another origin may change nothing, also in a browser on the machine of the node";
+            return Err(Problem::new(Kind::Forbidden).with_detail(detail));
+        }
         let Some(csrf) = self.csrf.as_deref().filter(|_| method != "get") else {
             return Ok(());
         };
@@ -144,6 +148,19 @@ impl Asker {
             reach @ (Reach::Devices(_) | Reach::Everything) => Ok(reach),
         }
     }
+}
+
+/// Whether a browser sends this for a page that is not ours. It lets any page post a form anywhere, and says that it does;
+/// other programs send neither header.
+fn is_cross_origin(headers: &HeaderMap) -> bool {
+    if let Some(site) = headers.get("sec-fetch-site") {
+        return site != "same-origin" && site != "none";
+    }
+    headers.get(header::ORIGIN).is_some_and(|origin| {
+        let origin = origin.to_str().ok().and_then(|text| text.split_once("://"));
+        let host = headers.get(header::HOST);
+        origin.zip(host).is_none_or(|((_, own), host)| host != own)
+    })
 }
 
 /// Whether two secrets are the same, in a time that does not tell how far they are.

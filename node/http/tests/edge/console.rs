@@ -63,6 +63,25 @@ async fn without_tls_the_console_does_not_cross_a_network() {
     assert!(refused["detail"].to_string().contains("use HTTPS"));
 }
 
+#[tokio::test]
+async fn a_page_of_another_origin_changes_nothing_through_a_browser_on_this_machine() {
+    let api = Api::new();
+    for (name, value, status) in [
+        ("sec-fetch-site", "cross-site", 403),
+        ("sec-fetch-site", "same-site", 403),
+        ("origin", "http://localhost:3000", 403),
+        ("origin", "null", 403),
+        ("sec-fetch-site", "same-origin", 204),
+        ("origin", "http://localhost:8080", 204),
+    ] {
+        let headers = [("host", "localhost:8080"), (name, value)];
+        let posted = api.send("POST", "/api/v1/logout", &headers, "").await;
+        assert_eq!(posted.status, status, "{name}: {value}");
+        // Links lead to the console from anywhere.
+        assert_eq!(api.send("GET", "/", &headers, "").await.status, 200);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_fleet_is_counted_once_for_all_who_look_within_two_seconds() {
     let api = Api::new();

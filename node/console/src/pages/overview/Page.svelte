@@ -1,5 +1,7 @@
 <script lang="ts">
+  import { untrack } from 'svelte';
   import { api, ok } from '$lib/api';
+  import { clock } from '$lib/clock.svelte';
   import { total, loadFleet } from '$lib/fleet';
   import { count } from '$lib/format';
   import { load } from '$lib/load.svelte';
@@ -25,9 +27,13 @@
   const alerts = load(
     async (signal) => {
       if (!session.may('alerts')) return undefined;
-      return ok(api.GET('/api/v1/alerts', { params: { query: { state: 'open' } }, signal }));
+      return ok(api.GET('/api/v1/alerts', { params: { query: { state: 'open', limit: 1000 } }, signal }));
     },
     { every: 5 },
+  );
+  const deliveries = load(
+    async (signal) => (session.may('alerts') ? ok(api.GET('/api/v1/deliveries', { signal })) : undefined),
+    { every: 30 },
   );
   const cluster = load(
     async (signal) => {
@@ -56,7 +62,9 @@
   const isLoading = $derived(Object.values(sources).some((source) => source.loading));
   const all = $derived(
     concerns({
-      alerts: alerts.value?.items,
+      now: untrack(() => clock.now),
+      alerts: alerts.value,
+      deliveries: deliveries.value?.items,
       fleet: fleet.value,
       cluster: cluster.value,
       nodes: cluster.value?.items,

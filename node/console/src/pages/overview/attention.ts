@@ -2,7 +2,7 @@
 import type { Schemas } from '$lib/api';
 import { DOWN, down, expected, health } from '$lib/fleet';
 import { capital, count, plural } from '$lib/format';
-import { link } from '$lib/router.svelte';
+import { link } from '$lib/links';
 import type { Tone } from '$lib/ui';
 
 export type Alert = Schemas['Alert'];
@@ -23,7 +23,10 @@ export interface Concern {
 }
 
 export interface Known {
-  alerts?: Alert[];
+  now: number;
+  alerts?: Schemas['Alerts'];
+  /** The latest first. */
+  deliveries?: Schemas['Delivery'][];
   fleet?: Schemas['FleetSummary'];
   cluster?: Schemas['Cluster'];
   nodes?: Schemas['Node'][];
@@ -33,11 +36,13 @@ export interface Known {
   rollouts?: Schemas['RolloutStatus'][];
 }
 
+const UNJUDGED_MS = 300_000;
+const UNDELIVERED_MS = 86_400_000;
 const ORDER: Tone[] = ['bad', 'warn', 'info', 'idle'];
 const SEVERITY: Record<string, Tone> = { critical: 'bad', warning: 'warn' };
 
 export function concerns(known: Known): Concern[] {
-  const alerts = (known.alerts ?? []).filter((alert) => alert.state !== 'pending');
+  const alerts = (known.alerts?.items ?? []).filter((alert) => alert.state !== 'pending');
   const isTold = (by: string, group: string) => alerts.some((alert) => alert.by === by && alert.group === group);
   // The one alert for all nodes is about no group and no devices.
   const areNodesTold = alerts.some((alert) => alert.cause === 'ours' && !alert.by && !alert.query);
@@ -47,6 +52,8 @@ export function concerns(known: Known): Concern[] {
     ...alerts.map(ofAlert),
     ...(known.fleet?.sites ?? []).filter((site) => !isTold('site', site.name)).flatMap(ofSite),
     ...ofFleet(known.fleet, alerts),
+    ...ofRules(known),
+    ...ofChannels(known),
     ...(known.warnings ?? []).map(ofWarning),
     ...ofQuarantine(known.quarantined ?? []),
     ...(known.rollouts ?? []).filter((rollout) => !isTold('rollout', rollout.name)).flatMap(ofRollout),
@@ -68,6 +75,35 @@ function ofAlert(alert: Alert): Concern {
     href: link.alert(String(alert.id)),
     button: 'Open alert',
   };
+}
+
+/** No alerts is good news only while rules are judged. */
+function ofRules({ alerts, now }: Known): Concern[] {
+  const concern = { key: 'rules', tone: 'warn', side: 'ours', href: '/alerts', button: 'Open alerts' } as const;
+  if (alerts?.evaluated_at && now - Date.parse(alerts.evaluated_at) > UNJUDGED_MS) {
+    return [{ ...concern, title: 'Alert rules are not being judged', since: alerts.evaluated_at }];
+  }
+  const [first] = alerts?.problems ?? [];
+  if (!alerts || !first) return [];
+  const title = `${plural(alerts.problems.length, 'alert rule')} may miss something`;
+  return [{ ...concern, title, detail: `${first.rule}: ${first.detail}` }];
+}
+
+/** Channels whose last message did not arrive. */
+function ofChannels({ deliveries = [], now }: Known): Concern[] {
+  const tried = deliveries.filter(({ status, error }) => status !== 'sending' || error);
+  return tried
+    .filter((one, at) => at === tried.findIndex(({ channel }) => channel === one.channel))
+    .filter(({ status, created_at }) => status !== 'delivered' && now - Date.parse(created_at) < UNDELIVERED_MS)
+    .map(({ channel, error, created_at }) => ({
+      key: `channel ${channel}`,
+      tone: 'warn',
+      title: `Channel ${channel} does not deliver`,
+      detail: capital(error ?? ''),
+      since: created_at,
+      href: link.resource('channels', channel),
+      button: 'Open channel',
+    }));
 }
 
 function ofShards(cluster: Known['cluster']): Concern[] {
@@ -107,7 +143,13 @@ function ofSite({ name, devices }: Schemas['PlaceCounts']): Concern[] {
 function ofFleet(fleet: Known['fleet'], alerts: Alert[]): Concern[] {
   const tone = fleet && health(fleet.devices).tone;
   if (!fleet || (tone !== 'bad' && tone !== 'warn')) return [];
-  if (alerts.some((alert) => alert.query) || fleet.sites.some((site) => health(site.devices).tone === 'bad')) return [];
+  // Only alerts of devices that are offline have both a cause and a query.
+  const inAlerts = alerts.reduce((sum, alert) => sum + (alert.cause && alert.query ? (alert.count ?? 0) : 0), 0);
+  const atDarkSites = fleet.sites.reduce(
+    (sum, { devices }) => sum + (health(devices).tone === 'bad' ? down(devices) : 0),
+    0,
+  );
+  if (2 * Math.max(inAlerts, atDarkSites) > down(fleet.devices)) return [];
   const title = `${count(down(fleet.devices))} of ${plural(expected(fleet.devices), 'device')} down`;
   return [{ key: 'fleet', tone, title, site: '', href: link.devices(DOWN), button: 'List devices' }];
 }
