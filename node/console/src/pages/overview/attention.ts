@@ -128,7 +128,7 @@ function ofQuarantine([first, ...others]: Schemas['Quarantined'][]): Concern[] {
   if (!first) return [];
   const title =
     others.length > 0 ? `${first.id} and ${count(others.length)} more are quarantined` : `${first.id} is quarantined`;
-  const about = { detail: capital(first.reason), since: first.since, href: link.device(first.id) };
+  const about = { detail: capital(first.reason), since: first.since ?? undefined, href: link.device(first.id) };
   return [{ key: 'quarantine', tone: 'warn', title, side: 'ours', ...about, button: 'Open device' }];
 }
 

@@ -53,7 +53,12 @@
         optional(catalog.get<Schemas['SiteSpec']>('sites', name, signal)),
         optional(ok(api.GET('/api/v1/sites/{name}/zones', { params: { path: { name } }, signal }))),
       ]);
-      return { spec: resource?.spec, zones: zones?.items ?? [] };
+      const counted = zones?.items.map((one) => ({
+        zone: one.name ?? '',
+        devices: one.device_count ?? 0,
+        online: one.online ?? 0,
+      }));
+      return { spec: resource?.spec, zones: counted ?? [] };
     },
     { on: ['catalog', 'presence'], every: 30, pace: 10 },
   );
@@ -163,7 +168,7 @@
                     <tr><th>Zone</th><th><span class="sr-only">By state</span></th><th class="num">Online</th></tr>
                   </thead>
                   <tbody>
-                    {#each site.value.zones as { zone = '', devices = 0, online = 0 } (zone)}
+                    {#each site.value.zones as { zone, devices, online } (zone)}
                       <tr>
                         <th scope="row">
                           <a class="truncate" href={link.devices(both(here, term('zone', zone)))} dir="auto">{zone} </a>
