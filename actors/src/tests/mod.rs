@@ -8,6 +8,7 @@ mod executions;
 mod heartbeats;
 mod list_sync;
 mod lists;
+mod map;
 mod recovery;
 mod router;
 mod sessions;

@@ -197,7 +197,9 @@ impl Profile {
 
     /// A number from 0 to 1 that is its own. Multiples of an irrational number lie evenly.
     pub(super) fn fraction(&self, irrational: f64) -> f64 {
-        (f64::from(u32::try_from(self.number).unwrap_or_default()) * irrational).fract()
+        // Devices of a site follow each other in this count.
+        let place = self.number / SITES.len() + self.number % SITES.len() * 1_000;
+        (f64::from(u32::try_from(place).unwrap_or_default()) * irrational).fract()
     }
 
     /// Where it is after going so many radians around its site.

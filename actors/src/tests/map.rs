@@ -1,0 +1,53 @@
+//! What nodes say about maps keeps its bytes.
+
+use umbel_core::{
+    device::{DeviceRecord, Kind, Known, Presence},
+    geo::Position,
+    ids::{DeviceId, ShardId},
+    index::{DeviceMap, MapView},
+    query::Query,
+    time::Timestamp,
+};
+
+use super::wire::hex;
+use crate::{
+    Filter,
+    remote::{Answer, Verb, map::Draw},
+};
+
+#[test]
+fn a_question_for_a_map_and_its_answer_keep_their_bytes() {
+    let at = |degrees| Position::new(degrees, degrees).unwrap();
+    let device = DeviceId::parse("d").unwrap();
+    let mut view = MapView::new(at(0.0), at(2.0), 3);
+    view.sites.insert("s".to_owned(), at(1.0));
+    view.earlier.insert(device.clone(), Some(Presence::Stale));
+    let mut record = DeviceRecord::new(Kind::Device, Timestamp::default());
+    record.attributes.site = Some("s".to_owned());
+    let mut map = DeviceMap::default();
+    map.add(
+        &view,
+        &device,
+        &Known {
+            id: "d",
+            record: &record,
+            flapping: false,
+        },
+    );
+    let draw = Draw {
+        shards: vec![ShardId(4)],
+        filter: Filter::default(),
+        query: Query::parse("id:d").ok(),
+        view,
+    };
+    assert_eq!(
+        [
+            hex(&Verb::Draw(Box::new(draw))),
+            hex(&Answer::Map(Box::new(map)))
+        ],
+        [
+            "1d0104000000000000010469643a64000000000000000000000000000000000000000000000040000000000000004003010173000000000000f03f000000000000f03f0101640102",
+            "1a01040400000100fc002d3101fc002d3101fc002d3101fc002d3101fc002d3101fc002d310101016400"
+        ]
+    );
+}
