@@ -1,4 +1,8 @@
+<!-- @component JSON with colours and its mistakes marked. A plain field stands in until the editor has been fetched. -->
 <script lang="ts">
+  import { onMount, untrack } from 'svelte';
+  import type { Editor } from './codemirror';
+
   interface Props {
     value: string;
     label: string;
@@ -7,13 +11,53 @@
   }
 
   let { value = $bindable(), label, readonly = false, rows = 10 }: Props = $props();
+  let host: HTMLElement;
+  let field = $state<HTMLTextAreaElement>();
+  let editor = $state.raw<Editor>();
+
+  onMount(() => {
+    let isGone = false;
+    import('./codemirror').then(
+      ({ mount }) => {
+        // Nobody loses their caret to a better editor.
+        if (isGone || document.activeElement === field) return;
+        editor = mount(host, { text: value, label, onchange: (text) => (value = text) });
+      },
+      // The plain field stays.
+      () => undefined,
+    );
+    return () => {
+      isGone = true;
+      editor?.destroy();
+    };
+  });
+
+  $effect(() => {
+    const [shown, text, isFixed] = [editor, value, readonly];
+    untrack(() => shown?.show(text, isFixed));
+  });
 </script>
 
-<textarea class="mono" bind:value aria-label={label} {readonly} {rows} spellcheck="false"></textarea>
+<div bind:this={host} class="editor" hidden={!editor} style:--rows={rows}></div>
+{#if !editor}
+  <textarea bind:this={field} class="mono" bind:value aria-label={label} {readonly} {rows} spellcheck="false"
+  ></textarea>
+{/if}
 
 <style>
   textarea {
     width: 100%;
-    resize: vertical;
+  }
+
+  .editor {
+    overflow: hidden;
+    border: 1px solid var(--border-strong);
+    border-radius: var(--radius);
+    background: var(--surface);
+  }
+
+  .editor:focus-within {
+    outline: 2px solid var(--accent);
+    outline-offset: -1px;
   }
 </style>

@@ -1,0 +1,49 @@
+import type { Schemas } from '../src/lib/api';
+import { expect, expectAccessible, tabTo, test } from './fixtures';
+
+test('on a phone an alert leads to its devices, and is acknowledged and silenced by keyboard', async ({ page, api }) => {
+  await api.put('channels/pager', { spec: { type: 'mqtt', topic: 'pager', group_wait: '1s' } });
+  await api.put('alert-rules/port-dark', { spec: { type: 'offline', by: 'site', devices: 'site:cape-town-port', above: '50%', min_devices: 5, for: '1s', channels: ['pager'] } });
+  await page.setViewportSize({ width: 390, height: 800 });
+  await page.goto('/alerts');
+  const row = page.getByRole('listitem').filter({ hasText: 'site cape-town-port' });
+  await expect(row).toContainText(/firing.*Their side/s, { timeout: 120_000 });
+  await expectAccessible(page);
+  await row.getByRole('link').click();
+  await expect(page.getByRole('region', { name: 'Delivery log' })).toContainText(/pager.*delivered/s);
+  await expectAccessible(page);
+  const id = page.url().split('/').at(-1) ?? '';
+  const state = async () => (await api.get<Schemas['Alert']>(`alerts/${id}`)).state;
+
+  await page.getByRole('region', { name: 'Devices' }).getByRole('link', { name: 'sim-0024' }).click();
+  await expect(page.getByRole('region', { name: 'State' })).toContainText(/Offline for .*19 of 19 devices at cape-town-port are away/s);
+  expect(await page.evaluate(() => document.documentElement.scrollWidth)).toBe(390);
+
+  // The link of a notification asks first.
+  await page.goto(`/alerts/${id}?action=acknowledge`);
+  await expect(page.getByRole('dialog')).toBeVisible();
+  expect(await state()).toBe('firing');
+  await page.keyboard.type('on my way');
+  await page.keyboard.press('Enter');
+  await expect(page.getByRole('region', { name: 'Timeline' })).toContainText(/acknowledged\s*by admin.*on my way/s);
+
+  await tabTo(page, 'button', 'Silence');
+  await page.keyboard.press('Enter');
+  await expect(page.getByRole('dialog')).toBeVisible();
+  await page.keyboard.type('8');
+  await page.keyboard.press('Tab');
+  await page.keyboard.press('Enter');
+  await expect(page.getByText('Silenced until')).toBeVisible();
+  expect(await state()).toBe('silenced');
+
+  await page.goto('/alerts?tab=silences');
+  await expect(page.getByRole('row', { name: /port-dark/ })).toContainText(/in [78] h/);
+  await page.getByRole('button', { name: /^End now/ }).click();
+  await expect.poll(state).not.toBe('silenced');
+
+  await page.getByRole('link', { name: 'Notifications' }).click();
+  await page.getByRole('button', { name: 'Test pager' }).click();
+  await expect(page.getByRole('region', { name: 'Channels' })).toContainText('delivered');
+  await expectAccessible(page);
+  await api.delete('alert-rules/port-dark');
+});

@@ -1,0 +1,72 @@
+/** CodeMirror for `JsonEditor`, in a chunk of its own. Tab is left to the browser, so the keyboard is never trapped. */
+import { defaultKeymap, history, historyKeymap } from '@codemirror/commands';
+import { json, jsonParseLinter } from '@codemirror/lang-json';
+import { HighlightStyle, indentOnInput, syntaxHighlighting } from '@codemirror/language';
+import { linter } from '@codemirror/lint';
+import { Compartment, EditorState } from '@codemirror/state';
+import { EditorView, keymap, lineNumbers } from '@codemirror/view';
+import { tags } from '@lezer/highlight';
+
+export interface Editor {
+  show: (text: string, readonly: boolean) => void;
+  destroy: () => void;
+}
+
+const COLOURS = HighlightStyle.define([
+  { tag: tags.string, color: 'var(--ok)' },
+  { tag: tags.number, color: 'var(--info)' },
+  { tag: [tags.bool, tags.null], color: 'var(--warn)' },
+]);
+
+const THEME = EditorView.theme({
+  '&': { maxHeight: '60vh', fontSize: '0.75rem' },
+  '&.cm-focused': { outline: 'none' },
+  '.cm-scroller': { fontFamily: 'var(--mono)', lineHeight: '1.55' },
+  '.cm-content': { minHeight: 'calc(var(--rows) * 1.55em + 8px)', caretColor: 'var(--text)' },
+  '.cm-gutters': { border: 'none', background: 'var(--raised)', color: 'var(--muted)' },
+  '.cm-tooltip': { border: '1px solid var(--border)', background: 'var(--raised)' },
+});
+
+export function mount(
+  host: HTMLElement,
+  given: { text: string; label: string; onchange: (text: string) => void },
+): Editor {
+  // In a shadow root styles are adopted, which the content security policy allows; a `<style>` element it refuses.
+  const root = host.attachShadow({ mode: 'open', delegatesFocus: true });
+  const access = new Compartment();
+  const mistakes = jsonParseLinter();
+  const view = new EditorView({
+    doc: given.text,
+    parent: root,
+    root,
+    extensions: [
+      access.of([]),
+      lineNumbers(),
+      history(),
+      indentOnInput(),
+      json(),
+      linter((view) => (view.state.doc.length > 0 ? mistakes(view) : [])),
+      syntaxHighlighting(COLOURS),
+      keymap.of([...defaultKeymap, ...historyKeymap]),
+      THEME,
+      EditorView.lineWrapping,
+      EditorView.contentAttributes.of({ 'aria-label': given.label, tabindex: '0' }),
+      EditorView.updateListener.of((update) => {
+        if (update.docChanged) given.onchange(update.state.doc.toString());
+      }),
+    ],
+  });
+  // From outside a shadow root the page's shortcuts cannot see that somebody is typing.
+  host.addEventListener('keydown', (event) => {
+    if (event.key.length === 1) event.stopPropagation();
+  });
+  return {
+    show(text, readonly) {
+      const { state } = view;
+      if (text !== state.doc.toString()) view.dispatch({ changes: { from: 0, to: state.doc.length, insert: text } });
+      if (readonly !== state.readOnly)
+        view.dispatch({ effects: access.reconfigure(EditorState.readOnly.of(readonly)) });
+    },
+    destroy: () => view.destroy(),
+  };
+}

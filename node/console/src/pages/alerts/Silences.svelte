@@ -1,0 +1,72 @@
+<script lang="ts">
+  import { action } from '$lib/action.svelte';
+  import { request } from '$lib/api';
+  import { clock } from '$lib/clock.svelte';
+  import { load } from '$lib/load.svelte';
+  import { link } from '$lib/router.svelte';
+  import { session } from '$lib/session.svelte';
+  import { Button, Card, Empty, Loaded, Problem, Time } from '$lib/ui';
+
+  interface Silence {
+    name: string;
+    changed_by: string;
+    spec: { rule?: string; group?: string; devices?: string; starts_at?: string; ends_at: string; comment?: string };
+  }
+
+  const silences = load(
+    (signal) => request<{ items: Silence[] }>('GET', '/api/v1/silences', { query: { limit: 1000 }, signal }),
+    { on: ['catalog'] },
+  );
+  const current = $derived(silences.value?.items.filter(({ spec }) => Date.parse(spec.ends_at) > clock.now) ?? []);
+  const end = action(async (name: string) => {
+    await request('DELETE', `/api/v1/silences/${name}`);
+    silences.reload();
+  }, 'The silence has ended');
+</script>
+
+<Problem error={end.error} />
+<Loaded of={silences}>
+  <Card flush>
+    {#if current.length === 0}
+      <Empty title="Nothing is silenced">
+        Silence an alert on its page, or <a href="/catalog/silences"><u>plan one</u></a> for work that is to come.
+      </Empty>
+    {:else}
+      <table class="table">
+        <thead>
+          <tr>
+            <th>Silenced</th><th class="wide-only">By</th><th>Ends</th><th><span class="sr-only">Actions</span></th>
+          </tr>
+        </thead>
+        <tbody>
+          {#each current as { name, spec, changed_by } (name)}
+            <tr>
+              <td>
+                <p>
+                  <a href={link.resource('silences', name)}>
+                    <bdi>{[spec.rule, spec.group, spec.devices].filter(Boolean).join(', ') || 'every alert'}</bdi>
+                  </a>
+                </p>
+                {#if spec.comment}<p class="muted"><bdi>{spec.comment}</bdi></p>{/if}
+                {#if spec.starts_at && Date.parse(spec.starts_at) > clock.now}<p class="muted">
+                    Begins <Time at={spec.starts_at} />
+                  </p>{/if}
+              </td>
+              <td class="wide-only"><bdi>{changed_by}</bdi></td>
+              <td class="nowrap"><Time at={spec.ends_at} /></td>
+              <td class="num">
+                {#if session.may('silences', 'delete')}<Button
+                    small
+                    aria-label="End now: {name}"
+                    onclick={() => end.run(name)}
+                  >
+                    End now
+                  </Button>{/if}
+              </td>
+            </tr>
+          {/each}
+        </tbody>
+      </table>
+    {/if}
+  </Card>
+</Loaded>

@@ -1,0 +1,85 @@
+<script lang="ts">
+  import { api, ok, request, type Schemas } from '$lib/api';
+  import { clock } from '$lib/clock.svelte';
+  import { words } from '$lib/format';
+  import { load } from '$lib/load.svelte';
+  import RevokeDevice from '$lib/RevokeDevice.svelte';
+  import { session } from '$lib/session.svelte';
+  import { Button, Card, Dialog, Empty, Loaded, Status, Time, type Tone } from '$lib/ui';
+
+  let { id }: { id: string } = $props();
+  let doomed = $state<string>();
+  const certificates = load(
+    (signal) => ok(api.GET('/api/v1/devices/{id}/certificates', { params: { path: { id } }, signal })),
+    { every: 15 },
+  );
+
+  function standing({ status, not_after }: Schemas['Certificate']): { tone: Tone; label: string } {
+    if (status !== 'active') return { tone: status === 'revoked' ? 'bad' : 'idle', label: words(status) };
+    return not_after && Date.parse(not_after) < clock.now
+      ? { tone: 'bad', label: 'expired' }
+      : { tone: 'ok', label: status };
+  }
+
+  async function revoke(certificate: string) {
+    await request('POST', `/api/v1/certificates/${certificate}/revoke`, { body: {} });
+    certificates.reload();
+  }
+</script>
+
+<Card title="Certificates" flush>
+  {#snippet actions()}<RevokeDevice {id} onchange={certificates.reload} />{/snippet}
+  <Loaded of={certificates}>
+    {#snippet children({ items })}
+      {#if items.length === 0}
+        <Empty title="No certificate of this device is on record" command="umbel ca issue {id}">
+          One that was issued without a node works all the same. Revoking the device refuses those, too.
+        </Empty>
+      {:else}
+        <table class="table">
+          <thead>
+            <tr>
+              <th>Id</th><th>Status</th><th>Expires</th><th class="wide-only">Last used</th><th class="wide-only">
+                Policies
+              </th><th><span class="sr-only">Actions</span></th>
+            </tr>
+          </thead>
+          <tbody>
+            {#each items as one (one.id)}
+              <tr>
+                <td class="mono" title={one.id}>{one.id.slice(0, 8)}</td>
+                <td><Status {...standing(one)} /></td>
+                <td class="nowrap"><Time at={one.not_after} /></td>
+                <td class="wide-only"><Time at={one.last_used} /></td>
+                <td class="wide-only">{one.policies.join(', ')}</td>
+                <td class="num">
+                  {#if one.status !== 'revoked' && session.may('certificates', 'write')}
+                    <Button small aria-label="Revoke {one.id.slice(0, 8)}" onclick={() => (doomed = one.id)}>
+                      Revoke
+                    </Button>
+                  {/if}
+                </td>
+              </tr>
+            {/each}
+          </tbody>
+        </table>
+      {/if}
+    {/snippet}
+  </Loaded>
+</Card>
+
+{#if doomed}
+  {const certificate = $derived(doomed)}
+  <Dialog
+    title="Revoke certificate {certificate.slice(0, 8)}"
+    submit="Revoke"
+    danger
+    onsubmit={() => revoke(certificate)}
+    onclose={() => (doomed = undefined)}
+  >
+    <p>
+      A connection that was made with it ends at once. This cannot be undone. Other certificates of the device stay as
+      they are.
+    </p>
+  </Dialog>
+{/if}

@@ -1,0 +1,69 @@
+<script lang="ts">
+  import type { Schemas } from '$lib/api';
+  import { words } from '$lib/format';
+  import { term } from '$lib/query';
+  import { link } from '$lib/router.svelte';
+  import { Card, Time } from '$lib/ui';
+
+  let { device }: { device: Schemas['Device'] } = $props();
+  const place = $derived(
+    [
+      device.location?.zone,
+      device.location?.floor != null && `floor ${String(device.location.floor)}`,
+      device.location?.description,
+    ].filter(Boolean),
+  );
+  const gps = $derived(device.location?.gps);
+  const others = $derived(Object.entries({ ...device.network, ...device.cv_model_versions, ...device.attributes }));
+</script>
+
+<Card title="Details">
+  <dl class="facts">
+    {#if device.type}<dt>Type</dt>
+      <dd><a href={link.devices(term('type', device.type))}><bdi>{device.type}</bdi></a></dd>{/if}
+    {#if device.site}<dt>Site</dt>
+      <dd><a href={link.site(device.site)}><bdi>{device.site}</bdi></a></dd>{/if}
+    {#if device.region}<dt>Region</dt>
+      <dd><a href={link.devices(term('region', device.region))}><bdi>{device.region}</bdi></a></dd>{/if}
+    {#if place.length > 0}<dt>Place</dt>
+      <dd>
+        {#each place as part, index (index)}{index > 0 ? ', ' : ''}<bdi>{part}</bdi>{/each}
+      </dd>{/if}
+    {#if gps}<dt>Position</dt>
+      <dd><a href="/map?view={gps.lat},{gps.lng},15">{gps.lat}, {gps.lng}</a></dd>{/if}
+    {#if device.groups.length > 0}
+      <dt>Groups</dt>
+      <dd class="row">
+        {#each device.groups as group (group)}<a class="chip" href={link.devices(term('group', group))}>
+            {group}
+          </a>{/each}
+      </dd>
+    {/if}
+    {#if Object.keys(device.tags).length > 0}
+      <dt>Tags</dt>
+      <dd class="row">
+        {#each Object.entries(device.tags) as [name, value] (name)}<span class="chip" title={value}>
+            {name}: <bdi>{value}</bdi>
+          </span>{/each}
+      </dd>
+    {/if}
+    {#if device.capabilities?.length}<dt>Capabilities</dt>
+      <dd><bdi>{device.capabilities.join(', ')}</bdi></dd>{/if}
+    {#each others as [name, value] (name)}<dt><bdi>{name}</bdi></dt>
+      <dd><bdi>{value}</bdi></dd>{/each}
+    {#if device.session}
+      <dt>Session</dt>
+      <dd>
+        MQTT {device.session.protocol} at listener {device.session.listener}, {device.session.clean
+          ? 'clean'
+          : 'persistent'}, keep-alive {device.session.keep_alive_seconds} s
+      </dd>
+      {#if device.session.principal}<dt>Identity</dt>
+        <dd><bdi>{device.session.principal}</bdi></dd>{/if}
+    {/if}
+    {#if device.evidence}<dt>State rests on</dt>
+      <dd>{words(device.evidence)}</dd>{/if}
+    <dt>Known since</dt>
+    <dd><Time at={device.created_at} absolute /></dd>
+  </dl>
+</Card>

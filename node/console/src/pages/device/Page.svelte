@@ -1,0 +1,84 @@
+<script lang="ts">
+  import { api, ApiError, ok } from '$lib/api';
+  import { live } from '$lib/live.svelte';
+  import { load } from '$lib/load.svelte';
+  import { link, router } from '$lib/router.svelte';
+  import { session } from '$lib/session.svelte';
+  import { Card, Empty, Loaded, Page, Presence, Tabs } from '$lib/ui';
+  import Trace from '../tools/Trace.svelte';
+  import Certificates from './Certificates.svelte';
+  import Commands from './Commands.svelte';
+  import Details from './Details.svelte';
+  import Readings from './Readings.svelte';
+  import Running from './Running.svelte';
+  import Shadows from './Shadows.svelte';
+  import Summary from './Summary.svelte';
+  import Timeline from './Timeline.svelte';
+
+  let { id }: { id: string } = $props();
+  live.follow(() => id);
+  const device = load((signal) => ok(api.GET('/api/v1/devices/{id}', { params: { path: { id } }, signal })), {
+    on: ['presence', 'attributes', 'shadow', 'deleted'],
+    every: 10,
+  });
+  const isUnknown = $derived(device.error instanceof ApiError && device.error.status === 404);
+  const mayTrace = $derived(session.may('clients', 'write'));
+  const parts = $derived(
+    [
+      { key: '', label: 'Overview', isOffered: true },
+      { key: 'shadows', label: 'Shadows', isOffered: session.may('shadows') },
+      { key: 'commands', label: 'Commands', isOffered: true },
+      { key: 'trace', label: 'Trace', isOffered: mayTrace },
+      { key: 'certificates', label: 'Certificates', isOffered: session.may('certificates') },
+    ].filter((part) => part.isOffered),
+  );
+  const tab = $derived(parts.find((part) => part.key === router.param('tab'))?.key ?? '');
+</script>
+
+<Page title={id} crumbs={[['Devices', '/devices']]}>
+  {#snippet meta()}
+    {#if device.value}
+      <Presence state={device.value.state} />
+      {#if device.value.flapping}<span class="chip warn">flapping</span>{/if}
+      {#if device.value.maintenance}<span class="chip info">in maintenance</span>{/if}
+    {/if}
+  {/snippet}
+
+  {#if isUnknown}
+    <Card>
+      <Empty title="There is no such device">
+        It was deleted, it has never been let in, or your rights do not reach to it.
+      </Empty>
+    </Card>
+    {#if mayTrace}{#key id}<Trace {id} />{/key}{/if}
+  {:else}
+    <Loaded of={device}>
+      {#snippet children(known)}
+        <Summary device={known} />
+        <Tabs
+          tabs={parts.map(({ key, label }) => ({
+            label,
+            href: link.device(id) + (key && `?tab=${key}`),
+            current: key === tab,
+          }))}
+        />
+        {#key id}
+          {#if tab === 'shadows'}
+            <Shadows {id} />
+          {:else if tab === 'commands'}
+            <Commands {id} />
+          {:else if tab === 'trace'}
+            <Trace {id} />
+          {:else if tab === 'certificates'}
+            <Certificates {id} />
+          {:else}
+            <div class="grid">
+              <div class="stack"><Readings {id} heartbeat={known.heartbeat} /><Running {id} device={known} /></div>
+              <div class="stack"><Timeline {id} /><Details device={known} /></div>
+            </div>
+          {/if}
+        {/key}
+      {/snippet}
+    </Loaded>
+  {/if}
+</Page>

@@ -1,0 +1,106 @@
+<!-- @component What the device last said: its latest values, one of them over the last hour, and its heartbeat. -->
+<script lang="ts">
+  import { request, type Schemas } from '$lib/api';
+  import { load } from '$lib/load.svelte';
+  import { router } from '$lib/router.svelte';
+  import { Button, Card, Command, Loaded, Time } from '$lib/ui';
+  import Metric from '../telemetry/Metric.svelte';
+  import { reading } from '../telemetry/series';
+
+  interface Latest {
+    value?: number;
+    at?: string;
+  }
+
+  let { id, heartbeat }: { id: string; heartbeat: Schemas['Device']['heartbeat'] } = $props();
+  const SHOWN_MAX = 12;
+
+  const latest = load(
+    async (signal): Promise<[string, Latest][]> => {
+      const path = `/api/v1/devices/${encodeURIComponent(id)}`;
+      const { metrics } = await request<{ metrics: Record<string, Latest> }>('GET', `${path}/metrics`, { signal });
+      if (Object.keys(metrics).length > 0) return Object.entries(metrics);
+      // Latest values lie in the memory of an owner; the history outlives it.
+      const { items } = await request<{ items: { name: string }[] }>('GET', `${path}/history/metrics`, { signal });
+      return items.map(({ name }) => [name, {}]);
+    },
+    { every: 5 },
+  );
+  const metric = $derived(router.param('metric') || (latest.value?.[0]?.[0] ?? ''));
+  const heardAt = $derived(
+    latest.value
+      ?.flatMap(([, { at }]) => at ?? [])
+      .sort()
+      .at(-1),
+  );
+  // The chart of a device that has long been silent reaches back to when it was not.
+  const from = $derived(
+    !heardAt
+      ? '-7d'
+      : Date.now() - Date.parse(heardAt) > 20 * 3_600_000
+        ? '-7d'
+        : Date.now() - Date.parse(heardAt) > 1_800_000
+          ? '-24h'
+          : '-1h',
+  );
+</script>
+
+<Card title="Last said">
+  {#snippet actions()}
+    {#if heardAt}<span class="muted"><Time at={heardAt} /></span>{/if}
+    {#if metric}<Button small icon="chart" href="/telemetry?device={encodeURIComponent(id)}">All charts</Button>{/if}
+  {/snippet}
+  <div class="stack">
+    <Loaded of={latest}>
+      {#snippet children(values)}
+        {#if values.length > 0}
+          <div class="values">
+            {#each values.slice(0, SHOWN_MAX) as [name, { value }] (name)}
+              <button aria-pressed={name === metric} onclick={() => router.set({ metric: name })}>
+                <span class="muted truncate" title={name}>{name}</span>
+                <strong class="truncate">{value === undefined ? '–' : reading(value)}</strong>
+              </button>
+            {/each}
+          </div>
+          <Metric {metric} device={id} {from} height={140} />
+        {:else if !heartbeat}
+          <p class="muted">No telemetry yet. Each number that it publishes like this becomes a chart:</p>
+          <Command text={`mosquitto_pub -t umbel/devices/${id}/telemetry -m '{"temperature": 21.5}'`} />
+        {/if}
+      {/snippet}
+    </Loaded>
+    {#if heartbeat}
+      <div>
+        <p class="muted">Heartbeat, <Time at={heartbeat.at} /></p>
+        <pre>{JSON.stringify(heartbeat.said)}</pre>
+      </div>
+    {/if}
+  </div>
+</Card>
+
+<style>
+  .values {
+    display: grid;
+    grid-template-columns: repeat(auto-fill, minmax(100px, 1fr));
+    gap: 6px;
+  }
+
+  button {
+    padding: 5px 9px;
+    border: 1px solid var(--border);
+    border-radius: var(--radius);
+    background: none;
+    text-align: left;
+    cursor: pointer;
+  }
+
+  button[aria-pressed='true'] {
+    border-color: var(--accent);
+    background: var(--info-soft);
+  }
+
+  strong {
+    font-size: 1rem;
+    font-variant-numeric: tabular-nums;
+  }
+</style>

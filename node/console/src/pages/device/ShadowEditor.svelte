@@ -1,0 +1,107 @@
+<!-- @component `desired` to edit beside `reported`. It follows the device until somebody types, and never overwrites unseen. -->
+<script lang="ts">
+  import { untrack } from 'svelte';
+  import { action } from '$lib/action.svelte';
+  import { asError } from '$lib/api';
+  import { isObject, mergePatch, parseExact, patched } from '$lib/exact';
+  import { session } from '$lib/session.svelte';
+  import { toast } from '$lib/toast.svelte';
+  import { Button, Card, Diff, Problem, Status } from '$lib/ui';
+  import JsonEditor from '$lib/ui/JsonEditor.svelte';
+  import { comparable, unmet, writeDesired, type Shadow } from './shadow';
+
+  let { id, name, shadow, onchange }: { id: string; name: string; shadow: Shadow; onchange: () => void } = $props();
+  const pretty = (value: unknown) => JSON.stringify(value, null, 2);
+
+  /** What the text was made from. */
+  let base = $state.raw(untrack(() => shadow));
+  let text = $state(untrack(() => pretty(shadow.desired)));
+  /** The shadow as somebody else has left it meanwhile. */
+  let theirs = $state.raw<Shadow>();
+
+  const draft = $derived.by(() => {
+    try {
+      const value = parseExact(text.trim() || '{}');
+      return isObject(value) ? { value } : { error: new Error('desired has to be an object, like {"interval": 5}') };
+    } catch (error) {
+      return { error: asError(error) };
+    }
+  });
+  const change = $derived(draft.value && mergePatch(base.desired, draft.value));
+  const isTouched = $derived(text !== pretty(base.desired));
+  const open = $derived(unmet(shadow));
+  const mayWrite = $derived(session.may('shadows', 'write'));
+
+  function adopt(next: Shadow, desired = next.desired) {
+    [base, text, theirs] = [next, pretty(desired), undefined];
+  }
+
+  $effect(() => {
+    const next = shadow;
+    untrack(() => isTouched || adopt(next));
+  });
+
+  const save = action(async () => {
+    const desired = patched(base.desired, change);
+    theirs = await writeDesired(id, name, base, desired);
+    if (!theirs) {
+      adopt({ ...base, desired });
+      toast('Shadow saved');
+    }
+    onchange();
+  });
+</script>
+
+<div class="grid">
+  <Card title="Desired">
+    <div class="stack">
+      <JsonEditor bind:value={text} label="Desired" readonly={!mayWrite} />
+      {#if draft.error}<p class="notice warn">{draft.error.message}</p>{/if}
+      {#if change !== undefined}
+        <div class="stack tight">
+          <h3>Your change</h3>
+          <Diff before={comparable(base.desired)} after={comparable(patched(base.desired, change))} />
+        </div>
+      {/if}
+      {#if theirs}
+        {const next = $derived(theirs)}
+        <div class="notice warn" role="alert">Not saved: somebody else changed it meanwhile.</div>
+        <div class="stack tight">
+          <h3>Their change</h3>
+          <Diff before={comparable(base.desired)} after={comparable(next.desired)} />
+        </div>
+        <div class="row">
+          <Button variant="primary" disabled={!draft.value} onclick={() => adopt(next, patched(next.desired, change))}>
+            Put mine on top
+          </Button>
+          <Button onclick={() => adopt(next)}>Discard mine</Button>
+        </div>
+      {:else if mayWrite}
+        <Problem error={save.error} />
+        <div class="row">
+          <Button variant="primary" disabled={change === undefined} pending={save.pending} onclick={() => save.run()}>
+            Save
+          </Button>
+          <Button disabled={!isTouched} onclick={() => adopt(shadow)}>Discard</Button>
+        </div>
+      {/if}
+    </div>
+  </Card>
+  <Card title="Reported">
+    {#snippet actions()}
+      {#if shadow.version > 0}<Status
+          tone={open ? 'warn' : 'ok'}
+          label={open ? 'differs from desired' : 'in sync'}
+        />{/if}
+    {/snippet}
+    <div class="stack">
+      <pre>{pretty(shadow.reported)}</pre>
+      {#if open}
+        <div class="stack tight">
+          <h3>Still to be done by the device</h3>
+          <Diff before={comparable(open.reported)} after={comparable(open.desired)} />
+        </div>
+      {/if}
+    </div>
+  </Card>
+</div>

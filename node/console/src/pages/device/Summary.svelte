@@ -1,0 +1,123 @@
+<!-- @component Is it up, why, since when, and is it alone with that. -->
+<script lang="ts">
+  import { api, ok, request, type Schemas } from '$lib/api';
+  import { clock } from '$lib/clock.svelte';
+  import { capital, count, duration, plural } from '$lib/format';
+  import { load } from '$lib/load.svelte';
+  import { BLAME, blameOf, reasonText, STATES } from '$lib/presence';
+  import { term } from '$lib/query';
+  import { link } from '$lib/router.svelte';
+  import { session } from '$lib/session.svelte';
+  import { Time } from '$lib/ui';
+  import type { TimelinePage } from './timeline';
+
+  let { device }: { device: Schemas['Device'] } = $props();
+  const COUNTED_MAX = 200;
+  const SOON_MS = 30 * 86_400_000;
+
+  const id = $derived(device.id);
+  const isAway = $derived(device.state === 'offline' || device.state === 'stale');
+  const site = $derived(isAway ? device.site : undefined);
+  const blame = $derived(isAway && device.reason ? blameOf(device.reason) : undefined);
+
+  const neighbours = load(
+    async (signal) => {
+      if (!site) return undefined;
+      const { items, count } = await ok(
+        api.GET('/api/v1/devices/counts', { params: { query: { by: 'state', q: term('site', site) } }, signal }),
+      );
+      return {
+        all: count,
+        away: items
+          .filter(({ value }) => value === 'offline' || value === 'stale')
+          .reduce((sum, item) => sum + item.count, 0),
+      };
+    },
+    { every: 10 },
+  );
+  const breaks = load(
+    async (signal) => {
+      const query = { kind: 'presence', from: '-24h', limit: COUNTED_MAX };
+      const page = await request<TimelinePage>('GET', `/api/v1/devices/${encodeURIComponent(id)}/timeline`, {
+        query,
+        signal,
+      });
+      return {
+        count: page.items.filter((entry) => entry.details.state === 'offline').length,
+        isMore: Boolean(page.next),
+      };
+    },
+    { on: ['presence'], every: 30 },
+  );
+  const expiry = load(async (signal) => {
+    if (!session.may('certificates')) return undefined;
+    const { items } = await ok(api.GET('/api/v1/devices/{id}/certificates', { params: { path: { id } }, signal }));
+    return items
+      .flatMap((one) => (one.status === 'active' && one.not_after ? [one.not_after] : []))
+      .sort()
+      .at(-1);
+  });
+</script>
+
+<section class="notice stack tight {STATES[device.state].tone}" aria-label="State">
+  <p class="headline">
+    {#if device.state === 'never' || !device.since}
+      <strong>Never seen.</strong> It was registered <Time at={device.created_at} /> and has not connected.
+    {:else}
+      <strong title="Since {clock.format(device.since)}">
+        {capital(device.state)} for {duration(Math.max(0, clock.now - Date.parse(device.since)))}
+      </strong>{#if isAway}: {reasonText(device.reason)}{/if}
+      {#if blame && !device.maintenance}<span class="chip">{BLAME[blame].short}</span>{/if}
+    {/if}
+  </p>
+  {#if site && neighbours.value}
+    <p>
+      {#if neighbours.value.away > 1}
+        {count(neighbours.value.away)} of {plural(neighbours.value.all, 'device')} at
+        <a href={link.site(site)}><bdi>{site}</bdi></a> are away.
+      {:else}
+        No other device at <a href={link.site(site)}><bdi>{site}</bdi></a> is away.
+      {/if}
+    </p>
+  {/if}
+  {#if device.state !== 'never'}
+    <p class="row muted notes">
+      {#if device.since}<span>Since <Time at={device.since} absolute /></span>{/if}
+      {#if device.last_seen}<span>Last heard <Time at={device.last_seen} /></span>{/if}
+      {#if device.session?.ip}<span>From {device.session.ip}</span>{/if}
+      {#if breaks.value}<span>
+          {breaks.value.isMore ? 'Over ' : ''}{plural(breaks.value.count, 'disconnect')} in 24 h
+        </span>{/if}
+      {#if expiry.value}
+        {const left = $derived(Date.parse(expiry.value) - clock.now)}
+        <span class={{ soon: left < SOON_MS }}>
+          Certificate {left < 0 ? 'expired' : 'expires'}
+          <Time at={expiry.value} />
+        </span>
+      {/if}
+    </p>
+  {/if}
+  {#if device.last_error}<p>
+      Last error, <Time at={device.last_error.at} />: <bdi>{device.last_error.message}</bdi>
+    </p>{/if}
+</section>
+
+<style>
+  .headline {
+    font-size: 0.9375rem;
+  }
+
+  .chip {
+    margin-left: 6px;
+    background: var(--surface);
+  }
+
+  .notes {
+    gap: 0 18px;
+  }
+
+  .soon {
+    color: var(--bad);
+    font-weight: 600;
+  }
+</style>

@@ -1,0 +1,91 @@
+<script lang="ts">
+  import { request } from '$lib/api';
+  import { load } from '$lib/load.svelte';
+  import { router } from '$lib/router.svelte';
+  import { Button, Card, Loaded, Status, Time } from '$lib/ui';
+  import MissingNodes from '$lib/ui/MissingNodes.svelte';
+  import { told, type TimelinePage } from './timeline';
+
+  let { id }: { id: string } = $props();
+  const KINDS = {
+    '': 'Everything',
+    presence: 'Presence',
+    configuration: 'Configuration',
+    execution: 'Commands and rollouts',
+    error: 'Errors',
+    event: 'Events',
+    registry: 'Edits',
+  };
+  const kind = $derived(router.param('kind'));
+  const cursor = $derived(router.param('before'));
+
+  const page = load(
+    (signal) =>
+      request<TimelinePage>('GET', `/api/v1/devices/${encodeURIComponent(id)}/timeline`, {
+        query: { kind, cursor, limit: 8 },
+        signal,
+      }),
+    // The history is written a moment after the event is told.
+    { on: ['presence', 'execution', 'attributes'], every: 5 },
+  );
+</script>
+
+<Card title="Timeline">
+  {#snippet actions()}
+    <select
+      aria-label="Kind of entries"
+      value={kind}
+      onchange={(event) => router.set({ kind: event.currentTarget.value, before: null })}
+    >
+      {#each Object.entries(KINDS) as [value, label] (value)}<option {value}>{label}</option>{/each}
+    </select>
+  {/snippet}
+  <div class="stack tight">
+    <Loaded of={page}>
+      {#snippet children({ items, missing_nodes })}
+        <MissingNodes nodes={missing_nodes} />
+        {#if items.length === 0}<p class="muted">Nothing was recorded.</p>{/if}
+        <ol>
+          {#each items as entry, index (index)}
+            {const { tone, text } = $derived(told(entry))}
+            <li>
+              <Status {tone} label={entry.kind} bare />
+              <bdi class="grow">{text}</bdi>
+              <span class="muted nowrap"><Time at={entry.at} /></span>
+            </li>
+          {/each}
+        </ol>
+      {/snippet}
+    </Loaded>
+    {#if cursor || page.value?.next}
+      <div class="row">
+        <Button small disabled={!cursor} onclick={() => router.set({ before: null }, { push: true })}>Latest</Button>
+        <Button
+          small
+          disabled={page.value && !page.value.next}
+          onclick={() => page.value?.next && router.set({ before: page.value.next }, { push: true })}
+        >
+          Earlier
+        </Button>
+      </div>
+    {/if}
+  </div>
+</Card>
+
+<style>
+  ol {
+    padding: 0;
+  }
+
+  li {
+    display: flex;
+    align-items: baseline;
+    gap: 10px;
+    padding: 3px 0;
+    overflow-wrap: anywhere;
+  }
+
+  bdi {
+    text-align: left;
+  }
+</style>

@@ -1,0 +1,45 @@
+/** What happened to a device, in the console's words. */
+import { capital } from '$lib/format';
+import { reasonText, STATES, type State } from '$lib/presence';
+import type { Tone } from '$lib/ui';
+
+export interface Entry {
+  at: string;
+  kind: string;
+  summary: string;
+  details: Record<string, unknown>;
+}
+
+export interface TimelinePage {
+  items: Entry[];
+  next?: string | null;
+  missing_nodes: number[];
+}
+
+const EXECUTIONS: Partial<Record<string, Tone>> = {
+  succeeded: 'ok',
+  failed: 'bad',
+  rejected: 'bad',
+  timed_out: 'bad',
+  expired: 'warn',
+  sent: 'info',
+  in_progress: 'info',
+  reverting: 'info',
+};
+
+export function executionTone(status: string): Tone {
+  return EXECUTIONS[status.toLowerCase()] ?? 'idle';
+}
+
+export function told({ kind, summary, details }: Entry): { tone: Tone; text: string } {
+  const { state, reason, status } = details;
+  if (kind === 'presence' && typeof state === 'string' && state in STATES) {
+    const { tone, label } = STATES[state as State];
+    const why =
+      typeof reason === 'string' && (state === 'offline' || state === 'stale') ? `: ${reasonText(reason)}` : '';
+    return { tone, text: capital(label) + why };
+  }
+  if (kind === 'event') return { tone: 'info', text: summary };
+  const tone = kind === 'error' ? 'warn' : typeof status === 'string' ? executionTone(status) : 'idle';
+  return { tone, text: capital(summary) };
+}

@@ -1,0 +1,273 @@
+<script lang="ts">
+  import { untrack } from 'svelte';
+  import { api, ok, raw, request } from '$lib/api';
+  import { count, plural } from '$lib/format';
+  import { load } from '$lib/load.svelte';
+  import { both, mistake } from '$lib/query';
+  import { link, router } from '$lib/router.svelte';
+  import { session } from '$lib/session.svelte';
+  import { Button, Card, Empty, Page, Problem, QueryBar, Time } from '$lib/ui';
+  import Canvas from './Canvas.svelte';
+  import { decode, isOneSpot, markers as markersOf, merged, type Cluster, type DeviceMap } from './clusters';
+  import Counts from './Counts.svelte';
+  import * as geometry from './geometry';
+  import Slider from './Slider.svelte';
+
+  const LISTED_MAX = 50;
+  const NOBODY = { never: 0, online: 0, stale: 0, offline: 0 };
+  const EARTH = { south: -50, west: -150, north: 65, east: 160 };
+  const EXAMPLE = `curl -X PUT localhost:8080/api/v1/devices/lamp --json '{"location": {"gps": {"lat": 52.5, "lng": 13.4}}}'`;
+
+  const q = $derived(router.param('q'));
+  const at = $derived(router.param('at'));
+  const view = $derived(router.param('view'));
+  const area = $derived(geometry.readPolygon(router.param('area')));
+  const selection = $derived(area.length > 0 ? both(q, `polygon:${geometry.writePolygon(area)}`) : '');
+
+  let size = $state.raw({ width: 0, height: 0 });
+  let camera = $state.raw<geometry.Camera>({ x: 0.5, y: 0.4, zoom: 1.5 });
+  let isLasso = $state(false);
+  let pointed = $state.raw<Cluster>();
+  /** The last answer stays while the next one is on its way. */
+  let map = $state.raw<DeviceMap>();
+
+  // The address leads, and follows the camera when that has come to rest.
+  $effect(() => {
+    const wanted = geometry.readCamera(view);
+    if (wanted && view !== untrack(() => geometry.writeCamera(camera))) camera = wanted;
+  });
+  $effect(() => {
+    const moved = geometry.writeCamera(camera);
+    if (!untrack(() => map)) return;
+    const timer = setTimeout(() => router.set({ view: moved }), 150);
+    return () => clearTimeout(timer);
+  });
+
+  const answer = load(
+    async (signal) => {
+      const seen = geometry.readCamera(view);
+      if (size.width === 0 || size.height === 0) return undefined;
+      const { west, south, east, north } = seen
+        ? geometry.visible(seen, size)
+        : { west: -180, south: -90, east: 180, north: 90 };
+      // Squares of 8 to 16 pixels.
+      const query = {
+        q,
+        at,
+        view: [west, south, east, north].map((degrees) => degrees.toFixed(7)).join(),
+        level: Math.ceil((seen?.zoom ?? 2) + 4),
+      };
+      const response = await raw('GET', '/api/v1/map', { query, signal });
+      return { ...decode(await response.arrayBuffer()), isEarth: !seen };
+    },
+    { on: ['presence', 'attributes', 'deleted', 'catalog'], every: 10 },
+  );
+  $effect(() => {
+    const found = answer.value;
+    if (!found) return;
+    map = found;
+    if (!found.isEarth) return;
+    const bounds = found.clusters.length > 0 ? found.clusters.reduce(merged).bounds : EARTH;
+    camera = untrack(() => geometry.fitted(bounds, size, 14));
+  });
+
+  const sites = load(
+    async (signal) => {
+      if (!session.may('sites')) return [];
+      const { items } = await request<{ items: { name: string; spec: { gps?: geometry.Place } }[] }>(
+        'GET',
+        '/api/v1/sites',
+        { query: { limit: 1000 }, signal },
+      );
+      return items.flatMap(({ name, spec: { gps } }) => (gps ? [{ name, ...geometry.project(gps) }] : []));
+    },
+    { on: ['catalog'] },
+  );
+  const selected = load(
+    async (signal) =>
+      selection ? ok(api.GET('/api/v1/devices/count', { params: { query: { q: selection } }, signal })) : undefined,
+    { on: ['presence', 'attributes', 'deleted'] },
+  );
+
+  const pixels = $derived(256 * 2 ** (Math.floor(camera.zoom * 4) / 4));
+  const markers = $derived(markersOf(map?.clusters ?? [], pixels));
+  const whole = $derived(markers.length > 0 ? markers.reduce(merged) : undefined);
+  const trouble = ({ counts }: Cluster) => counts.offline + counts.stale;
+  const listed = $derived(
+    markers
+      .toSorted((one, other) => trouble(other) - trouble(one) || other.total - one.total || one.x - other.x)
+      .slice(0, LISTED_MAX),
+  );
+
+  function name(marker: Cluster): string {
+    if (marker.device) return marker.device;
+    const near = (sites.value ?? []).filter((site) => Math.hypot(site.x - marker.x, site.y - marker.y) * pixels < 20);
+    if (near[0]) return near.length > 1 ? `${near[0].name} and ${count(near.length - 1)} more` : near[0].name;
+    const { lat, lng } = geometry.unproject(marker);
+    const digits = camera.zoom > 8 ? 3 : 1;
+    return `${Math.abs(lat).toFixed(digits)}° ${lat < 0 ? 'S' : 'N'}, ${Math.abs(lng).toFixed(digits)}° ${lng < 0 ? 'W' : 'E'}`;
+  }
+
+  function open(marker: Cluster) {
+    pointed = undefined;
+    const closer = geometry.fitted(marker.bounds, size);
+    if (marker.device) router.go(link.device(marker.device));
+    else if (isOneSpot(marker) || closer.zoom <= camera.zoom + 0.1) {
+      router.go(link.devices(both(q, `polygon:${geometry.writePolygon(geometry.cornersOf(marker.bounds))}`)));
+    } else router.set({ view: geometry.writeCamera(closer) }, { push: true });
+  }
+
+  function select(corners: geometry.Place[]) {
+    isLasso = false;
+    router.set({ area: geometry.writePolygon(corners) }, { push: true });
+  }
+</script>
+
+<Page title="Map">
+  {#snippet meta()}<Counts counts={whole?.counts ?? NOBODY} isLegend />{/snippet}
+  {#snippet actions()}
+    <Button
+      icon="edit"
+      variant={isLasso ? 'primary' : 'plain'}
+      aria-pressed={isLasso}
+      title="Draw around devices. Dragging with Shift does it, too"
+      onclick={() => (isLasso = !isLasso)}
+    >
+      Lasso
+    </Button>
+    <Button onclick={() => select(geometry.cornersOf(geometry.visible(camera, size)))}>Select view</Button>
+    <Button onclick={() => router.set({ view: null }, { push: true })}>Show all</Button>
+  {/snippet}
+
+  <QueryBar value={q} error={answer.error} onsubmit={(q) => router.set({ q, view: null }, { push: true })} />
+  {#if answer.error && !mistake(answer.error.message)}<Problem error={answer.error} retry={answer.reload} />{/if}
+  {#if map?.missing}<p class="notice warn">
+      Incomplete: some shards or nodes did not answer, and their part is missing.
+    </p>{/if}
+
+  <div class="sides">
+    <div class="stack tight">
+      <Canvas
+        bind:camera
+        bind:size
+        bind:pointed
+        {markers}
+        sites={sites.value ?? []}
+        {area}
+        {isLasso}
+        onopen={open}
+        onarea={select}
+      >
+        {#snippet tip(marker)}<strong class="truncate">{name(marker)}</strong><Counts
+            counts={marker.counts}
+          />{/snippet}
+      </Canvas>
+      <Slider {q} {at} onchange={(at) => router.set({ at })} />
+    </div>
+    <div class="stack">
+      {#if at}<p class="notice info">
+          States of <Time {at} absolute />. Positions and the query are those of now.
+        </p>{/if}
+      {#if selection}
+        <Card title="Selection">
+          {#snippet actions()}<Button small variant="quiet" onclick={() => router.set({ area: null })}>
+              Clear
+            </Button>{/snippet}
+          <Problem error={selected.error} />
+          {#if selected.value}
+            <div class="row">
+              <Button variant="primary" href={link.devices(selection)}>
+                Open {plural(selected.value.count, 'device')}
+              </Button>
+              <Button href="/telemetry?q={encodeURIComponent(selection)}">Charts</Button>
+            </div>
+          {/if}
+        </Card>
+      {/if}
+      <Card title="In view" flush>
+        {#if map && listed.length === 0}
+          <Empty title="No devices here" command={q ? undefined : EXAMPLE}>
+            A device stands at its own position, or else at that of its site.
+          </Empty>
+        {/if}
+        <ul class={{ short: selection || at }}>
+          {#each listed as marker, index (index)}
+            <li>
+              <button
+                onclick={() => open(marker)}
+                onfocus={() => (pointed = marker)}
+                onblur={() => (pointed = undefined)}
+                onpointerenter={() => (pointed = marker)}
+                onpointerleave={() => (pointed = undefined)}
+              >
+                <strong class="truncate">{name(marker)}</strong>
+                <Counts counts={marker.counts} />
+              </button>
+            </li>
+          {/each}
+          {#if markers.length > LISTED_MAX}<li class="muted more">
+              {count(markers.length - LISTED_MAX)} more places
+            </li>{/if}
+        </ul>
+      </Card>
+      {#if map?.unplaced}
+        <p class="muted">
+          Not on the map: {plural(map.unplaced, 'device')} with no position, and no site that has one.
+        </p>
+      {/if}
+    </div>
+  </div>
+</Page>
+
+<style>
+  .sides {
+    display: grid;
+    grid-template-columns: minmax(0, 1fr) 250px;
+    align-items: start;
+    gap: 14px;
+  }
+
+  ul {
+    max-height: max(300px, 100dvh - 290px);
+    padding: 0;
+    overflow-y: auto;
+    contain: inline-size;
+    list-style: none;
+  }
+
+  ul.short {
+    max-height: max(200px, 100dvh - 440px);
+  }
+
+  li {
+    border-top: 1px solid var(--border);
+  }
+
+  button,
+  .more {
+    width: 100%;
+    padding: 6px 14px;
+  }
+
+  button {
+    border: 0;
+    outline-offset: -2px;
+    background: none;
+    text-align: left;
+    cursor: pointer;
+  }
+
+  button:hover {
+    background: var(--raised);
+  }
+
+  strong {
+    font-weight: 500;
+  }
+
+  @media (max-width: 900px) {
+    .sides {
+      grid-template-columns: minmax(0, 1fr);
+    }
+  }
+</style>

@@ -1,0 +1,91 @@
+/** The bytes of `GET /api/v1/map`, and the markers that are drawn for them. */
+import type { State } from '$lib/presence';
+import { joined, project, type Bounds, type Point } from './geometry';
+
+export type Counts = Record<State, number>;
+
+export interface Cluster extends Point {
+  bounds: Bounds;
+  counts: Counts;
+  total: number;
+  /** If it is only one. */
+  device?: string;
+}
+
+export interface DeviceMap {
+  clusters: Cluster[];
+  unplaced: number;
+  /** Shards or nodes whose part is not in it. */
+  missing: number;
+}
+
+const [HEADER_BYTES, CLUSTER_BYTES] = [8, 41];
+export const POINT_RADIUS = 5;
+
+export function decode(buffer: ArrayBuffer): DeviceMap {
+  const bytes = new DataView(buffer);
+  if (bytes.getUint8(0) !== 1) throw new Error('the node is newer than this page: load it again');
+  const [clusters, text]: [Cluster[], TextDecoder] = [[], new TextDecoder()];
+  for (let at = HEADER_BYTES; at < buffer.byteLength;) {
+    const degrees = (index: number) => bytes.getInt32(at + 4 * index, true) / 1e7;
+    const number = (index: number) => bytes.getUint32(at + 24 + 4 * index, true);
+    const length = bytes.getUint8(at + CLUSTER_BYTES - 1);
+    clusters.push({
+      ...project({ lat: degrees(0), lng: degrees(1) }),
+      bounds: { south: degrees(2), west: degrees(3), north: degrees(4), east: degrees(5) },
+      counts: { never: number(0), online: number(1), stale: number(2), offline: number(3) },
+      total: number(0) + number(1) + number(2) + number(3),
+      device: length > 0 ? text.decode(new Uint8Array(buffer, at + CLUSTER_BYTES, length)) : undefined,
+    });
+    at += CLUSTER_BYTES + length;
+  }
+  return { clusters, missing: bytes.getUint16(2, true), unplaced: bytes.getUint32(4, true) };
+}
+
+export function merged(one: Cluster, other: Cluster): Cluster {
+  const total = one.total + other.total;
+  const sum = (state: State) => one.counts[state] + other.counts[state];
+  return {
+    x: one.x + ((other.x - one.x) * other.total) / total,
+    y: one.y + ((other.y - one.y) * other.total) / total,
+    bounds: joined(one.bounds, other.bounds),
+    counts: { never: sum('never'), online: sum('online'), stale: sum('stale'), offline: sum('offline') },
+    total,
+  };
+}
+
+export function radius(cluster: Cluster): number {
+  return cluster.total === 1 ? POINT_RADIUS : Math.min(21, 9 + 3.5 * Math.log10(cluster.total));
+}
+
+/** Clusters that would cover each other at `pixels` around the earth become one: the grid cuts through towns. */
+export function markers(clusters: Cluster[], pixels: number): Cluster[] {
+  const REACH = 48;
+  const squares = new Map<string, Cluster[]>();
+  const square = (at: Point, right = 0, down = 0) =>
+    `${Math.floor((at.x * pixels) / REACH) + right} ${Math.floor((at.y * pixels) / REACH) + down}`;
+  for (let next of clusters.toSorted((one, other) => other.total - one.total)) {
+    for (let isAlone = false; !isAlone;) {
+      const near = [-1, 0, 1].flatMap((right) =>
+        [-1, 0, 1].flatMap((down) => squares.get(square(next, right, down)) ?? []),
+      );
+      const covered = near.find(
+        (other) => Math.hypot(other.x - next.x, other.y - next.y) * pixels < radius(other) + radius(next) + 2,
+      );
+      isAlone = !covered;
+      if (!covered) continue;
+      squares.set(
+        square(covered),
+        (squares.get(square(covered)) ?? []).filter((other) => other !== covered),
+      );
+      next = merged(covered, next);
+    }
+    squares.set(square(next), [...(squares.get(square(next)) ?? []), next]);
+  }
+  return [...squares.values()].flat();
+}
+
+/** Whether its devices are too close to be told apart at any zoom. */
+export function isOneSpot({ bounds }: Cluster): boolean {
+  return bounds.north - bounds.south < 5e-5 && bounds.east - bounds.west < 5e-5;
+}

@@ -1,0 +1,47 @@
+<!-- @component The history of one metric, of a device or of all that a query wants. -->
+<script lang="ts">
+  import { request } from '$lib/api';
+  import { load } from '$lib/load.svelte';
+  import { Loaded } from '$lib/ui';
+  import MissingNodes from '$lib/ui/MissingNodes.svelte';
+  import Chart from './Chart.svelte';
+  import type { History } from './series';
+
+  interface Props {
+    metric: string;
+    device?: string;
+    q?: string;
+    from: string;
+    to?: string;
+    height?: number;
+    onrange?: (from: Date, to: Date) => void;
+  }
+
+  let { metric, device, q, from, to, height = 190, onrange }: Props = $props();
+  const history = load(
+    (signal) => {
+      const path = device ? `/api/v1/devices/${encodeURIComponent(device)}/history` : '/api/v1/history';
+      return request<History>('GET', path, { query: { metric, from, to, step: 'auto', q: device ? null : q }, signal });
+    },
+    { every: 15 },
+  );
+</script>
+
+<div class="stack tight" style:min-height="{height + 18}px">
+  <Loaded of={history}>
+    {#snippet children(value)}
+      <MissingNodes nodes={value.missing_nodes} />
+      {#if value.points.length > 0}
+        <Chart history={value} label={metric} {height} {onrange} />
+      {:else}
+        <p class="muted none">No values in this time.</p>
+      {/if}
+    {/snippet}
+  </Loaded>
+</div>
+
+<style>
+  .none {
+    margin: auto;
+  }
+</style>

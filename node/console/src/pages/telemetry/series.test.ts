@@ -1,0 +1,27 @@
+import { expect, test } from 'vitest';
+import { columns, reading, summary } from './series';
+
+const bucket = (seconds: number, avg: number, count = 1) => ({
+  at: new Date(seconds * 1000).toISOString(),
+  avg,
+  min: avg - 1,
+  max: avg + 1,
+  count,
+});
+
+test('no line is drawn across a silence', () => {
+  const [times, values] = columns([bucket(0, 1), bucket(10, 2), bucket(20, 3), bucket(220, 4)]);
+  expect([times, values]).toEqual([
+    [0, 10, 20, 120, 220],
+    [1, 2, 3, null, 4],
+  ]);
+  expect(columns([bucket(5, 1)])[1]).toEqual([1]);
+});
+
+test('the average of a range weighs each bucket by its samples', () => {
+  expect(summary([bucket(0, 10, 3), bucket(10, 2)])).toEqual({ count: 4, avg: 8, min: 1, max: 11 });
+});
+
+test('small and large values stay readable', () => {
+  expect([0, 21.456, 0.001234, 1234567, 1e-9].map(reading)).toEqual(['0', '21.46', '0.00123', '1,234,567', '1.00e-9']);
+});

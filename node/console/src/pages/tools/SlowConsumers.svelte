@@ -1,0 +1,43 @@
+<script lang="ts">
+  import { api, ok } from '$lib/api';
+  import { count } from '$lib/format';
+  import { load } from '$lib/load.svelte';
+  import { Card, Empty, Loaded, Status } from '$lib/ui';
+  import MissingNodes from '$lib/ui/MissingNodes.svelte';
+
+  const slow = load((signal) => ok(api.GET('/api/v1/slow-consumers', { signal })), { every: 10 });
+</script>
+
+<Loaded of={slow}>
+  {#snippet children({ items, missing_nodes })}
+    <MissingNodes nodes={missing_nodes} />
+    <Card flush>
+      {#if items.length === 0}
+        <Empty title="No messages wait for anybody">
+          Clients that read more slowly than messages come, or are away, would be listed here.
+        </Empty>
+      {:else}
+        <table class="table">
+          <thead>
+            <tr>
+              <th>Client</th><th>Connection</th><th class="num">Queued</th><th class="num wide-only">
+                Not acknowledged
+              </th><th class="num wide-only">Node</th>
+            </tr>
+          </thead>
+          <tbody>
+            {#each items as one, index (index)}
+              <tr>
+                <td><bdi class="truncate" title={one.client}>{one.client}</bdi></td>
+                <td><Status tone={one.connected ? 'warn' : 'idle'} label={one.connected ? 'behind' : 'away'} /></td>
+                <td class="num">{count(one.queued)}</td>
+                <td class="num wide-only">{count(one.inflight)}</td>
+                <td class="num wide-only">{one.node}</td>
+              </tr>
+            {/each}
+          </tbody>
+        </table>
+      {/if}
+    </Card>
+  {/snippet}
+</Loaded>
