@@ -2,13 +2,14 @@
   import { request, type Schemas } from '$lib/api';
   import { capital } from '$lib/format';
   import { load } from '$lib/load.svelte';
+  import Pager from '$lib/parts/Pager.svelte';
   import { link, router } from '$lib/router.svelte';
-  import { Button, Card, Empty, Loaded, Status, Time } from '$lib/ui';
+  import { Card, Empty, Loaded, Status, Time } from '$lib/ui';
   import { severityTone, side, stateTone, type Alert } from './alert';
 
   let { state }: { state: 'open' | 'resolved' } = $props();
   const URGENCY = ['firing', 'acknowledged', 'pending', 'silenced', 'resolved'];
-  const cursor = $derived(router.param('after'));
+  const cursor = $derived(router.param('cursor'));
   const page = load(
     (signal) => request<Schemas['Alerts']>('GET', '/api/v1/alerts', { query: { state, cursor }, signal }),
     { on: ['catalog'], every: 5 },
@@ -47,13 +48,8 @@
           {/each}
         </ul>
       {/if}
+      <Pager {next} />
     </Card>
-    {#if cursor || next}
-      <div class="row">
-        <Button disabled={!cursor} onclick={() => router.set({ after: null }, { push: true })}>Latest</Button>
-        <Button disabled={!next} onclick={() => router.set({ after: next }, { push: true })}>Earlier</Button>
-      </div>
-    {/if}
   {/snippet}
 </Loaded>
 

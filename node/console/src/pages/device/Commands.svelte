@@ -2,7 +2,7 @@
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { api, ok, request, type Schemas } from '$lib/api';
-  import { parseExact } from '$lib/exact';
+  import { parseExact } from '$lib/json';
   import { words } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { link } from '$lib/router.svelte';

@@ -1,7 +1,7 @@
 <!-- @component What the device should run, what it does run, and what lies between. -->
 <script lang="ts">
   import { api, ok, optional, type Schemas } from '$lib/api';
-  import { isObject } from '$lib/exact';
+  import { isObject } from '$lib/json';
   import { load } from '$lib/load.svelte';
   import { link } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';

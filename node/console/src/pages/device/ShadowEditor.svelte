@@ -3,15 +3,15 @@
   import { untrack } from 'svelte';
   import { action } from '$lib/action.svelte';
   import { asError } from '$lib/api';
-  import { isObject, mergePatch, parseExact, patched } from '$lib/exact';
+  import { parseObject, pretty } from '$lib/json';
+  import { mergePatch, patched } from '$lib/merge-patch';
   import { session } from '$lib/session.svelte';
   import { toast } from '$lib/toast.svelte';
   import { Button, Card, Diff, Problem, Status } from '$lib/ui';
   import JsonEditor from '$lib/ui/JsonEditor.svelte';
-  import { comparable, unmet, writeDesired, type Shadow } from './shadow';
+  import { unmet, writeDesired, type Shadow } from './shadow';
 
   let { id, name, shadow, onchange }: { id: string; name: string; shadow: Shadow; onchange: () => void } = $props();
-  const pretty = (value: unknown) => JSON.stringify(value, null, 2);
 
   /** What the text was made from. */
   let base = $state.raw(untrack(() => shadow));
@@ -21,8 +21,7 @@
 
   const draft = $derived.by(() => {
     try {
-      const value = parseExact(text.trim() || '{}');
-      return isObject(value) ? { value } : { error: new Error('desired has to be an object, like {"interval": 5}') };
+      return { value: parseObject(text.trim() || '{}', 'This') };
     } catch (error) {
       return { error: asError(error) };
     }
@@ -60,7 +59,7 @@
       {#if change !== undefined}
         <div class="stack tight">
           <h3>Your change</h3>
-          <Diff before={comparable(base.desired)} after={comparable(patched(base.desired, change))} />
+          <Diff before={base.desired} after={patched(base.desired, change)} />
         </div>
       {/if}
       {#if theirs}
@@ -68,7 +67,7 @@
         <div class="notice warn" role="alert">Not saved: somebody else changed it meanwhile.</div>
         <div class="stack tight">
           <h3>Their change</h3>
-          <Diff before={comparable(base.desired)} after={comparable(next.desired)} />
+          <Diff before={base.desired} after={next.desired} />
         </div>
         <div class="row">
           <Button variant="primary" disabled={!draft.value} onclick={() => adopt(next, patched(next.desired, change))}>
@@ -99,7 +98,7 @@
       {#if open}
         <div class="stack tight">
           <h3>Still to be done by the device</h3>
-          <Diff before={comparable(open.reported)} after={comparable(open.desired)} />
+          <Diff before={open.reported} after={open.desired} />
         </div>
       {/if}
     </div>

@@ -3,7 +3,7 @@
   import { load } from '$lib/load.svelte';
   import { router } from '$lib/router.svelte';
   import { Button, Card, Loaded, Status, Time } from '$lib/ui';
-  import MissingNodes from '$lib/ui/MissingNodes.svelte';
+  import Missing from '$lib/parts/Missing.svelte';
   import { told, type TimelinePage } from './timeline';
 
   let { id }: { id: string } = $props();
@@ -43,7 +43,7 @@
   <div class="stack tight">
     <Loaded of={page}>
       {#snippet children({ items, missing_nodes })}
-        <MissingNodes nodes={missing_nodes} />
+        <Missing nodes={missing_nodes} />
         {#if items.length === 0}<p class="muted">Nothing was recorded.</p>{/if}
         <ol>
           {#each items as entry, index (index)}

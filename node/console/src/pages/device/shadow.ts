@@ -1,6 +1,7 @@
 /** Reading and writing shadows without losing a digit, or somebody else's change. */
 import { ApiError, raw } from '$lib/api';
-import { isObject, mergePatch, parseExact } from '$lib/exact';
+import { isObject, parseExact } from '$lib/json';
+import { mergePatch } from '$lib/merge-patch';
 
 export const CLASSIC = '$classic';
 /** How often a write is tried again after the device reported in between. */
@@ -71,12 +72,4 @@ export function unmet(shadow: {
       : value;
   if (!isObject(shadow.delta) || Object.keys(shadow.delta).length === 0) return undefined;
   return { desired: shadow.delta, reported: same(shadow.delta, shadow.reported ?? {}) };
-}
-
-/** For `Diff`: a number that a double cannot hold is shown as text, and not rounded. */
-export function comparable(value: unknown): unknown {
-  return JSON.parse(JSON.stringify(value), (_key, part: unknown, context?: { source?: string }) => {
-    const digits = typeof part === 'number' ? context?.source : undefined;
-    return digits && digits.length > 15 && digits !== String(part) ? digits : part;
-  });
 }

@@ -3,7 +3,7 @@
   import { request } from '$lib/api';
   import { load } from '$lib/load.svelte';
   import { Loaded } from '$lib/ui';
-  import MissingNodes from '$lib/ui/MissingNodes.svelte';
+  import Missing from '$lib/parts/Missing.svelte';
   import Chart from './Chart.svelte';
   import type { History } from './series';
 
@@ -30,7 +30,7 @@
 <div class="stack tight" style:min-height="{height + 18}px">
   <Loaded of={history}>
     {#snippet children(value)}
-      <MissingNodes nodes={value.missing_nodes} />
+      <Missing nodes={value.missing_nodes} />
       {#if value.points.length > 0}
         <Chart history={value} label={metric} {height} {onrange} />
       {:else}

@@ -2,11 +2,12 @@
   import { api, ok } from '$lib/api';
   import { bytes } from '$lib/format';
   import { load } from '$lib/load.svelte';
+  import Pager from '$lib/parts/Pager.svelte';
   import { router } from '$lib/router.svelte';
   import { Button, Card, Dialog, Empty, Loaded, Time } from '$lib/ui';
   import Payload from './Payload.svelte';
 
-  const cursor = $derived(router.param('after') || undefined);
+  const cursor = $derived(router.param('cursor') || undefined);
   const page = load((signal) => ok(api.GET('/api/v1/retained', { params: { query: { cursor } }, signal })), {
     every: 10,
   });
@@ -58,13 +59,8 @@
           </tbody>
         </table>
       {/if}
+      <Pager {next} />
     </Card>
-    {#if cursor || next}
-      <div class="row">
-        <Button disabled={!cursor} onclick={() => router.set({ after: null }, { push: true })}>First page</Button>
-        <Button disabled={!next} onclick={() => router.set({ after: next }, { push: true })}>Next page</Button>
-      </div>
-    {/if}
   {/snippet}
 </Loaded>
 

@@ -3,14 +3,14 @@
   import { count } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { Card, Empty, Loaded, Status } from '$lib/ui';
-  import MissingNodes from '$lib/ui/MissingNodes.svelte';
+  import Missing from '$lib/parts/Missing.svelte';
 
   const slow = load((signal) => ok(api.GET('/api/v1/slow-consumers', { signal })), { every: 10 });
 </script>
 
 <Loaded of={slow}>
   {#snippet children({ items, missing_nodes })}
-    <MissingNodes nodes={missing_nodes} />
+    <Missing nodes={missing_nodes} />
     <Card flush>
       {#if items.length === 0}
         <Empty title="No messages wait for anybody">

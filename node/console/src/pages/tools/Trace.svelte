@@ -6,7 +6,7 @@
   import { count, duration } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { Button, Card, Loaded, Problem, Status, type Tone } from '$lib/ui';
-  import MissingNodes from '$lib/ui/MissingNodes.svelte';
+  import Missing from '$lib/parts/Missing.svelte';
   import Payload from './Payload.svelte';
 
   type Entry = Schemas['TraceEntry'];
@@ -75,7 +75,7 @@
     <Problem error={start.error ?? stop.error} />
     <Loaded of={trace}>
       {#snippet children(value)}
-        {#if value.started_at}<MissingNodes nodes={value.missing_nodes} />{/if}
+        {#if value.started_at}<Missing nodes={value.missing_nodes} />{/if}
         {#if value.items.length === 0}
           <p class="muted">
             {#if value.running}Waiting for the device to do something…

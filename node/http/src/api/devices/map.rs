@@ -8,6 +8,7 @@ use axum::{
 use bytes::BufMut as _;
 use umbel_core::{
     geo::{Geofence, Position},
+    ids::DeviceId,
     index::{DeviceMap, MapView},
 };
 
@@ -15,10 +16,17 @@ use super::{
     super::{Context, docs::Always, input::Parameters},
     filter::{Wanted, Which, filter},
 };
-use crate::{guard::Scope, problem::Problem};
+use crate::{
+    guard::Scope,
+    history::{presence::changed_since, when},
+    port::Backend,
+    problem::{Kind, Problem},
+};
 
 /// The first byte of an answer.
 const FORMAT: u8 = 1;
+/// Of the ids and states that have changed since an earlier time: a message to each owner has to hold them.
+const CHANGED_BYTES_MAX: usize = 4 << 20;
 /// Squares of about 600 km.
 const USUAL_LEVEL: u8 = 6;
 
@@ -33,6 +41,9 @@ struct Viewport {
     /// Devices in a square of 360° / 2^`level` are one cluster. It is lowered until the view has at most 16,384 squares.
     #[param(required = false, maximum = 24, default = 6)]
     level: u8,
+    /// The states of this time, like `-3h` or `2026-12-05T08:00:00Z`. Positions, and what a query finds, are those of now.
+    #[param(required = false, example = "-3h")]
+    at: String,
 }
 
 /// Where devices are, in clusters with their numbers by state. A device without a position stands at that of its site.
@@ -58,15 +69,19 @@ pub(in crate::api) async fn get(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let catalog = context.backend.catalog();
-    let filter = scope.narrow(filter(&parameters, &["view", "level"], catalog)?);
+    let filter = scope.narrow(filter(&parameters, &["view", "level", "at"], catalog)?);
     let mut view = view(&parameters)?;
     catalog.read(&mut |catalog| {
         let sites = catalog.site_positions().into_iter();
         view.sites = sites.map(|(name, at)| (name.to_string(), at)).collect();
     });
+    let silent = match parameters.one("at") {
+        Some(text) => rewind(&mut view, context.backend.as_ref(), text).await?,
+        None => 0,
+    };
     let level = view.level();
     let (map, missing) = context.backend.map(filter, view).await?;
-    let bytes = encoded(&map, level, missing.len());
+    let bytes = encoded(&map, level, missing.len() + silent);
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], bytes).into_response())
 }
 
@@ -88,6 +103,28 @@ fn view(parameters: &Parameters) -> Result<MapView, Problem> {
             |cause| Problem::invalid("query:view", "malformed", cause.replace("`bbox`", "`view`")),
         )?;
     Ok(MapView::new(south_west, north_east, level))
+}
+
+/// Has a view show the states of an earlier time, and says how many nodes did not tell their history.
+async fn rewind(view: &mut MapView, backend: &dyn Backend, text: &str) -> Result<usize, Problem> {
+    let now = backend.shared_now();
+    let at = when::time(text, now).ok_or_else(|| {
+        Problem::invalid(
+            "query:at",
+            "malformed",
+            "a time is like `-3h` or `2026-12-05T08:00:00Z`",
+        )
+    })?;
+    let past = changed_since(backend, at.min(now)).await?;
+    if past.devices().map(|(id, _)| id.len() + 3).sum::<usize>() > CHANGED_BYTES_MAX {
+        let detail = "too many devices have changed their state since then: choose a later time";
+        return Err(Problem::new(Kind::TooLarge).with_detail(detail));
+    }
+    let changed = past
+        .devices()
+        .filter_map(|(id, state)| Some((DeviceId::parse(id).ok()?, state)));
+    view.earlier = changed.collect();
+    Ok(past.missing.len())
 }
 
 fn encoded(map: &DeviceMap, level: u8, missing: usize) -> Vec<u8> {

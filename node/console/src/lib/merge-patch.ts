@@ -1,23 +1,7 @@
-/** JSON whose numbers keep every digit, and the merge patch between two documents (RFC 7396). */
+/** JSON merge patches (RFC 7396). */
+import { isObject } from './json';
 
-interface Raw {
-  rawJSON: string;
-}
 type Members = Record<string, unknown>;
-
-/** Absent in older browsers, which round what a double cannot hold. */
-const { rawJSON, isRawJSON } = JSON as { rawJSON?: (text: string) => Raw; isRawJSON?: (value: unknown) => boolean };
-
-export function parseExact(text: string): unknown {
-  return JSON.parse(text, (_key, value: unknown, context?: { source?: string }) => {
-    const source = typeof value === 'number' ? context?.source : undefined;
-    return rawJSON && source !== undefined && source !== String(value) ? rawJSON(source) : value;
-  });
-}
-
-export function isObject(value: unknown): value is Members {
-  return typeof value === 'object' && value !== null && !Array.isArray(value) && !isRawJSON?.(value);
-}
 
 /** What makes `after` of `before`; `undefined` if they are the same. */
 export function mergePatch(before: unknown, after: unknown): unknown {

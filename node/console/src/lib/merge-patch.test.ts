@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { mergePatch, patched } from './exact';
+import { mergePatch, patched } from './merge-patch';
 
 test.each([
   ['{"a":1,"b":{"c":2,"d":3}}', '{"a":1,"b":{"c":4}}', '{"b":{"c":4,"d":null}}'],
