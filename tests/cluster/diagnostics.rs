@@ -169,8 +169,9 @@ fn the_test_client_keeps_to_rights(cluster: &Cluster, door: &str, operator: &str
         );
         assert_eq!(refused.status, status, "{filter}");
     }
-    let retained = ask(one, operator, "GET retained", &Value::Null).json();
-    assert_eq!(retained["items"].as_array().unwrap().len(), 1, "{retained}");
+    assert_eq!(ask(one, operator, "GET retained", &Value::Null).status, 403);
+    let retained = done(one, "GET retained", &Value::Null).json();
+    assert_eq!(retained["items"].as_array().unwrap().len(), 2, "{retained}");
 
     let mut messages = watch(other, operator, &own);
     let kept = messages.next().unwrap();

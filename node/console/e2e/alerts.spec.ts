@@ -1,9 +1,22 @@
 import type { Schemas } from '../src/lib/api';
 import { expect, expectAccessible, tabTo, test } from './fixtures';
 
-test('on a phone an alert leads to its devices, and is acknowledged and silenced by keyboard', async ({ page, api }) => {
+test('on a phone an alert leads to its devices, and is acknowledged and silenced by keyboard', async ({
+  page,
+  api,
+}) => {
   await api.put('channels/pager', { spec: { type: 'mqtt', topic: 'pager', group_wait: '1s' } });
-  await api.put('alert-rules/port-dark', { spec: { type: 'offline', by: 'site', devices: 'site:cape-town-port', above: '50%', min_devices: 5, for: '1s', channels: ['pager'] } });
+  await api.put('alert-rules/port-dark', {
+    spec: {
+      type: 'offline',
+      by: 'site',
+      devices: 'site:cape-town-port',
+      above: '50%',
+      min_devices: 5,
+      for: '1s',
+      channels: ['pager'],
+    },
+  });
   await page.setViewportSize({ width: 390, height: 800 });
   await page.goto('/alerts');
   const row = page.getByRole('listitem').filter({ hasText: 'site cape-town-port' });
@@ -16,7 +29,9 @@ test('on a phone an alert leads to its devices, and is acknowledged and silenced
   const state = async () => (await api.get<Schemas['Alert']>(`alerts/${id}`)).state;
 
   await page.getByRole('region', { name: 'Devices' }).getByRole('link', { name: 'sim-0024' }).click();
-  await expect(page.getByRole('region', { name: 'State' })).toContainText(/Offline for .*19 of 19 devices at cape-town-port are away/s);
+  await expect(page.getByRole('region', { name: 'State' })).toContainText(
+    /Offline for .*19 of 19 devices at cape-town-port are away/s,
+  );
   expect(await page.evaluate(() => document.documentElement.scrollWidth)).toBe(390);
 
   // The link of a notification asks first.
@@ -39,6 +54,7 @@ test('on a phone an alert leads to its devices, and is acknowledged and silenced
   await page.goto('/alerts?tab=silences');
   await expect(page.getByRole('row', { name: /port-dark/ })).toContainText(/in [78] h/);
   await page.getByRole('button', { name: /^End now/ }).click();
+  await page.getByRole('button', { name: 'End it' }).click();
   await expect.poll(state).not.toBe('silenced');
 
   await page.getByRole('link', { name: 'Notifications' }).click();

@@ -2,7 +2,10 @@ import { expect, expectAccessible, tabTo, test } from './fixtures';
 
 const SHADOW = 'devices/sim-0016/shadows/$classic';
 
-test('the device page says what a device runs, and a trace shows a shadow edit and a command reach it', async ({ page, api }) => {
+test('the device page says what a device runs, and a trace shows a shadow edit and a command reach it', async ({
+  page,
+  api,
+}) => {
   await page.goto('/devices/sim-0016');
   await expect(page.getByRole('region', { name: 'State' })).toContainText('Online for');
   await expect(page.getByRole('region', { name: 'Runs' })).toContainText(/Does run\s*v1\.\d\s*as it should/);
@@ -27,7 +30,8 @@ test('the device page says what a device runs, and a trace shows a shadow edit a
   await page.getByRole('button', { name: 'Save' }).click();
   const reported = page.getByRole('region', { name: 'Reported' });
   await expect(reported).toContainText('in sync');
-  for (const member of ['"counter": 9007199254740993', '"interval": 7', '"label": "שער <b>"']) await expect(reported).toContainText(member);
+  for (const member of ['"counter": 9007199254740993', '"interval": 7', '"label": "שער <b>"'])
+    await expect(reported).toContainText(member);
 
   await tabTo(page, 'link', 'Commands');
   await page.keyboard.press('Enter');
@@ -39,7 +43,9 @@ test('the device page says what a device runs, and a trace shows a shadow edit a
 
   await page.getByRole('link', { name: 'Trace', exact: true }).click();
   const entries = page.getByRole('region', { name: 'Trace' }).getByRole('listitem');
-  await expect(entries.filter({ hasText: /deliver.*shadow\/update\/delta/s }).first()).toContainText('9007199254740993');
+  await expect(entries.filter({ hasText: /deliver.*shadow\/update\/delta/s }).first()).toContainText(
+    '9007199254740993',
+  );
   await expect(entries.filter({ hasText: /publish.*response\/json/s })).toContainText('FAILED');
   await page.getByRole('button', { name: 'Stop' }).click();
   await expect(page.getByRole('button', { name: 'Trace for 5 minutes' })).toBeVisible();
@@ -62,7 +68,9 @@ test('what is published in the live tools is seen there, and in a chart and its 
   }
   await expectAccessible(page);
 
-  await expect.poll(async () => (await api.get<{ points: unknown[] }>('devices/kiln/history?metric=heat')).points).toHaveLength(2);
+  await expect
+    .poll(async () => (await api.get<{ points: unknown[] }>('devices/kiln/history?metric=heat')).points)
+    .toHaveLength(2);
   await page.goto('/telemetry?device=kiln');
   await page.getByLabel('Time range').selectOption('Last 15 minutes');
   await expect(page).toHaveURL(/from=-15m/);

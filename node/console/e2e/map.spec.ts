@@ -4,7 +4,10 @@ interface Device {
   since: string;
 }
 
-test('the map leads to a dark site by keyboard, replays the time before, and a lasso makes a query', async ({ page, api }) => {
+test('the map leads to a dark site by keyboard, replays the time before, and a lasso makes a query', async ({
+  page,
+  api,
+}) => {
   await page.goto('/map');
   await page.getByRole('combobox', { name: 'Device query' }).fill('region:mea');
   await page.keyboard.press('Enter');

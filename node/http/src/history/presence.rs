@@ -1,5 +1,4 @@
 //! Who was there at some time: it is as it is now, except for the devices that have changed since.
-#![allow(dead_code, reason = "for the map")]
 
 use std::collections::BTreeMap;
 
@@ -18,12 +17,7 @@ pub(crate) struct PastPresence {
 }
 
 impl PastPresence {
-    /// The state that a device had which has this one now. `None`: it did not exist, or nobody knows.
-    pub(crate) fn state(&self, id: &str, now: Presence) -> Option<Presence> {
-        self.changed.get(id).copied().unwrap_or(Some(now))
-    }
-
-    /// The devices that have changed, of anybody's scope, each with the state that it had.
+    /// The devices that have changed, of anybody's scope, each with the state that it had: `None` if it did not exist, or nobody knows.
     pub(crate) fn devices(&self) -> impl Iterator<Item = (&str, Option<Presence>)> {
         let changed = self.changed.iter();
         changed.map(|(id, state)| (id.as_str(), *state))

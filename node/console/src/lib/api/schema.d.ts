@@ -11224,6 +11224,11 @@ export interface operations {
                 /** @description Devices in a square of 360° / 2^`level` are one cluster. It is lowered until the view has at most 16,384 squares. */
                 level?: number;
                 /**
+                 * @description The states of this time, like `-3h` or `2026-12-05T08:00:00Z`. Positions, and what a query finds, are those of now.
+                 * @example -3h
+                 */
+                at?: string;
+                /**
                  * @description Those that a query wants, in the language of AWS fleet indexing.
                  * @example state:offline AND group:floor-3
                  */

@@ -75,7 +75,10 @@
       >
         Acknowledge
       </Button>{/if}
-    {#if silenceName && session.may('silences', 'delete')}
+    <!-- Another silence may cover more than this alert. -->
+    {#if silenceName && silenceName !== `alert-${id}`}
+      <Button href={link.resource('silences', silenceName)}>Silenced by {silenceName}</Button>
+    {:else if silenceName && session.may('silences', 'delete')}
       <Button pending={unsilence.pending} onclick={() => unsilence.run()}>End silence</Button>
     {:else if mayAct && !silenceName}
       <Button onclick={() => router.set({ action: 'silence' })}>Silence</Button>
@@ -169,7 +172,7 @@
   <Dialog title="{capital(verb)} alert {id}" submit={capital(verb)} onsubmit={() => tell(verb)} onclose={close}>
     <p><bdi>{alert.value?.summary}</bdi></p>
     {#if verb === 'silence'}
-      <Field label="For" hint="Nobody is notified meanwhile. If it is still so afterwards, it fires again.">
+      <Field label="For" hint="Nobody is notified of it meanwhile.">
         <select bind:value={form.duration}>
           {#each Object.entries(DURATIONS) as [value, label] (value)}<option {value}>{label}</option>{/each}
         </select>

@@ -1,11 +1,10 @@
 <script lang="ts">
-  import { action } from '$lib/action.svelte';
   import { request } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
   import { load } from '$lib/load.svelte';
   import { link } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
-  import { Button, Card, Empty, Loaded, Problem, Time } from '$lib/ui';
+  import { Button, Card, Dialog, Empty, Loaded, Time } from '$lib/ui';
 
   interface Silence {
     name: string;
@@ -18,13 +17,14 @@
     { on: ['catalog'] },
   );
   const current = $derived(silences.value?.items.filter(({ spec }) => Date.parse(spec.ends_at) > clock.now) ?? []);
-  const end = action(async (name: string) => {
+  let doomed = $state<string>();
+
+  async function end(name: string) {
     await request('DELETE', `/api/v1/silences/${name}`);
     silences.reload();
-  }, 'The silence has ended');
+  }
 </script>
 
-<Problem error={end.error} />
 <Loaded of={silences}>
   <Card flush>
     {#if current.length === 0}
@@ -58,7 +58,7 @@
                 {#if session.may('silences', 'delete')}<Button
                     small
                     aria-label="End now: {name}"
-                    onclick={() => end.run(name)}
+                    onclick={() => (doomed = name)}
                   >
                     End now
                   </Button>{/if}
@@ -70,3 +70,10 @@
     {/if}
   </Card>
 </Loaded>
+
+{#if doomed}
+  {const name = $derived(doomed)}
+  <Dialog title="End the silence {name}" submit="End it" danger onsubmit={() => end(name)} onclose={() => (doomed = undefined)}>
+    <p>Every alert that it covers can be notified again.</p>
+  </Dialog>
+{/if}

@@ -73,7 +73,7 @@
             <Certificates {id} />
           {:else}
             <div class="grid">
-              <div class="stack"><Readings {id} heartbeat={known.heartbeat} /><Running {id} device={known} /></div>
+              <div class="stack"><Readings {id} device={known} /><Running {id} device={known} /></div>
               <div class="stack"><Timeline {id} /><Details device={known} /></div>
             </div>
           {/if}

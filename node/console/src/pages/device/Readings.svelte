@@ -1,4 +1,4 @@
-<!-- @component What the device last said: its latest values, one of them over the last hour, and its heartbeat. -->
+<!-- @component What the device last said: its latest values, one of them as a chart, and its heartbeat. -->
 <script lang="ts">
   import { request, type Schemas } from '$lib/api';
   import { load } from '$lib/load.svelte';
@@ -12,7 +12,8 @@
     at?: string;
   }
 
-  let { id, heartbeat }: { id: string; heartbeat: Schemas['Device']['heartbeat'] } = $props();
+  let { id, device }: { id: string; device: Schemas['Device'] } = $props();
+  const heartbeat = $derived(device.heartbeat);
   const SHOWN_MAX = 12;
 
   const latest = load(
@@ -33,16 +34,12 @@
       .sort()
       .at(-1),
   );
-  // The chart of a device that has long been silent reaches back to when it was not.
-  const from = $derived(
-    !heardAt
-      ? '-7d'
-      : Date.now() - Date.parse(heardAt) > 20 * 3_600_000
-        ? '-7d'
-        : Date.now() - Date.parse(heardAt) > 1_800_000
-          ? '-24h'
-          : '-1h',
-  );
+  /** The chart reaches back to when the device last spoke, and not to before there was one. */
+  const from = $derived.by(() => {
+    const hoursSince = (at: string | null | undefined) => (at ? (Date.now() - Date.parse(at)) / 3_600_000 : Infinity);
+    if (hoursSince(device.created_at) < 0.2) return '-15m';
+    return hoursSince(heardAt) > 20 ? '-7d' : hoursSince(heardAt) > 0.5 ? '-24h' : '-1h';
+  });
 </script>
 
 <Card title="Last said">

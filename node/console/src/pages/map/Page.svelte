@@ -19,7 +19,7 @@
   const EXAMPLE = `curl -X PUT localhost:8080/api/v1/devices/lamp --json '{"location": {"gps": {"lat": 52.5, "lng": 13.4}}}'`;
 
   const q = $derived(router.param('q'));
-  const at = $derived(router.param('at'));
+  const at = $derived(Number.isNaN(Date.parse(router.param('at'))) ? '' : router.param('at'));
   const view = $derived(router.param('view'));
   const area = $derived(geometry.readPolygon(router.param('area')));
   const selection = $derived(area.length > 0 ? both(q, `polygon:${geometry.writePolygon(area)}`) : '');
@@ -28,8 +28,7 @@
   let camera = $state.raw<geometry.Camera>({ x: 0.5, y: 0.4, zoom: 1.5 });
   let isLasso = $state(false);
   let pointed = $state.raw<Cluster>();
-  /** The last answer stays while the next one is on its way. */
-  let map = $state.raw<DeviceMap>();
+  let last = $state.raw<DeviceMap & { q: string; at: string }>();
 
   // The address leads, and follows the camera when that has come to rest.
   $effect(() => {
@@ -38,7 +37,7 @@
   });
   $effect(() => {
     const moved = geometry.writeCamera(camera);
-    if (!untrack(() => map)) return;
+    if (!untrack(() => last)) return;
     const timer = setTimeout(() => router.set({ view: moved }), 150);
     return () => clearTimeout(timer);
   });
@@ -58,14 +57,17 @@
         level: Math.ceil((seen?.zoom ?? 2) + 4),
       };
       const response = await raw('GET', '/api/v1/map', { query, signal });
-      return { ...decode(await response.arrayBuffer()), isEarth: !seen };
+      return { ...decode(await response.arrayBuffer()), isEarth: !seen, q: query.q, at: query.at };
     },
-    { on: ['presence', 'attributes', 'deleted', 'catalog'], every: 10 },
+    { on: ['presence', 'catalog'], every: 10, while: () => !at },
   );
+  // The last answer stays while the camera moves. One to another question is dimmed while the next is on its way, and no longer.
+  const isOther = $derived(last !== undefined && (last.q !== q || last.at !== at));
+  const map = $derived(isOther && answer.error ? undefined : last);
   $effect(() => {
     const found = answer.value;
     if (!found) return;
-    map = found;
+    last = found;
     if (!found.isEarth) return;
     const bounds = found.clusters.length > 0 ? found.clusters.reduce(merged).bounds : EARTH;
     camera = untrack(() => geometry.fitted(bounds, size, 14));
@@ -86,7 +88,7 @@
   const selected = load(
     async (signal) =>
       selection ? ok(api.GET('/api/v1/devices/count', { params: { query: { q: selection } }, signal })) : undefined,
-    { on: ['presence', 'attributes', 'deleted'] },
+    { on: ['presence'], every: 15 },
   );
 
   const pixels = $derived(256 * 2 ** (Math.floor(camera.zoom * 4) / 4));
@@ -124,7 +126,7 @@
 </script>
 
 <Page title="Map">
-  {#snippet meta()}<Counts counts={whole?.counts ?? NOBODY} isLegend />{/snippet}
+  {#snippet meta()}{#if map}<span class={{ other: isOther }}><Counts counts={whole?.counts ?? NOBODY} isLegend /></span>{/if}{/snippet}
   {#snippet actions()}
     <Button
       icon="edit"
@@ -145,7 +147,7 @@
       Incomplete: some shards or nodes did not answer, and their part is missing.
     </p>{/if}
 
-  <div class="sides">
+  <div class={['sides', { other: isOther }]} aria-busy={isOther && !answer.error}>
     <div class="stack tight">
       <Canvas
         bind:camera
@@ -225,6 +227,13 @@
     grid-template-columns: minmax(0, 1fr) 250px;
     align-items: start;
     gap: 14px;
+  }
+
+  span.other,
+  .other :global(canvas),
+  .other ul {
+    opacity: 0.4;
+    transition: opacity 0s 0.2s;
   }
 
   ul {

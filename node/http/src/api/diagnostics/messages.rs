@@ -95,7 +95,7 @@ struct MqttMessage {
 /// A page of retained messages.
 #[derive(Serialize, ToSchema)]
 struct RetainedMessages {
-    /// In the order of their topics. Those that the caller has no right to are left out, so a page may be empty and not the last.
+    /// In the order of their topics.
     items: Vec<MqttMessage>,
     /// The cursor of the next page.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -336,7 +336,7 @@ impl Paced {
     }
 }
 
-/// Retained messages.
+/// Retained messages, for those whose rights reach to all devices.
 #[utoipa::path(
     get,
     path = "/api/v1/retained",
@@ -350,6 +350,11 @@ pub(super) async fn retained(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
+    // A page is cut by topics, so its cursor would name one of somebody else's.
+    if !scope.is_whole() {
+        let detail = "your rights are for some devices: subscribe to `umbel/devices/ID/#` to get what is retained for one";
+        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
+    }
     parameters.only(&["limit", "cursor"], &[])?;
     let after = parameters.after(|topic| Some(topic.to_owned()))?;
     let page = context
@@ -357,16 +362,7 @@ pub(super) async fn retained(
         .retained_list(after, parameters.limit()?)
         .await;
     let page = page.map_err(|why| Problem::new(Kind::NotOwner).with_detail(why.to_string()))?;
-    let owned = page
-        .messages
-        .into_iter()
-        .map(|message| (device_scope(&message.topic), message));
-    let seen = scope
-        .only(context.backend.as_ref(), owned.collect(), |(device, _)| {
-            device.as_ref().map_or("", |id| id.as_str())
-        })
-        .await;
-    let items = seen.into_iter().map(|(_, message)| {
+    let items = page.messages.into_iter().map(|message| {
         MqttMessage::new(
             message.topic,
             message.received_at.into(),
