@@ -259,17 +259,6 @@ async fn dev_node(args: DevArgs) -> ExitCode {
     match load(Some(&files.config)) {
         Err(code) => code,
         Ok(loaded) => {
-            // Two ports of one kind on one machine is what newcomers run into first.
-            let hint = |error: anyhow::Error| {
-                let mut causes = error
-                    .chain()
-                    .filter_map(|cause| cause.downcast_ref::<io::Error>());
-                if causes.any(|cause| cause.kind() == io::ErrorKind::AddrInUse) {
-                    error.context("another program has the port; --any-port lets the system choose")
-                } else {
-                    error
-                }
-            };
             let fleet = dev::Fleet::of(&args);
             let greet = |at: &Endpoints| {
                 drop(say(dev::welcome(&files, at, args.devices)));
@@ -291,7 +280,7 @@ async fn dev_node(args: DevArgs) -> ExitCode {
                     greet,
                 )
                 .await
-                .map_err(hint),
+                .map_err(dev::with_hint),
             )
         },
     }

@@ -13,6 +13,7 @@ mod watch;
 use std::{
     fs,
     future::Future,
+    io,
     net::SocketAddr,
     path::{Path, PathBuf},
 };
@@ -163,6 +164,18 @@ fn configuration(data: &Path, authority: &Path, ports: Option<u16>, cluster: &st
         mqtts = port(8883),
         ws = port(8083),
     )
+}
+
+/// Two ports of one kind on one machine is what newcomers run into first.
+pub fn with_hint(error: anyhow::Error) -> anyhow::Error {
+    let mut causes = error
+        .chain()
+        .filter_map(|cause| cause.downcast_ref::<io::Error>());
+    if causes.any(|cause| cause.kind() == io::ErrorKind::AddrInUse) {
+        error.context("another program has the port; --any-port lets the system choose")
+    } else {
+        error
+    }
 }
 
 /// Endpoints, and three commands that work when copied.

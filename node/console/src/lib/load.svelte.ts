@@ -17,6 +17,8 @@ export interface Refresh {
   every?: number;
   /** However much changes, seconds between two readings. */
   pace?: number;
+  /** Nothing is read again while this is false: the past does not change. */
+  while?: () => boolean;
 }
 
 const RETRY_MS = 5000;
@@ -27,7 +29,7 @@ const RETRY_MS = 5000;
  */
 export function load<T>(
   read: (signal: AbortSignal) => Promise<T>,
-  { on = [], every, pace = 2 }: Refresh = {},
+  { on = [], every, pace = 2, while: isWanted = () => true }: Refresh = {},
 ): Load<T> {
   let value = $state.raw<T>();
   let error = $state.raw<Error>();
@@ -46,7 +48,7 @@ export function load<T>(
       timer = setTimeout(() => {
         dueAt = Infinity;
         if (document.hidden) schedule(performance.now() + pace * 1000);
-        else void run();
+        else if (error || isWanted()) void run();
       }, dueAt - performance.now());
     };
     const run = async () => {

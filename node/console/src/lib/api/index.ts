@@ -5,6 +5,12 @@ import type { components, paths } from './schema';
 
 export { ApiError, asError, optional } from './error';
 export type Schemas = components['schemas'];
+/** What a GET of this path answers. */
+export type Answer<Path extends keyof paths> = paths[Path] extends {
+  get: { responses: { 200: { content: { 'application/json': infer Body } } } };
+}
+  ? Body
+  : never;
 
 /** Set by the session, which this module must not import. */
 export const credentials = { csrf: undefined as string | undefined, onRefused: (): void => undefined };

@@ -16,7 +16,7 @@
   nav {
     display: flex;
     flex-wrap: wrap;
-    gap: 0 18px;
+    gap: 0 min(18px, 3vw);
     border-bottom: 1px solid var(--border);
   }
 

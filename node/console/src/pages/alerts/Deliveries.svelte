@@ -1,18 +1,17 @@
 <!-- @component Who was told, and whether it arrived. -->
 <script lang="ts">
-  import { request } from '$lib/api';
+  import { request, type Schemas } from '$lib/api';
   import { plural } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { link } from '$lib/router.svelte';
   import { Button, Card, Empty, Loaded, Status, Time, type Tone } from '$lib/ui';
-  import type { Delivery } from './alert';
 
   let { alert }: { alert?: string } = $props();
   const TONES: Partial<Record<string, Tone>> = { delivered: 'ok', failed: 'bad', sending: 'info' };
   let cursor = $state<string | null>();
   const page = load(
     (signal) =>
-      request<{ items: Delivery[]; next?: string | null }>('GET', '/api/v1/deliveries', {
+      request<Schemas['Deliveries']>('GET', '/api/v1/deliveries', {
         query: { alert, cursor, limit: 50 },
         signal,
       }),

@@ -73,7 +73,13 @@
 
 {#if doomed}
   {const name = $derived(doomed)}
-  <Dialog title="End the silence {name}" submit="End it" danger onsubmit={() => end(name)} onclose={() => (doomed = undefined)}>
+  <Dialog
+    title="End the silence {name}"
+    submit="End it"
+    danger
+    onsubmit={() => end(name)}
+    onclose={() => (doomed = undefined)}
+  >
     <p>Every alert that it covers can be notified again.</p>
   </Dialog>
 {/if}

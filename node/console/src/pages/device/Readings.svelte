@@ -19,7 +19,7 @@
   const latest = load(
     async (signal): Promise<[string, Latest][]> => {
       const path = `/api/v1/devices/${encodeURIComponent(id)}`;
-      const { metrics } = await request<{ metrics: Record<string, Latest> }>('GET', `${path}/metrics`, { signal });
+      const { metrics } = await request<Schemas['LatestValues']>('GET', `${path}/metrics`, { signal });
       if (Object.keys(metrics).length > 0) return Object.entries(metrics);
       // Latest values lie in the memory of an owner; the history outlives it.
       const { items } = await request<{ items: { name: string }[] }>('GET', `${path}/history/metrics`, { signal });

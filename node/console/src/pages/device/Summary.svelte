@@ -3,6 +3,7 @@
   import { api, ok, request, type Schemas } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
   import { capital, count, duration, plural } from '$lib/format';
+  import { isObject } from '$lib/json';
   import { load } from '$lib/load.svelte';
   import { BLAME, blameOf, reasonText, STATES } from '$lib/presence';
   import { term } from '$lib/query';
@@ -43,7 +44,7 @@
         signal,
       });
       return {
-        count: page.items.filter((entry) => entry.details.state === 'offline').length,
+        count: page.items.filter((entry) => isObject(entry.details) && entry.details.state === 'offline').length,
         isMore: Boolean(page.next),
       };
     },

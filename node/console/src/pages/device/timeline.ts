@@ -1,20 +1,12 @@
 /** What happened to a device, in the console's words. */
+import type { Answer } from '$lib/api';
+import { isObject } from '$lib/json';
 import { capital } from '$lib/format';
 import { reasonText, STATES, type State } from '$lib/presence';
 import type { Tone } from '$lib/ui';
 
-export interface Entry {
-  at: string;
-  kind: string;
-  summary: string;
-  details: Record<string, unknown>;
-}
-
-export interface TimelinePage {
-  items: Entry[];
-  next?: string | null;
-  missing_nodes: number[];
-}
+export type TimelinePage = Answer<'/api/v1/devices/{id}/timeline'>;
+type Entry = TimelinePage['items'][number];
 
 const EXECUTIONS: Partial<Record<string, Tone>> = {
   succeeded: 'ok',
@@ -32,7 +24,7 @@ export function executionTone(status: string): Tone {
 }
 
 export function told({ kind, summary, details }: Entry): { tone: Tone; text: string } {
-  const { state, reason, status } = details;
+  const { state, reason, status } = isObject(details) ? details : {};
   if (kind === 'presence' && typeof state === 'string' && state in STATES) {
     const { tone, label } = STATES[state as State];
     const why =

@@ -126,7 +126,9 @@
 </script>
 
 <Page title="Map">
-  {#snippet meta()}{#if map}<span class={{ other: isOther }}><Counts counts={whole?.counts ?? NOBODY} isLegend /></span>{/if}{/snippet}
+  {#snippet meta()}{#if map}<span class={{ other: isOther }}>
+        <Counts counts={whole?.counts ?? NOBODY} isLegend />
+      </span>{/if}{/snippet}
   {#snippet actions()}
     <Button
       icon="edit"

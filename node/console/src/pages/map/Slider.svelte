@@ -1,6 +1,6 @@
 <!-- @component Chooses a moment of the last 24 hours, above the number of devices that were offline then. -->
 <script lang="ts">
-  import { request } from '$lib/api';
+  import { request, type Answer } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
   import { count } from '$lib/format';
   import { load } from '$lib/load.svelte';
@@ -12,7 +12,7 @@
 
   const outages = load(
     (signal) =>
-      request<{ points: { at: string; offline: number; went_offline: number }[] }>('GET', '/api/v1/history/outages', {
+      request<Answer<'/api/v1/history/outages'>>('GET', '/api/v1/history/outages', {
         query: { from: '-24h', step: '5m', q },
         signal,
       }),

@@ -1,7 +1,17 @@
 /** Draws the map. States have the shapes that they have everywhere in the console. */
 import { STATES, type State } from '$lib/presence';
 import { POINT_RADIUS, radius, type Cluster } from './clusters';
-import { clamp, fromScreen, project, scale, toScreen, type Camera, type Place, type Point, type Size } from './geometry';
+import {
+  clamp,
+  fromScreen,
+  project,
+  scale,
+  toScreen,
+  type Camera,
+  type Place,
+  type Point,
+  type Size,
+} from './geometry';
 import type { Outline } from './outlines';
 
 export interface Label extends Point {
@@ -189,7 +199,10 @@ function paintLabels(
       continue;
     const name = site.name.length > 28 ? `${site.name.slice(0, 27)}…` : site.name;
     const [wide, high] = [context.measureText(name).width / 2 + 2, 7];
-    const [x, y] = [clamp(over?.at.x ?? site.x, wide, size.width - wide), over ? over.at.y + radius(over.marker) + 9 : site.y];
+    const [x, y] = [
+      clamp(over?.at.x ?? site.x, wide, size.width - wide),
+      over ? over.at.y + radius(over.marker) + 9 : site.y,
+    ];
     if (taken.some((box) => Math.abs(box.x - x) < box.wide + wide && Math.abs(box.y - y) < box.high + high)) continue;
     taken.push({ x, y, wide, high });
     context.strokeText(name, x, y);

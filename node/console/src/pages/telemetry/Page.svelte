@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { request } from '$lib/api';
+  import { request, type Answer } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
   import { load } from '$lib/load.svelte';
   import { mistake } from '$lib/query';
@@ -31,7 +31,7 @@
     async (signal) => {
       const path = device ? `/api/v1/devices/${encodeURIComponent(device)}/history/metrics` : '/api/v1/history/metrics';
       const query = { from, to, q: device ? null : q };
-      const { items } = await request<{ items: { name: string; count: number }[] }>('GET', path, { query, signal });
+      const { items } = await request<Answer<'/api/v1/history/metrics'>>('GET', path, { query, signal });
       return items.map((item) => item.name).sort();
     },
     { every: 30 },

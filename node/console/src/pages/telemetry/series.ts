@@ -1,20 +1,8 @@
 /** From the history's buckets to what a chart draws. */
+import type { Answer } from '$lib/api';
 
-export interface Bucket {
-  at: string;
-  avg: number;
-  min: number;
-  max: number;
-  count: number;
-}
-
-export interface History {
-  from: string;
-  to: string;
-  points: Bucket[];
-  devices?: number;
-  missing_nodes: number[];
-}
+export type History = Answer<'/api/v1/history'>;
+type Bucket = Pick<History['points'][number], 'at' | 'avg' | 'min' | 'max' | 'count'>;
 
 export type Columns = [seconds: number[], avg: (number | null)[], min: (number | null)[], max: (number | null)[]];
 
