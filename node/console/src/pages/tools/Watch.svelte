@@ -25,7 +25,7 @@
     const [wanted] = [filter, attempt];
     if (!wanted) return;
     const ending = new AbortController();
-    // eslint-disable-next-line svelte/prefer-svelte-reactivity -- the page is drawn by the clock, not for each message
+    // The page is drawn by the clock, not for each message.
     const all = { messages: [] as Message[], topics: new Map<string, Message>(), seen: 0, skipped: 0 };
     const draw = () => {
       const topics = [...all.topics.values()].sort((one, other) => (one.topic < other.topic ? -1 : 1));
