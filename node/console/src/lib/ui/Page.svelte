@@ -48,7 +48,9 @@
 
   nav {
     display: flex;
-    gap: 8px;
+    flex-wrap: wrap;
+    gap: 0 8px;
+    overflow-wrap: anywhere;
     margin-right: -4px;
     color: var(--muted);
     font-size: 1.25rem;

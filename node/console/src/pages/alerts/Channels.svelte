@@ -4,7 +4,7 @@
   import { Button, Card, Empty, Loaded } from '$lib/ui';
   import Channel from './Channel.svelte';
 
-  const EXAMPLE = `echo '{kind: channel, name: ops, spec: {type: mqtt, topic: alerts}}' | umbel ctl apply -f -`;
+  const EXAMPLE = `echo '{"kind": "channel", "name": "ops", "spec": {"type": "mqtt", "topic": "alerts"}}' | umbel ctl apply -f -`;
   const channels = load(
     (signal) =>
       request<{ items: { name: string; spec: { type: string; disabled?: boolean } }[] }>('GET', '/api/v1/channels', {

@@ -55,7 +55,7 @@
             {#each values.slice(0, SHOWN_MAX) as [name, { value }] (name)}
               <button aria-pressed={name === metric} onclick={() => router.set({ metric: name })}>
                 <span class="muted truncate" title={name}>{name}</span>
-                <strong class="truncate">{value === undefined ? '–' : reading(value)}</strong>
+                <strong class="truncate" title={value?.toString()}>{value === undefined ? '–' : reading(value)}</strong>
               </button>
             {/each}
           </div>

@@ -69,8 +69,9 @@
     if (!found) return;
     last = found;
     if (!found.isEarth) return;
-    const bounds = found.clusters.length > 0 ? found.clusters.reduce(merged).bounds : EARTH;
-    camera = untrack(() => geometry.fitted(bounds, size, 14));
+    const all = found.clusters.length > 0 ? found.clusters.reduce(merged) : undefined;
+    // One spot says more among countries than on an empty grid.
+    camera = untrack(() => geometry.fitted(all?.bounds ?? EARTH, size, all && isOneSpot(all) ? 6 : 14));
   });
 
   const sites = load(
