@@ -2,7 +2,6 @@
 <script lang="ts">
   import { request, type Answer } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
-  import { count } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { Button } from '$lib/ui';
 
@@ -32,7 +31,6 @@
       y: Math.max(point.offline, point.went_offline),
     })),
   );
-  const peak = $derived(Math.max(0, ...(outages.value?.points ?? []).map((point) => point.offline)));
   const top = $derived(Math.max(1, ...bars.map((bar) => bar.y)));
 
   function slide() {
@@ -59,9 +57,7 @@
   />
   <div class="row">
     <span class="muted grow">
-      {#if outages.error}No history: {outages.error.message}{:else}Offline in the last 24 hours{peak > 0
-          ? `, up to ${count(peak)}`
-          : ''}{/if}
+      {#if outages.error}No history: {outages.error.message}{:else}Offline in the last 24 hours{/if}
     </span>
     <strong>{text}</strong>
     {#if at}<Button small onclick={() => onchange(null)}>Back to now</Button>{/if}
