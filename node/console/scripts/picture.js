@@ -14,13 +14,13 @@ const { cluster, stop } = await startDev(['--nodes', '3', '--demo'], { UMBEL__CL
 const browser = await chromium.launch(BROWSER);
 try {
   const page = await browser.newPage({
-    viewport: { width: 1280, height: 800 },
+    viewport: { width: 1280, height: 900 },
     deviceScaleFactor: 1.5,
     colorScheme: 'dark',
   });
   page.setDefaultTimeout(300_000);
   await page.goto(cluster.link);
-  await page.getByText('Their side').first().waitFor();
+  await page.getByText('cape-town-port\u2069 is dark').waitFor();
   const url = `http://${cluster.nodes[0]?.http ?? ''}/api/v1/rollouts/thermostats-v1-1`;
   const put = {
     method: 'PUT',
@@ -28,8 +28,12 @@ try {
     body: JSON.stringify({ spec: ROLLOUT }),
   };
   await until('the rollout is made', async () => (await fetch(url, put)).ok);
-  await page.getByRole('link', { name: 'Open alert' }).first().waitFor();
-  await page.getByText('paused', { exact: true }).waitFor();
+  const alert = page.getByRole('link', { name: 'Open alert', exact: true }).first();
+  await alert.waitFor();
+  await page.reload();
+  for (const shown of [alert, page.getByText('somebody has to approve'), page.getByText('messages a second')])
+    await shown.waitFor();
+  await page.getByText('This is incomplete').first().waitFor({ state: 'hidden' });
   await page.screenshot({ path: process.argv[2] ?? '../../docs/console.png' });
 } finally {
   await browser.close();

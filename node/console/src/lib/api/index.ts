@@ -41,8 +41,6 @@ export async function ok<T>(answer: Promise<{ data?: T; error?: unknown; respons
 export interface RequestOptions {
   query?: Record<string, string | number | boolean | null | undefined>;
   body?: unknown;
-  /** A body that is not JSON. */
-  text?: string;
   headers?: Record<string, string>;
   signal?: AbortSignal;
 }
@@ -57,7 +55,7 @@ export async function raw(method: string, path: string, options: RequestOptions 
   const response = await send(
     new Request(url, {
       method,
-      body: hasBody ? JSON.stringify(options.body) : options.text,
+      body: hasBody ? JSON.stringify(options.body) : undefined,
       headers: { ...(hasBody && { 'Content-Type': 'application/json' }), ...options.headers },
       signal: options.signal,
     }),

@@ -5,34 +5,33 @@
   import { count } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { Card, Loaded } from '$lib/ui';
+  import Missing from './Missing.svelte';
 
   let { query = '' }: { query?: string } = $props();
 
   const outages = load(
     (signal) => {
-      const asked = { from: '-6h', step: '5m', q: query || undefined };
+      const asked = { from: '-6h', step: '3m', q: query || undefined };
       return ok(api.GET('/api/v1/history/outages', { params: { query: asked }, signal }));
     },
     { every: 60 },
   );
-  // An outage that began and ended between two points is seen, too.
-  const points = $derived(
-    outages.value?.points.map(({ at, offline, went_offline }) => ({ at, most: Math.max(offline, went_offline) })) ?? [],
-  );
-  const peak = $derived(Math.max(0, ...points.map((point) => point.most)));
+  const points = $derived(outages.value?.points ?? []);
+  const peak = $derived(Math.max(0, ...points.map((point) => point.offline)));
 </script>
 
 <Card title="Offline, last 6 hours">
   {#snippet actions()}{#if peak > 0}<span class="muted">peak {count(peak)}</span>{/if}{/snippet}
   <Loaded of={outages}>
     <div class="columns" role="img" aria-label="At most {count(peak)} devices were offline in the last 6 hours">
-      {#each points as { at, most } (at)}
-        <span title="{clock.format(at)}: {count(most)}">
-          <i class={{ none: most === 0 }} style:height="{(100 * most) / (peak || 1)}%"></i>
+      {#each points as { at, offline } (at)}
+        <span title="{clock.format(at)}: {count(offline)}">
+          <i class={{ none: offline === 0 }} style:height="{(100 * offline) / (peak || 1)}%"></i>
         </span>
       {/each}
     </div>
     <div class="axis muted" aria-hidden="true"><span>6 h ago</span><span>3 h ago</span><span>now</span></div>
+    <Missing nodes={outages.value?.missing_nodes} />
   </Loaded>
 </Card>
 
@@ -63,7 +62,7 @@
   .axis {
     display: flex;
     justify-content: space-between;
-    margin: 4px 0 -4px;
+    margin: 4px 0 0;
     font-size: 0.75rem;
   }
 </style>

@@ -41,7 +41,7 @@
           tone={SHARD_TONES[shard.state]}
           label="{ids.length === 1 ? `Shard ${shard.id}` : `${ids.length} shards`}: {words(shard.state)}"
         />
-        <span class="muted">{capital(shard.why.join('; '))}</span>
+        <span class="muted">· {capital(shard.why.join('; '))}</span>
       </p>
     {/each}
   </div>

@@ -67,6 +67,14 @@
     gap: 6px 12px;
   }
 
+  .more :global(a) {
+    min-width: 98px;
+  }
+
+  .since {
+    min-width: 104px;
+  }
+
   @media (max-width: 900px) {
     li {
       grid-template-columns: auto minmax(0, 1fr);

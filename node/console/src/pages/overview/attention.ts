@@ -72,9 +72,15 @@ function ofAlert(alert: Alert): Concern {
     since: alert.since,
     side: alert.cause === 'ours' || alert.cause === 'theirs' ? alert.cause : undefined,
     handled: alert.state === 'silenced' ? 'silenced' : taken,
-    href: link.alert(String(alert.id)),
-    button: 'Open alert',
+    ...remedy(alert),
   };
+}
+
+/** Where something can be done about it. */
+function remedy({ id, by, group }: Alert): Pick<Concern, 'href' | 'button'> {
+  if (by === 'rollout' && group) return { href: link.rollout(group), button: 'Open rollout' };
+  if (by === 'sink' && group) return { href: link.resource('sinks', group), button: 'Open sink' };
+  return { href: link.alert(String(id)), button: 'Open alert' };
 }
 
 /** No alerts is good news only while rules are judged. */

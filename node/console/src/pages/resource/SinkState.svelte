@@ -105,4 +105,10 @@
     padding: 3px 0;
     overflow-wrap: anywhere;
   }
+
+  details:not([open]) summary {
+    overflow: hidden;
+    text-overflow: ellipsis;
+    white-space: nowrap;
+  }
 </style>

@@ -1,7 +1,7 @@
 <!-- @component Tries a stream, a template or a channel, and shows the node's answer. Only a channel really sends something. -->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
-  import { raw } from '$lib/api';
+  import { api, ok } from '$lib/api';
   import { parseObject, pretty } from '$lib/json';
   import { Button, Card, Field, Problem } from '$lib/ui';
 
@@ -9,13 +9,21 @@
 
   let topic = $state('');
   let text = $state('');
-  let answer = $state.raw<{ status?: string; error?: string; allowed?: boolean }>();
+  let answer = $state.raw<{ error?: string | null; allowed?: boolean }>();
 
   const trial = action(async () => {
     answer = undefined;
-    const parameters = kinds === 'templates' ? parseObject(text || '{}', 'the parameters') : undefined;
-    const asked = kinds === 'streams' ? { query: { topic }, text } : { body: { parameters } };
-    answer = await (await raw('POST', `/api/v1/${kinds}/${encodeURIComponent(name)}/test`, asked)).json();
+    const params = { path: { name } };
+    if (kinds === 'streams') {
+      answer = await ok(
+        api.POST('/api/v1/streams/{name}/test', { params, body: { topic: topic.trim() || undefined, payload: text } }),
+      );
+    } else if (kinds === 'templates') {
+      const parameters = parseObject(text || '{}', 'the parameters') as Record<string, string>;
+      answer = await ok(api.POST('/api/v1/templates/{name}/test', { params, body: { parameters } }));
+    } else {
+      answer = await ok(api.POST('/api/v1/channels/{name}/test', { params }));
+    }
   });
 </script>
 
@@ -28,7 +36,7 @@
     }}
   >
     {#if kinds === 'streams'}
-      <Field label="Topic"><input bind:value={topic} required class="mono" spellcheck="false" /></Field>
+      <Field label="Topic"><input bind:value={topic} class="mono" spellcheck="false" /></Field>
       <Field label="Payload"><textarea bind:value={text} rows="3" class="mono" spellcheck="false"></textarea></Field>
     {:else if kinds === 'templates'}
       <Field label="Parameters of a device">
@@ -47,7 +55,7 @@
           {answer.error ? `Not delivered: ${answer.error}` : 'Delivered.'}
         </p>
       {:else if answer}
-        <pre class={['notice', answer.allowed === false ? 'bad' : 'ok']}>{pretty(answer)}</pre>
+        <pre class={['notice', answer.error || answer.allowed === false ? 'bad' : 'ok']}>{pretty(answer)}</pre>
       {/if}
     </div>
   </form>
