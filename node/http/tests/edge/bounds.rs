@@ -29,7 +29,7 @@ async fn an_unknown_path_and_an_unknown_method_are_problems_too() {
     api.get("/api/v1/nothing")
         .await
         .is_problem(404, "not-found");
-    api.get("/").await.is_problem(404, "not-found");
+    api.get("/nowhere").await.is_problem(404, "not-found");
     let answer = api.send("POST", "/api/v1/devices", &[], "").await;
     answer.is_problem(405, "method-not-allowed");
     assert_eq!(answer.header("allow"), "GET,HEAD");

@@ -1773,7 +1773,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Retained messages. */
+        /** Retained messages, for those whose rights reach to all devices. */
         get: operations["listRetainedMessages"];
         put?: never;
         post?: never;
@@ -5173,7 +5173,7 @@ export interface components {
         };
         /** @description A page of retained messages. */
         RetainedMessages: {
-            /** @description In the order of their topics. Those that the caller has no right to are left out, so a page may be empty and not the last. */
+            /** @description In the order of their topics. */
             items: components["schemas"]["MqttMessage"][];
             /** @description The cursor of the next page. */
             next?: string | null;
