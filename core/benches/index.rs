@@ -14,6 +14,7 @@ use std::{
 };
 
 use umbel_core::{
+    alert::{Concern, Groups, Probe, Verdict},
     device::{DeviceRecord, Kind, Known, Presence},
     ids::{DeviceId, ShardId},
     index::{Index, Tally},
@@ -102,7 +103,28 @@ fn main() {
     let by_site = |index: &Index| index.all().tally(Some(&site)).0.count;
     let sites = time(|| indexes.iter().map(by_site).sum::<u64>());
     println!("all by site: {sites:?}");
+    survey(&indexes);
     change(&mut indexes, &mut shards);
+}
+
+/// What all owners together do for one evaluation of an alert rule on offline devices.
+fn survey(indexes: &[Index]) {
+    let probe = Probe {
+        among: None,
+        by: None,
+        concern: Concern::Offline,
+    };
+    for name in ["region", "site"] {
+        let (by, now) = (Tally::field(name).unwrap(), Timestamp::from_millis(2));
+        let took = time(|| {
+            let mut groups = Groups::default();
+            for index in indexes {
+                index.survey(&probe, (Some(&by), now), &|_| Verdict::Fine, &mut groups);
+            }
+            groups
+        });
+        println!("an alert rule by {name}: {took:?}");
+    }
 }
 
 /// How long it takes to ask all shards.

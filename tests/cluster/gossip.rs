@@ -99,7 +99,7 @@ fn dashboard_and_alerts_fit_the_nodes_of_a_cluster() {
     );
     assert_eq!(made.unwrap().status, 201);
     let _door = umbel_tests::Wire::connected(cluster.node(0).at("mqtt"), "door", 0);
-    umbel_tests::eventually("its region is counted", || {
+    eventually("its region is counted", || {
         cluster
             .running()
             .find(|node| node.metric("umbel_alert_group_devices", "north") > 0.0)

@@ -459,3 +459,31 @@ fn a_certificate_in_its_last_third_is_an_alert() {
     );
     assert_eq!(firing["query"], r#"id:("late")"#);
 }
+
+#[test]
+fn a_sink_that_cannot_deliver_is_an_alert_until_it_can() {
+    let node = Node::start();
+    let server = Receiver::start(|path, _| Some((if path == "/broken" { 503 } else { 200 }, "")));
+    send(
+        &node,
+        "PATCH",
+        "alert-rules/sinks-failing",
+        &json!({"spec": {"for": "0s", "every": "1s"}}),
+    );
+    let sink = |path| json!({"type": "webhook", "url": server.url(path)});
+    define(&node, "sinks/lake", &sink("/broken"));
+    let mut device = Session::new("pump");
+    assert_eq!(device.try_open(node.at.mqtt), Some(0));
+    eventually("the sink has tried", || {
+        device.publish("umbel/devices/pump/telemetry", r#"{"bar":2}"#);
+        server.received("/broken").pop()
+    });
+    let firing = alert(&node, "sinks-failing", "firing");
+    assert_eq!(firing["group"], "lake");
+    assert!(
+        firing["summary"].as_str().unwrap().contains("503"),
+        "{firing}"
+    );
+    define(&node, "sinks/lake", &sink("/mended"));
+    alert(&node, "sinks-failing", "resolved");
+}

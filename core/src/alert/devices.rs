@@ -131,8 +131,13 @@ impl DeviceRule {
     fn finding(&self, group: &str, level: Level, mut count: GroupCount) -> Finding {
         let (affected, population) = (count.affected, count.population);
         let place = self.by.as_ref().map(|by| format!(" in {by} {group}"));
+        // Or it would read as if nothing kept the alert from resolving.
+        let doubt = match (level, count.unsure) {
+            (Level::Between, unsure @ 1..) => format!("; {unsure} more not yet known to be well"),
+            _ => String::new(),
+        };
         let summary = format!(
-            "{affected} of {population} devices ({}){} {}",
+            "{affected} of {population} devices ({}){} {}{doubt}",
             percent(affected, population),
             place.unwrap_or_default(),
             self.concern.predicate(affected == 1),

@@ -201,6 +201,8 @@ impl Alerts {
         let interval = Duration::from_hours(1) / channel.max_per_hour.max(1);
         let burst = channel.max_per_hour.clamp(1, BURST_MAX);
         let steady = self.head.paced.entry(channel.name.clone()).or_default();
+        // What it used at a lower rate does not hold it back once that is raised.
+        *steady = (now + interval * burst).min(*steady);
         let is_allowed = steady.since(now) <= interval * (burst - 1);
         if is_allowed {
             *steady = now.max(*steady) + interval;

@@ -206,6 +206,7 @@ fn a_region_fires_above_ten_percent_after_a_minute_and_resolves_at_eight() {
         .iter()
         .map(|shard| shard.find(&query).tally(None).0.count);
     assert_eq!(found.sum::<u64>(), 11);
+    world.run(1);
 
     world.set(0..2, Presence::Online, Reason::Connected);
     world.run(100);
@@ -326,6 +327,12 @@ fn a_metric_has_hysteresis_and_an_owner_that_has_heard_nothing_yet_decides_nothi
     );
     world.latest.clear();
     world.run(8);
+    assert!(
+        world.all()[0]
+            .evidence
+            .summary
+            .ends_with("; 2 more not yet known to be well")
+    );
     assert_eq!(report(&mut world, 76.0), [State::Firing]);
     assert_eq!(report(&mut world, 75.0), [State::Resolved]);
 }

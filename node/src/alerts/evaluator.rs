@@ -13,7 +13,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tokio_util::task::AbortOnDropHandle;
-use umbel_actors::AlertStore;
+use umbel_actors::{AlertStore, Refused};
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     alert::{
@@ -36,6 +36,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_WITH_WORK: Duration = Duration::from_millis(200);
 /// A rule that could not see everything is evaluated again within this.
 const AGAIN_WITHIN: Duration = Duration::from_secs(30);
+/// How long a commit that failed counts. The turns between two evaluations write nothing, and prove nothing.
+const STALLED_FOR: Duration = Duration::from_secs(30);
 /// A silence is kept so long after its end.
 const SILENCES_KEPT: Duration = Duration::from_hours(7 * 24);
 
@@ -60,6 +62,8 @@ struct Evaluator {
     sources: Arc<Sources>,
     sender: Arc<Sender>,
     is_on_duty: bool,
+    /// When a commit failed last.
+    stalled_at: Option<Instant>,
     defined: Defined,
     waiting: BTreeMap<Name, Waiting>,
     evaluations: JoinSet<(Evaluation, Waiting)>,
@@ -82,6 +86,7 @@ pub(super) async fn run(sources: Arc<Sources>, sender: Arc<Sender>) {
         sources,
         sender,
         is_on_duty: false,
+        stalled_at: None,
         defined: Defined::default(),
         waiting: BTreeMap::new(),
         evaluations: JoinSet::new(),
@@ -118,8 +123,7 @@ impl Evaluator {
         let step = match store.update(|alerts| self.step(alerts, now)).await {
             Ok(step) => step,
             Err(why) => {
-                tracing::debug!(%why, "alerts are not stored; it is tried again");
-                metrics::show(None);
+                self.stall(why);
                 return PAUSE;
             },
         };
@@ -172,6 +176,21 @@ impl Evaluator {
         }
         self.is_on_duty = store.is_some();
         store
+    }
+
+    /// Nothing was stored, so nothing is sent.
+    fn stall(&mut self, why: Refused) {
+        if !self.is_stalled() && !matches!(why, Refused::NotOwner | Refused::Stopping) {
+            tracing::warn!(%why, "alerts cannot be stored, and nobody is notified until they can");
+        }
+        if why != Refused::NotOwner {
+            self.stalled_at = Some(Instant::now());
+        }
+        metrics::show(None);
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.stalled_at.is_some_and(|at| at.elapsed() < STALLED_FOR)
     }
 
     fn follow_catalog(&mut self) {
@@ -254,7 +273,7 @@ impl Evaluator {
             let left = left.and_then(|hold| hold.checked_sub(now.since(alert.since)));
             open.fires_in = open.fires_in.into_iter().chain(left).min();
         }
-        metrics::show(Some(alerts));
+        metrics::show((!self.is_stalled()).then_some(alerts));
         step
     }
 

@@ -108,7 +108,7 @@ pub enum Command {
         #[arg(long)]
         shadows: bool,
     },
-    /// Show what people defined: sites, groups, types, configurations, rollouts, commands, streams, policies, roles, users, tokens, authorities and templates.
+    /// Show what people defined: sites, groups, types, configurations, rollouts, commands, streams, sinks, alert-rules, channels, silences, policies, roles, users, tokens, authorities and templates.
     Get(Selection),
     /// Make the catalog say what these files say. What is not in them stays as it is; the same again changes nothing.
     Apply(Files),

@@ -184,3 +184,18 @@ fn an_alert_that_only_goes_on_writes_nothing() {
     assert_eq!(world.all()[0].evidence.count, Some(9));
     assert_eq!(world.stored, before);
 }
+
+#[test]
+fn a_rate_that_is_raised_holds_at_once() {
+    let mut world = world(r#""max_per_hour":1,"group_wait":"0s""#);
+    world.run(1);
+    world.set(0..1, Presence::Online, Reason::Connected);
+    world.run(9);
+    world.define(
+        Kind::Channel,
+        "ops",
+        r#"{"type":"mqtt","topic":"ops","max_per_hour":3600}"#,
+    );
+    world.run(5);
+    assert_eq!(told(&world), [(0, "[FIRING]"), (11, "[RESOLVED]")]);
+}

@@ -43,7 +43,7 @@ pub(crate) struct Alert {
     cause_detail: Option<String>,
     /// Up to ten devices that are concerned.
     examples: Vec<String>,
-    /// For `GET /api/v1/devices?q=`: those that are concerned. Of metrics and certificates it names the examples.
+    /// For `GET /api/v1/devices?q=`: those that are concerned. Of `absent` and `certificate` it names the examples.
     #[serde(skip_serializing_if = "Option::is_none")]
     query: Option<String>,
     /// Whether the last evaluation could not see everything. It does not resolve meanwhile.

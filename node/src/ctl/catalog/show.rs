@@ -31,7 +31,11 @@ pub(super) fn resources(body: &Value, style: Style) -> String {
     wanted.retain(|(_, member)| !is_extra(member) || has(member));
     let is_versioned = items(body, "items").any(|one| active(one).is_some());
     let row = |one: &Value, from: String| {
-        let mut cells: Vec<_> = wanted.iter().map(|(_, member)| cell(one, member)).collect();
+        let shown = |member: &str| match member {
+            "changed_at" if one["revision"] == 0 => Cell::new("built in"),
+            _ => cell(one, member),
+        };
+        let mut cells: Vec<_> = wanted.iter().map(|(_, member)| shown(member)).collect();
         cells.extend(is_mixed.then(|| Cell::new(&from)));
         cells.extend(is_versioned.then(|| Cell::new(&active(one).unwrap_or_default())));
         cells.push(cell(&one["spec"], "description"));
