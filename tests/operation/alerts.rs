@@ -277,12 +277,12 @@ fn an_alert_closes_the_gate_of_a_rollout_which_is_an_alert_itself() {
     let mut rollout = json!({
         "targets": {"query": "region:lab"},
         "action": {"edit": {"tags": {"v": "2"}}},
-        "stages": [{"size": 1}, {"size": "100%", "gate": {"alerts": ["borken"]}}],
+        "stages": [{"size": 1}, {"size": "100%", "gate": {"alerts": ["missing"]}}],
     });
     let body = json!({ "spec": rollout }).to_string();
     let refused = node.http("PUT", "/api/v1/rollouts/v2", &[JSON], body.as_bytes());
     assert!(
-        refused.text().contains("no alert-rule `borken`"),
+        refused.text().contains("no alert-rule `missing`"),
         "{}",
         refused.text()
     );

@@ -227,6 +227,12 @@ fn check_tests(node: &Node, mut mail: Value, folder: &Path) {
         subject,
         "[TEST] Umbel reaches you through the channel tried"
     );
+    mail["to"] = json!(["gone@example.com", "ops@example.com"]);
+    assert!(test(&mail, 3).contains("reached 1 of 2 recipients; gone@example.com"));
+    assert_eq!(
+        written(folder, "mail-3.json")["to"],
+        json!(["ops@example.com"])
+    );
     mail["password"] = "wrong".into();
     assert!(test(&mail, 3).contains("535"));
     mail["ca"] = Value::Null;

@@ -25,6 +25,12 @@ class Handler:
         self.folder = folder
         self.count = 0
 
+    async def handle_RCPT(self, _server: SMTP, _session: Session, envelope: Envelope, address: str, _options: list[str]) -> str:
+        if address.startswith("gone@"):
+            return "550 5.1.1 user unknown"
+        envelope.rcpt_tos.append(address)
+        return "250 OK"
+
     async def handle_DATA(self, _server: SMTP, _session: Session, envelope: Envelope) -> str:
         self.count += 1
         if self.count == 1:

@@ -117,9 +117,8 @@ impl DeviceRule {
             unsure,
             ..
         } = *count;
-        if population < self.min_devices {
-            Level::Clear
-        } else if self.above.is_exceeded(affected, population) {
+        // A group that shrinks below the minimum is not well for that.
+        if population >= self.min_devices && self.above.is_exceeded(affected, population) {
             Level::Breached
         } else if self.clear.is_exceeded(affected + unsure, population) {
             Level::Between

@@ -256,7 +256,12 @@ fn next_notice(
         (Notice::Due(Event::Resolved, _), _) => Some(notice),
         // It came and went while the channel was held up: that is still told.
         (Notice::Due(Event::Firing, since), State::Resolved) => {
-            Some(Notice::Due(Event::Resolved, since))
+            let event = if channel.sends_resolved {
+                Event::Resolved
+            } else {
+                Event::Firing
+            };
+            Some(Notice::Due(event, since))
         },
         (_, State::Resolved) => channel
             .sends_resolved

@@ -83,7 +83,7 @@ pub struct DeviceRule {
     pub above: Threshold,
     /// It resolves with this, or less.
     pub clear: Threshold,
-    /// A group with fewer devices has no alert.
+    /// No alert begins in a group with fewer devices.
     pub min_devices: u64,
 }
 

@@ -8,13 +8,20 @@ use std::{
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{Alert, Delivery, Evaluation, Event, Finding, Level, Rule, Silence, State};
+use super::{
+    Alert, Delivery, Evaluation, Event, Finding, Level, Rule, Silence, State, delivery::Notice,
+};
 use crate::{access::Reach, catalog::Name, query::Query, time::Timestamp};
 
 /// Open alerts of one rule. More groups than this have one cause, which a coarser rule tells.
 const OPEN_OF_RULE_MAX: usize = 200;
 /// Open alerts of all rules. A rule that has none gets its first all the same.
 const OPEN_MAX: usize = 1_000;
+/// After a time in which nobody could see a pending alert, it has to hold for this, or for all of a shorter hold. A long hold
+/// that began anew with each restart might never end.
+const HOLD_AFTER_GAP: Duration = Duration::from_mins(1);
+/// An evaluation that is later than this has left such a time.
+const LATE_BY: Duration = Duration::from_secs(5);
 /// Resolved alerts that are kept, and for how long.
 const RESOLVED_MAX: usize = 1_000;
 pub(super) const KEPT_FOR: Duration = Duration::from_hours(30 * 24);
@@ -97,6 +104,8 @@ pub struct Alerts {
     pub(super) deliveries: BTreeMap<u64, Delivery>,
     /// Rows that differ from what is stored. Counts that only move are not worth a commit: the next evaluation has them again.
     pub(super) changed: BTreeSet<Key>,
+    /// Since when this node has found each pending alert breached at every look.
+    watched: BTreeMap<u64, Timestamp>,
     /// Alerts that fired or resolved, for the log of the node.
     news: Vec<(u64, String)>,
     /// Of each rule that this node has evaluated: when, and what was missing.
@@ -177,6 +186,11 @@ impl Alerts {
         let room = OPEN_MAX.saturating_sub(self.open().count());
         let mut room = room.min(OPEN_OF_RULE_MAX.saturating_sub(open.len()));
         room = room.max(open.is_empty().into());
+        let last = self.evaluated_at(Some(&rule.name));
+        if last.is_some_and(|last| now.since(last) > rule.every + LATE_BY) {
+            self.watched
+                .retain(|id, _| !open.values().any(|its| its == id));
+        }
         let mut left_out = 0;
         for finding in evaluation.findings {
             let id = match open.remove(&finding.group) {
@@ -230,8 +244,16 @@ impl Alerts {
         if let Some(finding) = finding.filter(|_| is_complete || level == Level::Breached) {
             alert.evidence = finding.evidence;
         }
+        let mut is_held = false;
+        if (alert.fired_at, level) == (None, Level::Breached) {
+            let watched = now.since(*self.watched.entry(id).or_insert(now));
+            is_held =
+                now.since(alert.since) >= rule.hold && watched >= rule.hold.min(HOLD_AFTER_GAP);
+        } else {
+            self.watched.remove(&id);
+        }
         match (alert.fired_at, level) {
-            (None, Level::Breached) if now.since(alert.since) >= rule.hold => {
+            (None, Level::Breached) if is_held => {
                 alert.fired_at = Some(now);
                 let summary = alert.evidence.summary.clone();
                 alert.note(State::Firing, None, Some(&summary), now);
@@ -253,6 +275,7 @@ impl Alerts {
     /// One that never fired leaves no trace.
     fn end(&mut self, id: u64, detail: &str, now: Timestamp) {
         self.changed.insert(Key::Alert(id));
+        self.watched.remove(&id);
         match self.by_id.get_mut(&id) {
             Some(alert) if alert.fired_at.is_some() => {
                 alert.resolved_at = Some(now);
@@ -348,6 +371,14 @@ impl Alert {
         );
         let by = silence.map(|silence| silence.by.as_str());
         self.note(self.state(), by, Some(&detail), now);
+        if self.state() == State::Firing {
+            // Whoever silenced it for two hours expects to hear of it then.
+            let told = self
+                .notices
+                .values_mut()
+                .filter(|notice| matches!(notice, Notice::Told(_)));
+            told.for_each(|notice| *notice = Notice::Due(Event::Reminder, now));
+        }
         true
     }
 }

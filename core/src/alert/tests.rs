@@ -234,6 +234,50 @@ fn a_breach_shorter_than_the_hold_leaves_no_trace() {
 }
 
 #[test]
+fn time_that_nobody_watched_fires_nothing_and_does_not_begin_a_long_hold_anew() {
+    let gaps: [fn(&mut World); 3] = [
+        |world| world.seconds += 600,
+        |world| {
+            world.seconds += 600;
+            world.fail_over();
+        },
+        |world| {
+            world.is_second_shard_missing = true;
+            world.run(600);
+            world.is_second_shard_missing = false;
+        },
+    ];
+    for gap in gaps {
+        let mut world = World::of(20);
+        world.define(
+            Kind::AlertRule,
+            "region-offline",
+            r#"{"type":"offline","for":"5m"}"#,
+        );
+        world.set(1..2, Presence::Offline, BROKEN);
+        world.run(2);
+        gap(&mut world);
+        world.run(60);
+        assert_eq!(world.states(), [State::Pending]);
+        world.run(1);
+        assert_eq!(world.states(), [State::Firing]);
+    }
+}
+
+#[test]
+fn a_region_that_shrinks_below_the_minimum_resolves_only_when_its_devices_are_back() {
+    let mut world = World::of(25);
+    world.set(0..25, Presence::Offline, BROKEN);
+    world.run(61);
+    world.silence(r#""devices":"id:d000*""#, 100);
+    world.run(10);
+    assert_eq!(world.states(), [State::Firing]);
+    world.set(10..25, Presence::Online, Reason::Connected);
+    world.run(1);
+    assert_eq!(world.states(), [State::Resolved]);
+}
+
+#[test]
 fn small_regions_new_devices_and_maintenance_do_not_count() {
     let mut world = World::of(19);
     world.set(0..19, Presence::Offline, BROKEN);

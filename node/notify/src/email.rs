@@ -1,21 +1,33 @@
 //! A mail in plain text, by SMTP.
+//!
+//! lettre's transport gives a mail up for everybody when one recipient is refused, so its connection is driven here.
 
 use lettre::{
-    Address, AsyncSmtpTransport, AsyncTransport as _, Message, Tokio1Executor,
+    Address, Message,
     message::{
         Mailbox,
         header::{ContentType, HeaderName, HeaderValue},
     },
     transport::smtp::{
         self,
-        authentication::Credentials,
-        client::{Certificate, Tls, TlsParameters},
+        authentication::{Credentials, DEFAULT_MECHANISMS},
+        client::{AsyncSmtpConnection, Certificate, TlsParameters},
+        commands::{Data, Mail, Rcpt},
+        extension::{ClientId, MailParameter},
     },
 };
-use tokio::task::spawn_blocking;
+use tokio::{
+    task::spawn_blocking,
+    time::{Duration, timeout},
+};
 use umbel_core::alert::{Failure, Smtp, SmtpTls};
 
 use crate::text::Text;
+
+/// For each address of the server.
+const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+/// The outcome is known by then, and must not wait for a farewell.
+const QUIT_WITHIN: Duration = Duration::from_secs(1);
 
 pub(crate) async fn send(server: &Smtp, key: &str, text: &Text) -> Result<(), Failure> {
     let mail = mail(server, key, text)?;
@@ -24,19 +36,83 @@ pub(crate) async fn send(server: &Smtp, key: &str, text: &Text) -> Result<(), Fa
     let tls = spawn_blocking(move || tls(&settings)).await;
     let tls = tls.map_err(|error| Failure::transient(error.to_string()))?;
     let tls = tls.map_err(|error| Failure::permanent(error.to_string()))?;
-    // "Dangerous" is that it has no TLS unless it is given some.
-    let mut transport = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(&server.host)
-        .port(server.port)
-        .tls(tls);
-    if let Some((user, password)) = server.login.clone() {
-        transport = transport.credentials(Credentials::new(user, password));
+    let mut connection = Box::pin(connect(server, tls))
+        .await
+        .map_err(|error| failure(&error))?;
+    let refused = transfer(&mut connection, &mail).await;
+    drop(timeout(QUIT_WITHIN, connection.abort()).await);
+    let refused = refused.map_err(|error| failure(&error))?;
+    if refused.is_empty() {
+        return Ok(());
     }
-    let sent = transport.build::<Tokio1Executor>().send(mail).await;
-    sent.map(drop).map_err(|error| Failure {
+    let (all, named) = (
+        server.to.len(),
+        refused.iter().map(|(to, error)| format!("{to}: {error}")),
+    );
+    let reached = all.saturating_sub(refused.len());
+    Err(Failure {
+        detail: format!(
+            "it reached {reached} of {all} recipients; {}",
+            named.collect::<Vec<_>>().join("; ")
+        ),
+        // Those who have it must not get it again.
+        is_permanent: reached > 0 || refused.iter().all(|(_, error)| error.is_permanent()),
+        retry_after: None,
+    })
+}
+
+async fn connect(
+    server: &Smtp,
+    tls: Option<TlsParameters>,
+) -> Result<AsyncSmtpConnection, smtp::Error> {
+    let (at, me) = ((server.host.as_str(), server.port), ClientId::default());
+    let at_once = tls.clone().filter(|_| server.tls == SmtpTls::Implicit);
+    let mut connection =
+        AsyncSmtpConnection::connect_tokio1(at, Some(CONNECT_WITHIN), &me, at_once, None).await?;
+    if let Some(tls) = tls.filter(|_| server.tls == SmtpTls::StartTls) {
+        // It fails where the server offers none.
+        connection.starttls(tls, &me).await?;
+    }
+    if let Some((user, password)) = server.login.clone() {
+        connection
+            .auth(DEFAULT_MECHANISMS, &Credentials::new(user, password))
+            .await?;
+    }
+    Ok(connection)
+}
+
+/// Hands the mail over for the recipients that the server takes, and returns the others.
+async fn transfer(
+    connection: &mut AsyncSmtpConnection,
+    mail: &Message,
+) -> Result<Vec<(Address, smtp::Error)>, smtp::Error> {
+    let (envelope, bytes) = (mail.envelope(), mail.formatted());
+    // Text is encoded: only an address can be beyond ASCII (RFC 6531).
+    let options = Vec::from_iter((!bytes.is_ascii()).then_some(MailParameter::SmtpUtfEight));
+    connection
+        .command(Mail::new(envelope.from().cloned(), options))
+        .await?;
+    let mut refused = Vec::new();
+    for to in envelope.to() {
+        match connection.command(Rcpt::new(to.clone(), Vec::new())).await {
+            Ok(_) => {},
+            Err(error) if error.status().is_some() => refused.push((to.clone(), error)),
+            Err(error) => return Err(error),
+        }
+    }
+    if refused.len() < envelope.to().len() {
+        connection.command(Data).await?;
+        connection.message(&bytes).await?;
+    }
+    Ok(refused)
+}
+
+fn failure(error: &smtp::Error) -> Failure {
+    Failure {
         detail: error.to_string(),
         is_permanent: error.is_permanent(),
         retry_after: None,
-    })
+    }
 }
 
 fn mail(server: &Smtp, key: &str, text: &Text) -> Result<Message, Failure> {
@@ -71,15 +147,13 @@ fn mailbox(said: &str) -> Result<Mailbox, Failure> {
     ))
 }
 
-fn tls(server: &Smtp) -> Result<Tls, smtp::Error> {
-    let way = match server.tls {
-        SmtpTls::None => return Ok(Tls::None),
-        SmtpTls::StartTls => Tls::Required,
-        SmtpTls::Implicit => Tls::Wrapper,
-    };
+fn tls(server: &Smtp) -> Result<Option<TlsParameters>, smtp::Error> {
+    if server.tls == SmtpTls::None {
+        return Ok(None);
+    }
     let mut parameters = TlsParameters::builder(server.host.clone());
     if let Some(ca) = &server.ca {
         parameters = parameters.add_root_certificate(Certificate::from_pem(ca.as_bytes())?);
     }
-    parameters.build_rustls().map(way)
+    parameters.build_rustls().map(Some)
 }

@@ -199,3 +199,33 @@ fn a_rate_that_is_raised_holds_at_once() {
     world.run(5);
     assert_eq!(told(&world), [(0, "[FIRING]"), (11, "[RESOLVED]")]);
 }
+
+#[test]
+fn the_end_of_a_silence_is_a_reminder_unless_somebody_has_acknowledged() {
+    let mut world = world(r#""repeat":"never","group_wait":"0s""#);
+    world.run(10);
+    world.silence(r#""rule":"any""#, 20);
+    world.run(30);
+    let now = world.now();
+    world
+        .alerts
+        .acknowledge(1, ("anna", None), now)
+        .expect("it fires");
+    world.silence(r#""rule":"any""#, 20);
+    world.run(30);
+    assert_eq!(told(&world), [(0, "[FIRING]"), (30, "[REMINDER]")]);
+}
+
+#[test]
+fn what_came_and_went_within_the_wait_is_one_message_of_a_kind_that_the_channel_wants() {
+    for (wants_ends, word) in [(true, "[RESOLVED]"), (false, "[FIRING]")] {
+        let mut world = world(&format!(
+            r#""group_wait":"8s","send_resolved":{wants_ends}"#
+        ));
+        world.run(2);
+        world.set(0..1, Presence::Online, Reason::Connected);
+        world.run(30);
+        assert_eq!(told(&world), [(8, word)]);
+        assert!(!world.alerts.has_work());
+    }
+}

@@ -53,7 +53,7 @@ fn a_rule_that_cannot_be_meant_is_refused_by_its_member() {
             "/spec/clear",
         ),
         (
-            r#"{"type":"offline","by":"regoin"}"#,
+            r#"{"type":"offline","by":"regions"}"#,
             "did you mean `region`",
         ),
         (r#"{"type":"offline","by":"state"}"#, "/spec/by"),
@@ -80,8 +80,8 @@ fn a_rule_that_cannot_be_meant_is_refused_by_its_member() {
         let refusal = refusal(Kind::AlertRule, spec);
         assert!(refusal.contains(said), "{spec}: {refusal}");
     }
-    let silence = r#"{"rule":"regoin","ends_at":"2027-01-31T12:00:00Z"}"#;
-    assert!(refusal(Kind::Silence, silence).contains("no alert-rule `regoin`"));
+    let silence = r#"{"rule":"region","ends_at":"2027-01-31T12:00:00Z"}"#;
+    assert!(refusal(Kind::Silence, silence).contains("no alert-rule `region`"));
     assert!(refusal(Kind::Silence, "{}").contains("/spec/ends_at is needed"));
 }
 

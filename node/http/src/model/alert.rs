@@ -262,7 +262,7 @@ pub(crate) struct AlertRuleSpec {
     /// It resolves with so many, or fewer; with `above`, if it is absent.
     #[schema(required = false, example = "8%")]
     clear: Value,
-    /// A group with fewer devices has no alert.
+    /// No alert begins in a group with fewer devices.
     #[schema(required = false, minimum = 1, default = 1)]
     min_devices: u32,
     /// Of `query`: the devices that are concerned.
