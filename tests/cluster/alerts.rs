@@ -51,7 +51,7 @@ fn told(receiver: &Receiver, path: &str) -> Vec<String> {
         format!(
             "{} {}",
             one["event"],
-            one.get("group").unwrap_or(&one["rule"])
+            one.get("group").unwrap_or_else(|| &one["rule"])
         )
     };
     let mut told = alerts

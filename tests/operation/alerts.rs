@@ -5,7 +5,7 @@
 use std::process::Command;
 
 use serde_json::{Value, json};
-use umbel_tests::{Node, PATIENCE, Receiver, Session, Wire, eventually, outcome, umbel};
+use umbel_tests::{Answer, Node, PATIENCE, Receiver, Session, Wire, eventually, outcome, umbel};
 
 pub(crate) const JSON: (&str, &str) = ("content-type", "application/json");
 
@@ -307,24 +307,27 @@ fn an_alert_closes_the_gate_of_a_rollout_which_is_an_alert_itself() {
     alert(&node, "rollouts-stopped", "resolved");
 }
 
-#[test]
-fn people_see_and_quiet_only_the_alerts_of_their_devices_and_that_outlives_a_kill() {
-    let mut node = Node::start();
+fn ask_as(node: &Node, token: &str, method: &str, path: &str, body: &Value) -> Answer {
+    let bearer = format!("Bearer {}", token.trim());
+    let body = if body.is_null() {
+        String::new()
+    } else {
+        body.to_string()
+    };
+    node.http(
+        method,
+        &format!("/api/v1/{path}"),
+        &[JSON, ("authorization", &bearer)],
+        body.as_bytes(),
+    )
+}
+
+/// Tokens of an administrator, an operator, a viewer, and an operator of the site `hq`.
+fn tokens(node: &Node) -> [String; 4] {
     let admin =
         std::fs::read_to_string(node.folder().join("data/state/local-admin-token")).unwrap();
     let ask = |token: &str, method: &str, path: &str, body: Value| {
-        let bearer = format!("Bearer {}", token.trim());
-        let body = if body.is_null() {
-            String::new()
-        } else {
-            body.to_string()
-        };
-        node.http(
-            method,
-            &format!("/api/v1/{path}"),
-            &[JSON, ("authorization", &bearer)],
-            body.as_bytes(),
-        )
+        ask_as(node, token, method, path, &body)
     };
     ask(
         &admin,
@@ -346,6 +349,16 @@ fn people_see_and_quiet_only_the_alerts_of_their_devices_and_that_outlives_a_kil
         );
         made.json()["token"].as_str().unwrap().to_owned()
     });
+    [admin, operator, viewer, of_hq]
+}
+
+#[test]
+fn people_see_and_quiet_only_the_alerts_of_their_devices_and_that_outlives_a_kill() {
+    let mut node = Node::start();
+    let [admin, operator, viewer, of_hq] = tokens(&node);
+    let ask = |token: &str, method: &str, path: &str, body: Value| {
+        ask_as(&node, token, method, path, &body)
+    };
     let channel = json!({"spec": {"type": "mqtt", "topic": "ops"}});
     assert_eq!(
         ask(&operator, "PUT", "channels/ops", channel.clone()).status,
@@ -406,22 +419,27 @@ fn people_see_and_quiet_only_the_alerts_of_their_devices_and_that_outlives_a_kil
         (&json!(1), None)
     );
 
+    quiet_alerts_outlive_a_kill(&mut node, &of_hq);
+}
+
+fn quiet_alerts_outlive_a_kill(node: &mut Node, of_hq: &str) {
     node.restart();
-    let states = evaluated(&node, "sites")
+    let states = evaluated(node, "sites")
         .as_array()
         .unwrap()
         .iter()
         .map(|one| one["state"].clone())
         .collect::<Vec<_>>();
     assert_eq!(states, ["acknowledged", "silenced"]);
-    let audit = ctl(&node, &["audit", "--kind", "alert"], 0);
+    let audit = ctl(node, &["audit", "--kind", "alert"], 0);
     assert!(
         audit.contains("on my way") && audit.contains("token:hq"),
         "{audit}"
     );
-    ctl(&node, &["delete", "silence", "alert-1"], 0);
+    ctl(node, &["alerts", "unsilence", "2"], 3);
+    ctl(node, &["alerts", "unsilence", "1", "--token", of_hq], 0);
     eventually("it fires again", || {
-        ctl(&node, &["alerts"], 0).contains("firing").then_some(())
+        ctl(node, &["alerts"], 0).contains("firing").then_some(())
     });
 }
 

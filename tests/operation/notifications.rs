@@ -22,7 +22,7 @@ const TOO_MANY: &str = r#"{"ok":false,"error_code":429,"description":"Too Many R
 
 fn reply(path: &str, before: usize) -> Option<(u16, &'static str)> {
     Some(match (path, before) {
-        ("/hangs", _) => return None,
+        ("/hangs/hook-secret", _) => return None,
         ("/hook", 0) => (503, ""),
         ("/bot1:bot-secret/sendMessage", 0) => (429, TOO_MANY),
         ("/bot1:bot-secret/sendMessage", _) => (200, r#"{"ok":true,"result":{}}"#),
@@ -68,7 +68,7 @@ fn each_channel_gets_its_message_once_whatever_the_others_do() {
     for (name, spec) in [
         (
             "a-hangs",
-            json!({"type": "webhook", "url": web.url("/hangs")}),
+            json!({"type": "webhook", "webhook_url": web.url("/hangs/hook-secret")}),
         ),
         (
             "archived",

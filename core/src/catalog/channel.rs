@@ -62,7 +62,14 @@ const TYPES: [(&str, Type); 5] = [
     (
         "webhook",
         (
-            &["url", "secret", "authorization", "ca", "allow_http"],
+            &[
+                "url",
+                "webhook_url",
+                "secret",
+                "authorization",
+                "ca",
+                "allow_http",
+            ],
             webhook,
         ),
     ),
@@ -156,8 +163,24 @@ fn webhook(spec: &Spec<'_>) -> Result<Destination, Fault> {
             "must be one line of ASCII, like `Bearer …`",
         ));
     }
+    let endpoint = match (text(spec, "url")?, secret(spec, "webhook_url")?) {
+        (Some(url), None) => endpoint(spec, "url", url)?,
+        (None, Some(url)) => endpoint(spec, "webhook_url", url)?,
+        (None, None) => {
+            return Err(spec.fault(
+                "url",
+                "is needed, or `webhook_url` for an address that is a secret",
+            ));
+        },
+        (Some(_), Some(_)) => {
+            return Err(spec.fault(
+                "url",
+                "cannot stand beside `webhook_url`; `null` removes that",
+            ));
+        },
+    };
     Ok(Destination::Webhook {
-        endpoint: endpoint(spec, "url", spec.needed("url", text)?)?,
+        endpoint,
         secret: secret(spec, "secret")?,
         authorization,
     })

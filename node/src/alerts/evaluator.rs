@@ -375,10 +375,10 @@ impl Step {
             let (channel, delivery, error) = (one.channel.as_str(), one.id, one.error.as_deref());
             match one.status {
                 DeliveryStatus::Delivered => {
-                    tracing::info!(channel, delivery, "notification delivered")
+                    tracing::info!(channel, delivery, "notification delivered");
                 },
                 DeliveryStatus::Failed => {
-                    tracing::warn!(channel, delivery, error, "notification given up")
+                    tracing::warn!(channel, delivery, error, "notification given up");
                 },
                 DeliveryStatus::Sending if one.attempts == 1 => {
                     tracing::warn!(

@@ -9,7 +9,7 @@ use super::{
     Printed, args,
     client::{Client, Method},
     failure::Failure,
-    list, print,
+    list, noted, print,
     show::{Style, cell, items, members, text},
     table::{Cell, Color, columns, pairs},
     wanted,
@@ -89,6 +89,11 @@ enum OneAlert {
         #[arg(long)]
         comment: Option<String>,
     },
+    /// End the silence of its rule and group now.
+    Unsilence {
+        /// Its number.
+        id: u64,
+    },
 }
 
 /// What to do with channels.
@@ -153,6 +158,11 @@ async fn all(client: &Client, args: AlertsArgs, style: Style) -> Result<Printed,
 async fn one(client: &Client, command: OneAlert, style: Style) -> Result<Printed, Failure> {
     let (id, order) = match command {
         OneAlert::Show { id } => (id, None),
+        OneAlert::Unsilence { id } => {
+            let path = ["api", "v1", "alerts", &id.to_string(), "silence"];
+            client.send(Method::DELETE, &path, &[], None, None).await?;
+            return Ok(noted(format!("the silence of alert {id} is over\n")));
+        },
         OneAlert::Ack { id, comment } => (id, Some(("acknowledge", json!({ "comment": comment })))),
         OneAlert::Silence {
             id,
@@ -182,14 +192,15 @@ async fn one(client: &Client, command: OneAlert, style: Style) -> Result<Printed
 async fn test(client: &Client, name: &str, style: Style) -> Result<Printed, Failure> {
     let path = ["api", "v1", "channels", name, "test"];
     let delivery = client.send(Method::POST, &path, &[], None, None).await?;
-    if delivery["status"] == "delivered" {
+    let member = |name: &str| delivery.get(name).map(text).unwrap_or_default();
+    if member("status") == "delivered" {
         return Ok(print(
             style.value(&delivery, |_, _| format!("delivered through {name}\n")),
         ));
     }
     Err(Failure::Unsuccessful {
         shown: style.value(&delivery, |_, _| String::new()),
-        why: format!("not delivered through {name}: {}", text(&delivery["error"])),
+        why: format!("not delivered through {name}: {}", member("error")),
     })
 }
 

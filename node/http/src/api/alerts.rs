@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use axum::{Extension, Json, extract::State, response::Response};
+use axum::{Extension, Json, extract::State, http::StatusCode, response::Response};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::sleep;
@@ -10,7 +10,7 @@ use umbel_actors::Refused;
 use umbel_core::{
     access::Reach,
     alert::{self, Listing},
-    catalog::{Change, Conditions, Kind, Name, Verb, members},
+    catalog::{Change, Conditions, Kind, Name, Tags, Verb, members},
     time::{Timestamp, parse_span},
 };
 use utoipa_axum::{router::OpenApiRouter, routes};
@@ -18,12 +18,12 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 use super::{
     Context,
     body::Shape,
-    catalog::{ResourcePath, problem},
+    catalog::{ResourcePath, problem, read},
     docs::{Always, OnChange, OnOne},
     input::{Paging, Parameters, Segments},
 };
 use crate::{
-    audit,
+    audit, catalog,
     guard::{Principal, Scope},
     model::alert::{Acknowledgement, Alert, Alerts, Deliveries, Delivery, NewSilence, RuleProblem},
     problem::{Kind as Trouble, Problem},
@@ -39,7 +39,7 @@ pub(super) fn routes() -> OpenApiRouter<Context> {
         .routes(routes!(list))
         .routes(routes!(get))
         .routes(routes!(acknowledge))
-        .routes(routes!(silence))
+        .routes(routes!(silence, unsilence))
         .routes(routes!(deliveries))
         .routes(routes!(test))
 }
@@ -238,6 +238,56 @@ async fn silence(
         alert = now;
     }
     Ok((Extension(audited(&spec)), Json(alert.into())))
+}
+
+/// Ends the silence of an alert, if that is for its rule and group and for nothing else.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/alerts/{alert}/silence",
+    operation_id = "unsilenceAlert",
+    tag = "alerts",
+    params(AlertPath),
+    responses((status = 204, description = "The silence is gone"), OnChange)
+)]
+async fn unsilence(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    Segments(AlertPath { alert: id }): Segments<AlertPath>,
+) -> Result<StatusCode, Problem> {
+    let alert = to_change(&context, &scope, id).await?;
+    let conflict = |detail: String| Problem::new(Trouble::Conflict).with_detail(detail);
+    let found = alert.silenced_by.as_ref().and_then(|name| {
+        let stored = read(&context, |catalog| {
+            catalog.get(Kind::Silence, name).cloned()
+        })?;
+        Some((alert::Silence::of(name, &stored)?, stored.revision))
+    });
+    let (silence, revision) = found.ok_or_else(|| conflict("it is not silenced".to_owned()))?;
+    let group = alert.by.as_ref().map(|_| &alert.group);
+    if silence.rule.as_ref() != Some(&alert.rule) || silence.group.as_ref() != group {
+        return Err(conflict(format!(
+            "the silence `{}` is for other alerts, too: delete it by its name",
+            silence.name
+        )));
+    }
+    let change = Change {
+        kind: Kind::Silence,
+        name: silence.name,
+        verb: Verb::Delete,
+        conditions: Conditions {
+            matches: Some(Tags::OneOf(vec![revision])),
+            differs: None,
+        },
+        by: principal.name.to_string(),
+    };
+    match context.backend.catalog().change(change).await {
+        Ok(_) => Ok(StatusCode::NO_CONTENT),
+        Err(catalog::Refused::Rejected(_)) => Err(conflict(
+            "somebody has changed the silence meanwhile".to_owned(),
+        )),
+        Err(refused) => Err(problem(refused, &Conditions::default())),
+    }
 }
 
 /// Who was told what, and whether it arrived; the newest first.

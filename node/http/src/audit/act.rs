@@ -76,6 +76,11 @@ const SPECIAL: &[(&str, &str, &str)] = &[
         "acknowledge",
     ),
     ("POST /api/v1/alerts/{alert}/silence", "alert", "silence"),
+    (
+        "DELETE /api/v1/alerts/{alert}/silence",
+        "alert",
+        "unsilence",
+    ),
     ("POST /api/v1/channels/{name}/test", "channel", "test"),
     ("POST /api/v1/devices/{id}/commands", "execution", "create"),
     (

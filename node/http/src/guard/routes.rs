@@ -272,7 +272,10 @@ const MORE: &[Route] = &[
     ),
     (
         "/api/v1/alerts/{alert}/silence",
-        &[("post", Right(Area::Alerts, Write))],
+        &[
+            ("post", Right(Area::Alerts, Write)),
+            ("delete", Right(Area::Alerts, Write)),
+        ],
     ),
     ("/api/v1/deliveries", &[("get", Right(Area::Alerts, Read))]),
     (

@@ -349,7 +349,7 @@ pub(crate) struct ChannelSpec {
     /// Of `webhook`, secret: the value of the header `Authorization`.
     #[schema(required = false, nullable = true)]
     authorization: String,
-    /// Of `slack`, secret: the address of the incoming webhook.
+    /// Of `slack`, secret: the address of the incoming webhook. Of `webhook`: in the place of a `url` that holds a token.
     #[schema(required = false, nullable = true)]
     webhook_url: String,
     /// Of `telegram`, secret: the token of the bot.
