@@ -61,15 +61,19 @@ fn told(receiver: &Receiver, path: &str) -> Vec<String> {
     told
 }
 
+fn evaluator(cluster: &Cluster) -> usize {
+    let shards = cluster.shards(0).unwrap();
+    let first = shards.iter().find(|shard| shard["id"] == 0).unwrap();
+    cluster.index_of(first["owner"].as_u64().unwrap())
+}
+
 #[test]
 fn the_next_evaluator_repeats_nothing_loses_nothing_and_says_that_the_fault_is_ours() {
     let mut cluster = Cluster::with(Plan {
         more: "[actors]\nreconnect_grace = \"3s\"\n",
         ..Plan::default()
     });
-    let shards = cluster.shards(0).unwrap();
-    let first = shards.iter().find(|shard| shard["id"] == 0).unwrap();
-    let evaluator = cluster.index_of(first["owner"].as_u64().unwrap());
+    let evaluator = evaluator(&cluster);
     let survivor = cluster.others(evaluator)[0];
     let witness = cluster.node(survivor);
     let web = Receiver::start(|path, before| (path != "/slow" || before > 0).then_some((200, "")));

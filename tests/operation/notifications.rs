@@ -52,14 +52,7 @@ fn mail_server(folder: &Path) -> (Running, Value) {
     (server, spec)
 }
 
-#[test]
-fn each_channel_gets_its_message_once_whatever_the_others_do() {
-    let (node, web, folder) = (
-        Node::start(),
-        Receiver::start(reply),
-        tempfile::tempdir().unwrap(),
-    );
-    let (_mail_server, mail) = mail_server(folder.path());
+fn define_channels(node: &Node, web: &Receiver, mail: &Value) {
     let hook = json!({"type": "webhook", "url": web.url("/hook"), "secret": "hook-secret", "authorization": "Bearer bearer-secret"});
     let telegram = json!({
         "type": "telegram", "base_url": web.url("/"), "token": "1:bot-secret", "chat_id": -1_001_234,
@@ -83,8 +76,19 @@ fn each_channel_gets_its_message_once_whatever_the_others_do() {
         ("telegram", telegram),
         ("topic", json!({"type": "mqtt", "topic": "alerts/ops"})),
     ] {
-        define(&node, &format!("channels/{name}"), &spec);
+        define(node, &format!("channels/{name}"), &spec);
     }
+}
+
+#[test]
+fn each_channel_gets_its_message_once_whatever_the_others_do() {
+    let (node, web, folder) = (
+        Node::start(),
+        Receiver::start(reply),
+        tempfile::tempdir().unwrap(),
+    );
+    let (_mail_server, mail) = mail_server(folder.path());
+    define_channels(&node, &web, &mail);
     let mut watcher = Session::new("watcher");
     assert_eq!(watcher.try_open(node.at.mqtt), Some(0));
     watcher.subscribe("alerts/#", 1);
@@ -142,7 +146,10 @@ fn each_channel_gets_its_message_once_whatever_the_others_do() {
     });
     assert_eq!(web.received("/archived").len(), 1);
     check_tests(&node, mail, folder.path());
+    check_that_no_secret_is_shown(&node);
+}
 
+fn check_that_no_secret_is_shown(node: &Node) {
     let shown = [
         &["channel", "deliveries"][..],
         &["get", "channels", "-o", "json"],
@@ -152,7 +159,7 @@ fn each_channel_gets_its_message_once_whatever_the_others_do() {
     let audit = node
         .http("GET", "/api/v1/audit", &[("authorization", &bearer)], b"")
         .text();
-    let shown = shown.map(|arguments| ctl(&node, arguments, 0)).concat() + &audit + &node.log();
+    let shown = shown.map(|arguments| ctl(node, arguments, 0)).concat() + &audit + &node.log();
     assert!(
         shown.contains("greylisted") && shown.contains("retry after 3"),
         "{shown}"
