@@ -488,7 +488,7 @@ fn a_sink_that_cannot_deliver_is_an_alert_until_it_can() {
         "alert-rules/sinks-failing",
         &json!({"spec": {"for": "0s", "every": "1s"}}),
     );
-    let sink = |path| json!({"type": "webhook", "url": server.url(path)});
+    let sink = |path| json!({"type": "webhook", "url": server.url(path), "streams": "*"});
     define(&node, "sinks/lake", &sink("/broken"));
     let mut device = Session::new("pump");
     assert_eq!(device.try_open(node.at.mqtt), Some(0));
