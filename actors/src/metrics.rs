@@ -88,6 +88,8 @@ pub const STREAM_REPORTS: &str = "umbel_stream_reports_total";
 pub const STREAM_FAILURES: &str = "umbel_stream_failures_total";
 /// Reports that reached neither latest values nor history, by reason.
 pub const STREAM_DROPPED: &str = "umbel_stream_reports_dropped_total";
+/// Latest values that were forgotten because their device has too many metrics.
+pub const STREAM_EVICTED: &str = "umbel_stream_latest_evicted_total";
 /// Messages to `$aws/rules/…` that no stream took.
 pub const STREAM_UNKNOWN_RULE: &str = "umbel_stream_unknown_rule_total";
 /// Reports that wait for the owners of their devices.
@@ -98,6 +100,7 @@ fn describe_streams() {
     describe_counter!(STREAM_REPORTS, "Reports that a stream decoded");
     describe_counter!(STREAM_FAILURES, "Messages that did not decode wholly");
     describe_counter!(STREAM_DROPPED, "Reports that no owner took, by reason");
+    describe_counter!(STREAM_EVICTED, "Latest values that made room for others");
     describe_counter!(STREAM_UNKNOWN_RULE, "Basic ingest that no stream took");
     describe_gauge!(
         STREAM_QUEUE_BYTES,

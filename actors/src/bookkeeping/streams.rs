@@ -18,7 +18,9 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use crate::metrics::{STREAM_DROPPED, STREAM_FAILURES, STREAM_MESSAGES, STREAM_REPORTS};
+use crate::metrics::{
+    STREAM_DROPPED, STREAM_EVICTED, STREAM_FAILURES, STREAM_MESSAGES, STREAM_REPORTS,
+};
 
 /// Why a report reaches neither latest values nor history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,14 +110,15 @@ impl Streams {
         }
     }
 
-    /// Notes that latest values had to go for those of a report.
-    pub(crate) fn crowded(&self, report: &Report) {
+    /// Counts latest values that had to go for those of a report.
+    pub(crate) fn evicted(&self, report: &Report, values: usize) {
+        counter!(STREAM_EVICTED).increment(values as u64);
         if let Some(meter) = self.meter(&report.stream) {
             let reason = format!(
                 "`{}` has more than {METRICS_MAX} metrics: the latest values of the oldest are forgotten",
                 report.device
             );
-            meter.failed(Failure::new(report.received_at, reason));
+            *meter.last_failure.lock() = Some(Failure::new(report.received_at, reason));
         }
     }
 
@@ -172,13 +175,9 @@ impl StreamMeter {
         self.last_message_at
             .store(message.received_at.millis(), Relaxed);
         if let Some(error) = &decoded.error {
-            self.failed(Failure::of(message, error.to_string()));
+            self.failures.add(1);
+            *self.last_failure.lock() = Some(Failure::of(message, error.to_string()));
         }
-    }
-
-    fn failed(&self, failure: Failure) {
-        self.failures.add(1);
-        *self.last_failure.lock() = Some(failure);
     }
 
     fn status(&self) -> Status {

@@ -104,7 +104,7 @@ impl LocalFleet {
             };
             match added {
                 Ok(0) => {},
-                Ok(_forgotten) => streams.crowded(&report),
+                Ok(values) => streams.evicted(&report, values),
                 Err(why) => streams.dropped(&report, why),
             }
             if is_for_history && added.is_ok() {

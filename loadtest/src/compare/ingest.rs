@@ -211,7 +211,8 @@ impl IngestArgs {
     async fn check(&self, api: SocketAddr) -> Result<()> {
         let page = http::get(api, "/metrics").await?.text();
         let decoded = http::metric(&page, "umbel_stream_reports_total", "");
-        let dropped = http::metric(&page, "umbel_stream_reports_dropped_total", "");
+        let dropped = http::metric(&page, "umbel_stream_reports_dropped_total", "")
+            + http::metric(&page, "umbel_history_dropped_total", "");
         let sent = 2.0 * self.reports() as f64;
         ensure!(
             decoded >= sent && dropped < 1.0,
