@@ -40,6 +40,36 @@ impl Timestamp {
         u64::try_from(millis).ok().map(Self)
     }
 
+    /// The same with what people and `strftime` leave out or write otherwise. Without a zone it is UTC.
+    pub fn parse_lenient(text: &str) -> Option<Self> {
+        let (date, rest) = text.split_at_checked("2026-11-20".len())?;
+        let rest = match rest {
+            "" => "00:00",
+            rest => rest.strip_prefix(['T', 't', ' '])?,
+        };
+        let is_clock = |c: char| c.is_ascii_digit() || matches!(c, ':' | '.' | ',');
+        let (clock, zone) = rest.split_at(rest.find(|c| !is_clock(c)).unwrap_or(rest.len()));
+        let pad = if clock.find(':') == Some(1) { "0" } else { "" };
+        let seconds = if clock.matches(':').count() == 1 {
+            ":00"
+        } else {
+            ""
+        };
+        let zone = match zone.trim().to_ascii_uppercase().as_str() {
+            "" | "Z" | "UTC" | "GMT" => "Z".to_owned(),
+            zone => {
+                let sign = if zone.starts_with('-') { '-' } else { '+' };
+                let digits = zone.strip_prefix(['+', '-']).unwrap_or(zone);
+                let (hours, minutes) = digits.split_at_checked(2)?;
+                let minutes = minutes.strip_prefix(':').unwrap_or(minutes);
+                let minutes = if minutes.is_empty() { "00" } else { minutes };
+                format!("{sign}{hours}:{minutes}")
+            },
+        };
+        let clock = clock.replace(',', ".");
+        Self::parse(&format!("{date}T{pad}{clock}{seconds}{zone}"))
+    }
+
     /// The same as RFC 3339 has it, in UTC, to the millisecond.
     pub fn rfc3339(self) -> String {
         let nanos = i128::from(self.0) * 1_000_000;

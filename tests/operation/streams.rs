@@ -54,11 +54,9 @@ fn what_devices_send_becomes_their_latest_values_and_nobody_elses() {
     let node = doors_and("[aws]\nbind = \"127.0.0.1:0\"\n");
     done(&node, "umbel ca --dir ca issue meter --out .");
     publish(&node, "telemetry", r#"{"battery":17,"air":{"co2":412.5}}"#);
-    publish(
-        &node,
-        "telemetry",
-        r#"{"timestamp":"2020-01-01T00:00:00Z","battery":99,"old":1}"#,
-    );
+    let yesterday = done(&node, "date -d yesterday +%FT%T%z");
+    let late = json!({"timestamp": yesterday.trim(), "battery": 99, "old": 1});
+    publish(&node, "telemetry", &late.to_string());
     arrives(&node, "meter", "old", 1.0);
     arrives(&node, "meter", "battery", 17.0);
     assert!(done(&node, "umbel ctl device meter").contains("air.co2"));

@@ -35,7 +35,7 @@ pub enum DecodeError {
     TooManyReports,
     /// The time of arrival is taken instead.
     #[error(
-        "`{0}` is no time between the year 2000 and five minutes from now: the time of arrival is taken"
+        "`{0}` is no time of the last 400 days or the next five minutes, in RFC 3339 or since 1970: the time of arrival is taken"
     )]
     Time(String),
     /// The event is left out.

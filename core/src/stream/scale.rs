@@ -2,6 +2,10 @@
 
 /// Most decimal places of a factor that are told from the errors of binary fractions.
 const PLACES_MAX: i32 = 12;
+/// Thirteen digits: more than any sensor has, and fewer than arithmetic spoils.
+const SIGNIFICANT: f64 = 1e12;
+/// Up to here a double holds a power of ten exactly.
+const EXACT_POWER_MAX: i32 = 22;
 
 /// `value × factor + addend`, worked out in whole numbers as far as it goes: 12342 × 0.01 is 123.42000000000002, which people
 /// find wrong and history cannot compress, and 12342 ÷ 100 is 123.42.
@@ -41,7 +45,16 @@ impl Scale {
     }
 
     pub(super) fn apply(self, value: f64) -> f64 {
-        (value * self.factor + self.addend) / self.divisor
+        let product = value * self.factor;
+        let scaled = (product + self.addend) / self.divisor;
+        if self == Self::ONE || value.fract() == 0.0 {
+            return scaled;
+        }
+        // A fraction is not exact to begin with: 294.15 - 273.15 has to be 21.
+        let larger = product.abs().max(self.addend.abs()) / self.divisor;
+        let mut units = (0..=EXACT_POWER_MAX).map(|places| 10_f64.powi(places));
+        let unit = units.find(|unit| larger * unit >= SIGNIFICANT);
+        unit.map_or(scaled, |unit| (scaled * unit).round() / unit)
     }
 }
 

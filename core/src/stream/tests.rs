@@ -131,10 +131,20 @@ fn the_time_of_a_device_counts_if_it_can_be() {
         r#""1796457540.0""#,
         r#""2026-12-05T08:59:00+01:00""#,
         r#""2026-12-05 07:59:00""#,
+        r#""2026-12-05T08:59:00+0100""#,
+        r#""2026-12-05 08:59:00 +0100""#,
     ] {
         assert_eq!(at(time), "d -60 a=1", "{time}");
     }
-    for time in ["12345", "-1", "1796458000", r#""yesterday""#, "{}"] {
+    for time in [
+        "12345",
+        "960000000",
+        r#""2000-01-01T00:00:07Z""#,
+        "-1",
+        "1796458000",
+        r#""yesterday""#,
+        "{}",
+    ] {
         assert!(at(time).starts_with("d 0 a=1; ! `"), "{}", at(time));
     }
     let batch = r#"[{"timestamp":1796457000,"a":1},{"timestamp":1796457060,"a":2}]"#;
@@ -156,6 +166,10 @@ fn pointers_choose_name_and_scale() {
     let payload = r#"{"x":1,"s":[{"k":2942}],"a/b":" 7.5","door":true,"p":{"l1":1,"l2":2}}"#;
     let expected = "d 0 celsius=21.05 a/b=7.5 door=1 power.l1=1 power.l2=2";
     assert_eq!(told(&decode(&chosen, payload)), expected);
+    for (kelvin, celsius) in [(2941.5, "21"), (2731.51, "0.001"), (0.5, "-273.1")] {
+        let decoded = decode(&chosen, json!({"s": [{"k": kelvin}]}).to_string());
+        assert_eq!(told(&decoded), format!("d 0 celsius={celsius}"));
+    }
     let first = stream(json!({"metrics": [{"pointer": "/0/v"}]}));
     assert_eq!(told(&decode(&first, r#"[{"v":1},{"v":2}]"#)), "d 0 v=1");
 }

@@ -1,11 +1,12 @@
 //! The time that a device says.
 
-use std::{borrow::Cow, time::Duration};
+use std::time::Duration;
 
 use crate::time::Timestamp;
 
-/// 2000-01-01. What is earlier comes from a clock that was never set, or counts from the device's start.
-const EARLIEST: Timestamp = Timestamp::from_millis(946_684_800_000);
+/// How late a report may be: about as long as history keeps anything. What is older comes from a clock that was never set, or
+/// counts from the device's start, and would never become a latest value.
+const AGE_MAX: Duration = Duration::from_hours(400 * 24);
 
 /// How far the clock of a device may be ahead. A value from further on would stay the latest until its time has come.
 const AHEAD_MAX: Duration = Duration::from_mins(5);
@@ -25,20 +26,15 @@ pub(super) fn of_millis(millis: f64, now: Timestamp) -> Option<Timestamp> {
     plausible(Timestamp::from_millis(millis.round() as u64), now)
 }
 
-/// RFC 3339, also with a blank before the hour or without a zone, which means UTC; or a number.
+/// A date with a time, or a number.
 pub(super) fn of_text(text: &str, now: Timestamp) -> Option<Timestamp> {
     let text = text.trim();
     if let Ok(number) = text.parse() {
         return of_number(number, now);
     }
-    let text = match text.split_once(' ') {
-        Some((day, hour)) => Cow::Owned(format!("{day}T{hour}")),
-        None => Cow::Borrowed(text),
-    };
-    let at = Timestamp::parse(&text).or_else(|| Timestamp::parse(&format!("{text}Z")))?;
-    plausible(at, now)
+    plausible(Timestamp::parse_lenient(text)?, now)
 }
 
 fn plausible(at: Timestamp, now: Timestamp) -> Option<Timestamp> {
-    (at == now || (EARLIEST..=now + AHEAD_MAX).contains(&at)).then_some(at)
+    (now.since(at) <= AGE_MAX && at.since(now) <= AHEAD_MAX).then_some(at)
 }

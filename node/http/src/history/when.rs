@@ -2,8 +2,6 @@
 
 use umbel_core::{text::quantity, time::Timestamp};
 
-use crate::time::Moment;
-
 pub(crate) const SECOND: u64 = 1000;
 pub(crate) const MINUTE: u64 = 60 * SECOND;
 pub(crate) const HOUR: u64 = 60 * MINUTE;
@@ -57,7 +55,7 @@ pub(crate) fn time(text: &str, now: Timestamp) -> Option<Timestamp> {
     } else if let Some(ago) = span(text.strip_prefix('-').unwrap_or(text)) {
         now.saturating_sub(ago)
     } else {
-        since_1970(text).or_else(|| date_and_time(text))?
+        since_1970(text).or_else(|| Timestamp::parse_lenient(text).map(Timestamp::millis))?
     };
     (millis <= LAST).then_some(Timestamp::from_millis(millis))
 }
@@ -76,37 +74,6 @@ fn since_1970(text: &str) -> Option<u64> {
     } else {
         number
     })
-}
-
-/// Fills in what RFC 3339 wants and people leave out.
-fn date_and_time(text: &str) -> Option<u64> {
-    let (date, rest) = text.split_at_checked("2026-11-20".len())?;
-    let rest = match rest {
-        "" => "00:00",
-        rest => rest.strip_prefix(['T', 't', ' '])?,
-    };
-    let is_clock = |c: char| c.is_ascii_digit() || matches!(c, ':' | '.' | ',');
-    let (clock, zone) = rest.split_at(rest.find(|c| !is_clock(c)).unwrap_or(rest.len()));
-    let pad = if clock.find(':') == Some(1) { "0" } else { "" };
-    let seconds = if clock.matches(':').count() == 1 {
-        ":00"
-    } else {
-        ""
-    };
-    let zone = match zone.trim().to_ascii_uppercase().as_str() {
-        "" | "Z" | "UTC" | "GMT" => "Z".to_owned(),
-        zone => {
-            let sign = if zone.starts_with('-') { '-' } else { '+' };
-            let digits = zone.strip_prefix(['+', '-']).unwrap_or(zone);
-            let (hours, minutes) = digits.split_at_checked(2)?;
-            let minutes = minutes.strip_prefix(':').unwrap_or(minutes);
-            let minutes = if minutes.is_empty() { "00" } else { minutes };
-            format!("{sign}{hours}:{minutes}")
-        },
-    };
-    let clock = clock.replace(',', ".");
-    let moment = Moment::parse(&format!("{date}T{pad}{clock}{seconds}{zone}"))?;
-    Some(moment.0.millis())
 }
 
 #[cfg(test)]
