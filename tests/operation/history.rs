@@ -294,7 +294,7 @@ fn a_timeline_tells_what_happened_and_the_past_who_was_there() {
         "online: CONNECTED",
         "opened",
         "offline: CLIENT_INITIATED_DISCONNECT",
-        "command r-17: QUEUED",
+        "command r-17: queued",
         "attributes changed",
         "online: CONNECTED",
     ];

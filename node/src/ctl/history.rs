@@ -291,6 +291,12 @@ impl Listing {
             }
         };
         let mut note = gaps(&all);
+        if all.get("devices").and_then(Value::as_u64) == Some(0) {
+            note.push_str("there are no such devices\n");
+        }
+        if all.get("state").is_some_and(Value::is_null) {
+            note.push_str("it did not exist then, or its history does not reach so far\n");
+        }
         if is_more {
             note.push_str("there are more: use --limit or --all\n");
         }

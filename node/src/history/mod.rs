@@ -2,9 +2,9 @@
 
 mod recorder;
 
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 
-use tokio::{sync::Semaphore, task::spawn_blocking};
+use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
 use umbel_actors::{LocalFleet, ports::Clock};
 use umbel_core::time::Timestamp;
 use umbel_history::{Answer, Environment, History, Query};
@@ -15,6 +15,8 @@ use crate::config::Config;
 
 /// Queries that are answered at once. Each takes a thread and a core; more wait their turn.
 const READERS_MAX: usize = 4;
+/// One write and one sync, as a rule.
+const STOP_WITHIN: Duration = Duration::from_secs(2);
 
 /// The store of this node, if it keeps a history. Cheap to clone.
 #[derive(Clone)]
@@ -64,10 +66,12 @@ impl LocalHistory {
         answer.await.ok()?
     }
 
-    /// Writes what waits.
+    /// Writes what waits, unless the disk does not answer: that must not hold up the end.
     pub(crate) async fn stop(self) {
-        if let Some(store) = self.store {
-            drop(spawn_blocking(move || store.stop()).await);
+        let Some(store) = self.store else { return };
+        let stopped = spawn_blocking(move || store.stop());
+        if timeout(STOP_WITHIN, stopped).await.is_err() {
+            tracing::warn!("the last moments may be missing in the history");
         }
     }
 }

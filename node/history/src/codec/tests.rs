@@ -118,7 +118,10 @@ fn a_batch_and_a_chunk_keep_their_format() {
         source: 7,
         body: &body,
     };
-    assert_eq!(hex(&row.encode()), "GOLD2");
+    assert_eq!(
+        hex(&row.encode()),
+        "0161070202d00fa01f00000000010502cc2132000204005002000101a01f50030a07e8cc99b3e6cc99d37f70282556"
+    );
     assert_eq!(Row::decode(&row.encode()), Some(row));
 
     let mut samples = Vec::new();
@@ -176,7 +179,10 @@ fn hourly_rows_events_and_keys_keep_their_format() {
 
     let key = Key::of("camera-1");
     let place = (key.slot(), key.chunk_id(47), key.hourly_id(30, 20_000, 1));
-    assert_eq!(format!("{place:?}"), "GOLD4");
+    assert_eq!(
+        format!("{place:?}"),
+        "(21, 6874488262719700992, 8849060130861582337)"
+    );
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! samples correct their hour without any row being changed, and work that a crash cut short is simply done again.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     ops::Range,
     time::{Duration, Instant},
 };
@@ -22,7 +22,7 @@ use crate::{
     summary::Summary,
 };
 
-/// A day is taken in so many shares of its devices, each of which is in memory at once.
+/// A day is taken in so many shares of its devices, between which the writer can do something else.
 const SHARES: u64 = 512;
 /// The writer turns to new records after so long.
 const STEP: Duration = Duration::from_millis(250);
@@ -76,20 +76,15 @@ impl Rollup {
         let (began, mut share) = (Instant::now(), self.next_share);
         let mut months = Months::new(hourly);
         while share < SHARES && (share == self.next_share || began.elapsed() < STEP) {
-            let chunks = self.chunks(&source, samples, KeyRange::share(share, SHARES))?;
-            let mut twins = (None, 0);
-            for ((key, device), chunks) in chunks {
-                twins = (
-                    Some(key),
-                    if twins.0 == Some(key) { twins.1 + 1 } else { 0 },
-                );
-                for (day, values) in self.add_up(&source, &device, &chunks) {
-                    months.put(
-                        (day, self.source.first_day),
-                        (key, twins.1),
-                        &device,
-                        &values,
-                    )?;
+            let mut keys = BTreeSet::new();
+            self.chunks(&source, samples, KeyRange::share(share, SHARES), |row| {
+                keys.insert(Key::of(row.device));
+            })?;
+            for key in keys {
+                for (twin, (device, totals)) in (0..).zip(self.add_up(&source, samples, key)?) {
+                    for (day, values) in totals.days {
+                        months.put((day, self.day()), (key, twin), &device, &values)?;
+                    }
                 }
             }
             share += 1;
@@ -105,47 +100,52 @@ impl Rollup {
         source.commit().map(|()| true)
     }
 
-    /// The chunks of some devices, as far as they can be read.
+    /// Visits the chunks of some devices, as far as they can be read.
     fn chunks(
         &self,
         source: &Partition,
         samples: &Folder,
         keys: KeyRange,
-    ) -> Result<Chunks, FileError> {
-        let mut chunks = Chunks::new();
+        mut visit: impl FnMut(Row<'_>),
+    ) -> Result<(), FileError> {
+        let path = &self.source.path;
         for window in 0..WINDOWS_PER_DAY {
             let read = source.rows(keys.chunk_ids(window), |_, bytes| {
-                let Some(row) = Row::decode(bytes) else {
-                    return samples.tell_damage(&self.source.path, &FileError::Checksum);
-                };
-                let device = (Key::of(row.device), row.device.to_owned());
-                chunks.entry(device).or_default().push(row.body.to_vec());
+                match Row::decode(bytes) {
+                    Some(row) => visit(row),
+                    None => samples.tell_damage(path, &FileError::Checksum),
+                }
             });
             match read {
-                Err(error) if error.is_damage() => samples.tell_damage(&self.source.path, &error),
+                Err(error) if error.is_damage() => samples.tell_damage(path, &error),
                 read => read?,
             }
         }
-        Ok(chunks)
+        Ok(())
     }
 
-    fn add_up(&self, source: &Partition, device: &str, chunks: &[Vec<u8>]) -> BTreeMap<u64, Day> {
-        let mut totals = Totals::default();
-        for bytes in chunks {
+    /// The totals of the devices with one key. One chunk is in memory at a time: a device may have sent gigabytes.
+    fn add_up(
+        &self,
+        source: &Partition,
+        samples: &Folder,
+        key: Key,
+    ) -> Result<BTreeMap<String, Totals>, FileError> {
+        let mut devices = BTreeMap::<String, Totals>::new();
+        self.chunks(source, samples, KeyRange::only(key), |row| {
+            let totals = devices.entry(row.device.to_owned()).or_default();
             let add = |column: Column<'_>| totals.add(column, &self.days);
-            chunk::read(bytes, &source.dictionary, |_| true, add);
-        }
-        if totals.is_cut {
+            chunk::read(row.body, &source.dictionary, |_| true, add);
+        })?;
+        for (device, _) in devices.iter().filter(|(_, totals)| totals.is_cut) {
             tracing::warn!(
                 device,
                 "a device has too many different metrics; some get no hourly values"
             );
         }
-        totals.days
+        Ok(devices)
     }
 }
-
-type Chunks = BTreeMap<(Key, String), Vec<Vec<u8>>>;
 
 /// The hourly values of one device.
 #[derive(Default)]
