@@ -209,7 +209,7 @@ pub enum Exceeded {
 pub struct Answer {
     /// In the order of their positions.
     pub samples: Vec<Sample>,
-    /// More samples may follow after this position.
+    /// More samples may follow after this position. Of buckets: this step has too many metrics, and some are left out.
     pub cut: Option<Position>,
     /// In the order of device, time and metric.
     pub buckets: Vec<Bucket>,
@@ -238,6 +238,7 @@ impl Answer {
             },
             Query::Series { .. } => {
                 self.buckets.extend(other.buckets);
+                self.cut = self.cut.or(other.cut);
                 self.sort_buckets();
             },
             Query::Timeline { limit, .. } => {

@@ -297,6 +297,9 @@ impl Listing {
         if all.get("state").is_some_and(Value::is_null) {
             note.push_str("it did not exist then, or its history does not reach so far\n");
         }
+        if all.get("truncated").is_some() {
+            note.push_str("this is not all: a device has too many different metrics\n");
+        }
         if is_more {
             note.push_str("there are more: use --limit or --all\n");
         }

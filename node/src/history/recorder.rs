@@ -8,14 +8,11 @@ use umbel_core::{
     configuration::Version,
     device::{self, DeviceRecord},
     ids::ClientId,
-    stream::{HistoryPort, Report},
+    stream::{HEARTBEATS, HistoryPort, Report},
     time::Timestamp,
 };
 use umbel_history::{Event, History, Kind, Standing};
 use umbel_http::history::HEARTBEAT;
-
-/// The stream whose reports are heartbeats.
-const HEARTBEATS: &str = "heartbeats";
 
 pub(super) struct Recorder(pub(super) Arc<History>);
 

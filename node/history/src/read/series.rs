@@ -17,13 +17,15 @@ use crate::{
     codec::hourly,
     files::Folder,
     key::{DAY, HOUR, Key},
-    query::{Answer, Bucket, Exceeded, Target, TimeRange},
+    query::{Answer, Bucket, Exceeded, Position, Target, TimeRange},
     store::Shared,
     summary::Summary,
 };
 
 /// Most buckets of one answer: some megabytes.
 const BUCKETS_MAX: usize = 20_000;
+/// Most names that one device adds to a list of metrics, so that one which invents them hides nobody else's.
+const NAMES_PER_DEVICE_MAX: usize = 1_000;
 
 pub(super) fn buckets(
     shared: &Shared,
@@ -50,6 +52,14 @@ pub(super) fn buckets(
         step: step.max(1),
         metrics: BTreeMap::new(),
         count: 0,
+        names_left: usize::MAX,
+        cut: None,
+    };
+    // What cannot be asked for in smaller parts is cut, and not refused.
+    let names_max = match (to.saturating_sub(from) <= step, by_device) {
+        (true, false) => Some(NAMES_PER_DEVICE_MAX),
+        (true, true) if devices.len() == 1 => Some(BUCKETS_MAX),
+        (true, true) | (false, _) => None,
     };
     let mut devices: Vec<_> = (0..).zip(devices).collect();
     // Neighbours in this order are neighbours on disk.
@@ -57,6 +67,8 @@ pub(super) fn buckets(
     let wanted = Cell::new((from, to));
     for (index, target) in devices {
         let device = if by_device { index } else { 0 };
+        totals.names_left =
+            names_max.map_or(usize::MAX, |most| most.min(BUCKETS_MAX - totals.count));
         scan.device(&target.device, &wanted, false, |found| {
             columns(found, metrics, |column| {
                 let own = column.samples();
@@ -118,6 +130,9 @@ struct Totals {
     /// By metric, then by device and the beginning of the bucket.
     metrics: BTreeMap<Arc<str>, BTreeMap<(u32, u64), Summary>>,
     count: usize,
+    /// How many new names the present device may still add.
+    names_left: usize,
+    cut: Option<Position>,
 }
 
 impl Totals {
@@ -129,6 +144,16 @@ impl Totals {
             return;
         }
         if !self.metrics.contains_key(metric) {
+            let Some(left) = self.names_left.checked_sub(1) else {
+                let at = Timestamp::from_millis(from);
+                self.cut = Some(Position {
+                    device,
+                    at,
+                    received: at,
+                });
+                return;
+            };
+            self.names_left = left;
             self.metrics.insert(metric.into(), BTreeMap::new());
         }
         let Some(buckets) = self.metrics.get_mut(metric) else {
@@ -159,6 +184,7 @@ impl Totals {
         });
         let mut answer = Answer {
             buckets: buckets.collect(),
+            cut: self.cut,
             exceeded: (self.count > BUCKETS_MAX).then_some(Exceeded::Size),
             ..Answer::default()
         };

@@ -175,6 +175,20 @@ fn a_flood_ends_at_the_greatest_size_and_spares_hourly_values_and_timelines() {
 }
 
 #[test]
+fn a_day_that_is_too_large_to_stay_leaves_its_hourly_values() {
+    let mut bed = Bed::new();
+    for number in 0..20_000 {
+        bed.send("a", START, &[("t", f64::from(number).sqrt())]);
+    }
+    bed.go_to(START + HOUR);
+    bed.config.bytes_max = 100_000;
+    bed.restart(|_| {});
+    bed.go_to(START + DAY);
+    assert_eq!(bed.files("samples"), [""; 0]);
+    assert_eq!(bed.hours("a")[0].4, 20_000);
+}
+
+#[test]
 fn a_folder_that_cannot_be_written_is_tried_again() {
     let mut bed = Bed::new();
     bed.restart(|bed| fs::write(&bed.config.folder, "in the way").unwrap());

@@ -228,14 +228,20 @@ fn a_device_that_invents_names_costs_others_nothing() {
     bed.go_to(START + HOUR);
     bed.send("a", bed.now(), &[("t", 1.0)]);
     bed.go_to(START + 2 * HOUR);
-    let all = bed.ask(&Query::Series {
-        devices: vec![target("rogue")],
-        metrics: Vec::new(),
-        range: range(START, START + DAY),
-        step: DAY,
-        by_device: false,
-    });
-    assert_eq!(all.exceeded, Some(Exceeded::Size));
+    let ask = |devices: &[&str], by_device| {
+        bed.ask(&Query::Series {
+            devices: devices.iter().copied().map(target).collect(),
+            metrics: Vec::new(),
+            range: range(START, START + DAY),
+            step: DAY,
+            by_device,
+        })
+    };
+    let names = ask(&["rogue", "a"], false);
+    assert_eq!((names.buckets.len(), names.cut.is_some()), (1001, true));
+    assert_eq!(ask(&["rogue", "a"], true).exceeded, Some(Exceeded::Size));
+    let alone = ask(&["rogue"], true);
+    assert_eq!((alone.buckets.len(), alone.cut.is_some()), (20_000, true));
     bed.go_to(START + 20 * DAY);
     assert_eq!(bed.hours("a"), [(START + HOUR, 1.0, 1.0, 1.0, 1)]);
 }

@@ -50,12 +50,13 @@ pub(super) fn expire(
     Ok(())
 }
 
-/// Deletes files until there is room, or none is left that may go.
+/// Deletes files until there is room, or none is left that may go. Those that are `needed` go only to save the disk.
 pub(super) fn make_room(
     folders: [&Folder; 4],
     config: &Config,
     environment: &dyn Environment,
     now: u64,
+    needed: impl Fn(Part, &Period) -> bool,
 ) -> io::Result<Room> {
     loop {
         let mut sizes = folders.map(|folder| (folder.bytes(), folder));
@@ -81,7 +82,8 @@ pub(super) fn make_room(
         let parts = sizes.iter().take(if is_urgent { sizes.len() } else { 1 });
         let mut oldest = parts.filter_map(|(_, folder)| {
             let oldest = folder.periods().ok()?.into_iter().next()?;
-            (oldest.end_day <= now / DAY || oldest.is_set_aside).then_some(oldest)
+            let is_over = oldest.end_day <= now / DAY || oldest.is_set_aside;
+            (is_over && (is_urgent || !needed(folder.part, &oldest))).then_some(oldest)
         });
         let Some(oldest) = oldest.next() else {
             return Ok(room);

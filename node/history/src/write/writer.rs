@@ -136,6 +136,7 @@ impl Writer {
         self.rolled_up.retain(|day| *day < today);
         let waits =
             |period: &Period| !period.is_set_aside && !self.rolled_up.contains(&period.first_day);
+        let needed = |part: Part, period: &Period| part == Part::Samples && waits(period);
         let folders = Part::ALL.map(|part| shared.folder(part));
         for folder in folders {
             let keep = match folder.part {
@@ -143,10 +144,9 @@ impl Writer {
                 Part::Hourly => config.keep_hourly,
                 Part::Changes | Part::Events => config.keep_events,
             };
-            let needed = |period: &Period| folder.part == Part::Samples && waits(period);
-            retention::expire(folder, keep, now, needed)?;
+            retention::expire(folder, keep, now, |period| needed(folder.part, period))?;
         }
-        let room = retention::make_room(folders, config, shared.environment.as_ref(), now)?;
+        let room = retention::make_room(folders, config, shared.environment.as_ref(), now, needed)?;
         if room == Room::Enough && self.room != Room::Enough {
             tracing::info!("the history takes reports again");
         } else if room != Room::Enough && self.room == Room::Enough {
@@ -164,7 +164,7 @@ impl Writer {
     }
 
     fn is_rolling_up(&self) -> bool {
-        self.rollup.is_some() && !self.is_rollup_paused && self.room != Room::DiskFull
+        self.rollup.is_some() && !self.is_rollup_paused
     }
 
     fn roll_up(&mut self, now: u64) {
@@ -173,6 +173,8 @@ impl Writer {
         };
         let folder = |part| self.shared.folder(part);
         match rollup.step(folder(Part::Samples), folder(Part::Hourly)) {
+            // So near the reserve, every step may be the last that there is room for.
+            Ok(false) if self.room == Room::DiskFull => self.upkeep(now),
             Ok(false) => {},
             Ok(true) => {
                 self.rolled_up.insert(rollup.day());

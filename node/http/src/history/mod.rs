@@ -45,7 +45,9 @@ impl<'a> Inquiry<'a> {
 
     /// `None` if the answer would be too large: ask for a part.
     pub(crate) async fn try_ask(&mut self, query: Query) -> Result<Option<Answer>, Problem> {
-        let gathered = self.backend.operator().history(query).await;
+        let is_series = matches!(query, Query::Series { .. });
+        let mut gathered = self.backend.operator().history(query).await;
+        self.gaps.truncated |= is_series && gathered.answer.cut.take().is_some();
         let numbers = |nodes: BTreeSet<NodeId>| nodes.into_iter().map(|node| node.0);
         self.gaps.missing_nodes.extend(numbers(gathered.missing));
         self.gaps.damaged_nodes.extend(numbers(gathered.damaged));
@@ -64,6 +66,6 @@ impl<'a> Inquiry<'a> {
 }
 
 pub(crate) fn too_large() -> Problem {
-    let detail = "the answer would be too large: ask for a shorter time, or for some metrics only";
+    let detail = "the answer would be too large: ask for a shorter time";
     Problem::invalid("query:from", "too-much", detail)
 }

@@ -19,11 +19,15 @@ pub(crate) struct Gaps {
     pub(crate) missing_nodes: BTreeSet<u64>,
     /// Nodes that could not read all of their files; their logs say which.
     pub(crate) damaged_nodes: BTreeSet<u64>,
+    /// There, and `true`, if a device has too many different metrics: some are left out, and can be asked for by name.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub(crate) truncated: bool,
 }
 
 impl Gaps {
     pub(crate) fn is_empty(&self) -> bool {
-        self.missing_nodes.is_empty() && self.damaged_nodes.is_empty()
+        self.missing_nodes.is_empty() && self.damaged_nodes.is_empty() && !self.truncated
     }
 }
 

@@ -335,6 +335,8 @@ fn what_is_asked_of_histories_keeps_its_bytes() {
         "040100fdffffffff0f000000060603",
     );
     keeps(&queries, golden);
+    let [.., named, _] = queries;
+    keeps(&Ask::History(Box::new(named)), "0f03000101610606");
 }
 
 #[test]
@@ -390,5 +392,5 @@ fn what_histories_answer_keeps_its_bytes() {
     let golden = format!(
         "010106060174{zero}00010106017401{zero}{zero}{zero}0106060000000101610600010106010203010101"
     );
-    keeps(&answer, &golden);
+    keeps(&Answer::History(Box::new(answer)), &format!("0c{golden}"));
 }

@@ -295,6 +295,15 @@ impl Export {
         let before = self.gaps.clone();
         let lines = self.next().await;
         let lines = lines.map_err(|problem| problem.kind.title().to_owned())?;
+        if self.gaps.truncated && !before.truncated {
+            tracing::warn!(
+                "an export leaves out metrics of a device that has too many in one step"
+            );
+        }
+        let before = Gaps {
+            truncated: self.gaps.truncated,
+            ..before
+        };
         if self.format == Format::Csv && self.gaps != before {
             return Err("a node stopped answering, or cannot read a file".to_owned());
         }
