@@ -79,7 +79,7 @@ impl Fleet {
         };
         let (mut reports, count) = (Vec::new(), self.values.len() as u64);
         for (number, values) in (0..).zip(&mut self.values) {
-            let mut readings = Readings::roomy();
+            let mut readings = Readings::default();
             for (name, value) in METRICS.iter().zip(values) {
                 *value += i32::from(draw(11)) - 5;
                 readings.push(name, f64::from(*value) / 100.0)?;
