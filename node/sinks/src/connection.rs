@@ -69,6 +69,10 @@ impl From<String> for Failure {
 pub(crate) trait Connection: Send {
     /// Most records that it takes at once.
     fn batch_max(&self) -> usize;
+    /// How long records gather after a batch that was not full: a server pays for each request, however small.
+    fn linger(&self) -> Duration {
+        Duration::ZERO
+    }
     /// Sends records in order, and gives each an outcome as far as it comes.
     fn send<'a>(&'a mut self, items: &'a mut [Item]) -> BoxFuture<'a, Result<(), Failure>>;
     /// Keeps the connection alive while nothing is to be sent. Ends when another is needed; may be dropped at any time.

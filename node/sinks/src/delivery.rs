@@ -112,6 +112,9 @@ impl Delivery {
             if self.batch.is_some() {
                 self.send(connection.as_mut()).await?;
                 self.queue.stats.succeeded(Direction::Out);
+                if self.queue.stats.status().waiting < connection.batch_max() as u64 {
+                    sleep(connection.linger()).await;
+                }
                 continue;
             }
             self.queue.stats.succeeded(Direction::Out);
@@ -165,7 +168,9 @@ impl Delivery {
             match item.outcome {
                 Some(Outcome::Delivered) => delivered += 1,
                 Some(Outcome::Refused(why)) => {
-                    stats.note(&format!("a record became a dead letter: {why}"));
+                    // What follows the colon may quote the record, and whoever sees a sink need not see devices.
+                    let cause = why.split(": ").next().unwrap_or_default();
+                    stats.note(&format!("a record became a dead letter: {cause}"));
                     batch.dead.push(Dead {
                         at: now,
                         reason: one_line(&why),

@@ -15,8 +15,7 @@ use rdkafka::{
     message::{Header, OwnedHeaders},
     producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer as _},
 };
-use tokio::{runtime::Handle, task::spawn_blocking};
-use tokio_util::sync::CancellationToken;
+use tokio::{runtime::Handle, sync::watch, task::spawn_blocking, time::sleep};
 use umbel_core::sink::{Format, Kafka, Tls};
 
 use crate::{
@@ -26,8 +25,10 @@ use crate::{
 };
 
 const ASK_WITHIN: Duration = Duration::from_secs(10);
-/// One look at the metadata. It blocks a thread, which a node that stops waits for.
-const LOOK_WITHIN: Duration = Duration::from_millis(500);
+/// The looks at the metadata. Each blocks a thread, which a node that stops waits for, so the long ones come last.
+const LOOKS_MILLIS: [u64; 5] = [1000, 1000, 2000, 3000, 3000];
+/// "All brokers are down" is also said when one address of a name fails and the next is about to be tried.
+const DOWN_FOR: Duration = Duration::from_secs(2);
 
 const SETTINGS: [(&str, &str); 12] = [
     ("client.id", "umbel"),
@@ -75,7 +76,7 @@ struct Listener {
     /// Why a connection failed last.
     cause: Arc<Mutex<Option<String>>>,
     /// No broker answers, or the producer is beyond repair.
-    down: CancellationToken,
+    down: watch::Sender<bool>,
 }
 
 impl ClientContext for Listener {
@@ -90,12 +91,22 @@ impl ClientContext for Listener {
             *cause = Some(reason.to_owned());
         }
         if matches!(code, Some(Code::AllBrokersDown | Code::Fatal)) {
-            self.down.cancel();
+            self.down.send_replace(true);
         }
     }
 }
 
 impl Listener {
+    /// A broker has answered.
+    fn is_up(&self) {
+        self.down.send_if_modified(std::mem::take);
+    }
+
+    async fn gone(&self) {
+        drop(self.down.subscribe().wait_for(|is_down| *is_down).await);
+        sleep(DOWN_FOR).await;
+    }
+
     fn unreachable(&self) -> String {
         let cause = self.cause.lock().clone();
         let cause = cause.unwrap_or_else(|| "no answer in time".to_owned());
@@ -149,18 +160,17 @@ impl Producer {
         if !producer.has_topic().await? {
             producer.create_topic(&config).await?;
         }
+        producer.listener.is_up();
         Ok(producer)
     }
 
     async fn has_topic(&self) -> Result<bool, String> {
         let topic = &self.target.topic;
-        for _ in 0..ASK_WITHIN.as_millis() / LOOK_WITHIN.as_millis() {
+        for within in LOOKS_MILLIS.map(Duration::from_millis) {
+            let was_down = *self.listener.down.borrow();
             let (client, name) = (self.client.get().clone(), topic.clone());
             let looked = spawn_blocking(move || {
-                let metadata = client
-                    .client()
-                    .fetch_metadata(Some(&name), LOOK_WITHIN)
-                    .ok()?;
+                let metadata = client.client().fetch_metadata(Some(&name), within).ok()?;
                 Some(metadata.topics().first()?.error().map(Code::from))
             });
             match looked.await.map_err(|panic| panic.to_string())? {
@@ -169,7 +179,7 @@ impl Producer {
                 Some(Some(code)) => {
                     return Err(format!("the topic `{topic}` cannot be used: {code}"));
                 },
-                None if self.listener.down.is_cancelled() => break,
+                None if was_down => break,
                 None => {},
             }
         }
@@ -264,11 +274,12 @@ impl Producer {
             let report = tokio::select! {
                 biased;
                 report = delivery => report.ok(),
-                () = self.listener.down.cancelled() => None,
+                () = self.listener.gone() => None,
             };
             let report = report.ok_or_else(|| NotTaken::Failed(self.listener.unreachable()))?;
             report.map_err(|(error, _)| self.not_taken(&error))?;
         }
+        self.listener.is_up();
         Ok(Outcome::Delivered)
     }
 
@@ -328,12 +339,16 @@ impl Connection for Producer {
         4000
     }
 
+    fn linger(&self) -> Duration {
+        Duration::from_millis(20)
+    }
+
     fn send<'a>(&'a mut self, items: &'a mut [Item]) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(self.send_all(items))
     }
 
     fn idle(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(self.listener.down.cancelled())
+        Box::pin(self.listener.gone())
     }
 }
 

@@ -77,6 +77,8 @@ struct Inner {
     inbound: State,
     oldest: Option<Timestamp>,
     error_logged_at: Timestamp,
+    /// And its end is not.
+    is_error_logged: bool,
     loss_logged_at: Timestamp,
 }
 
@@ -111,7 +113,8 @@ impl Stats {
     }
 
     pub(crate) fn succeeded(&self, direction: Direction) {
-        if self.set(direction, State::Ok) == State::Failing {
+        let has_failed = self.set(direction, State::Ok) == State::Failing;
+        if has_failed && std::mem::take(&mut self.inner.lock().is_error_logged) {
             tracing::info!(sink = self.name, "the sink does not fail any more");
         }
     }
@@ -128,6 +131,7 @@ impl Stats {
         let (at, node, detail) = (self.host.now(), self.host.node(), one_line(detail));
         let mut inner = self.inner.lock();
         if is_due(&mut inner.error_logged_at, at) {
+            inner.is_error_logged = true;
             tracing::warn!(sink = self.name, error = detail, "a sink has trouble");
         }
         inner.status.last_error = Some(LastError { at, node, detail });

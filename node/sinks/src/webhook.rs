@@ -87,8 +87,14 @@ impl Endpoint {
     async fn send_in_order(&self, items: Vec<&mut Item>) -> Result<(), Failure> {
         for item in items {
             let request = self.request(&item.record)?;
-            let (verdict, failure) = match self.web.call(request, BOUNDS).await {
-                Ok(answer) => (Verdict::of(answer.status), self.failure(&answer)),
+            let (verdict, failure, said) = match self.web.call(request, BOUNDS).await {
+                Ok(answer) => {
+                    let failure = Failure {
+                        detail: format!("the endpoint answered {}", answer.status),
+                        retry_after: answer.retry_after,
+                    };
+                    (Verdict::of(answer.status), failure, self.said(&answer))
+                },
                 Err(silence) => {
                     let failure = format!("the endpoint does not answer: {silence}").into();
                     let verdict = if silence.was_sent {
@@ -96,14 +102,15 @@ impl Endpoint {
                     } else {
                         Verdict::Unavailable
                     };
-                    (verdict, failure)
+                    (verdict, failure, String::new())
                 },
             };
+            let why = || format!("{}{said}", failure.detail);
             match verdict {
                 Verdict::Taken => item.outcome = Some(Outcome::Delivered),
-                Verdict::Refused => item.outcome = Some(Outcome::Refused(failure.detail)),
+                Verdict::Refused => item.outcome = Some(Outcome::Refused(why())),
                 Verdict::Suspect => {
-                    item.suspect(&failure.detail, self.target.attempts);
+                    item.suspect(&why(), self.target.attempts);
                     return Err(failure);
                 },
                 Verdict::Unavailable => return Err(failure),
@@ -130,8 +137,8 @@ impl Endpoint {
         request.map_err(|error| format!("no request can be made: {error}"))
     }
 
-    /// A server that refuses a login may quote it, so what it says then is not kept.
-    fn failure(&self, answer: &Answer) -> Failure {
+    /// The beginning of the body after a colon, for a dead letter; cut where it seems to quote our login.
+    fn said(&self, answer: &Answer) -> String {
         let mut said = String::from_utf8_lossy(&answer.body).trim().to_owned();
         if let Some(authorization) = &self.target.authorization {
             let token = authorization
@@ -142,13 +149,10 @@ impl Endpoint {
             let beginning = token.get(..6).unwrap_or(token);
             said.truncate(said.find(beginning).unwrap_or(said.len()));
         }
-        if [401, 403].contains(&answer.status.as_u16()) {
-            said.clear();
-        }
-        let colon = if said.is_empty() { "" } else { ": " };
-        Failure {
-            detail: format!("the endpoint answered {}{colon}{said}", answer.status),
-            retry_after: answer.retry_after,
+        if said.is_empty() {
+            said
+        } else {
+            format!(": {said}")
         }
     }
 }

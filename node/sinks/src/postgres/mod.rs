@@ -82,12 +82,16 @@ impl Database {
         let schema = &database.target.schema;
         prepared
             .map_err(|why| format!("the tables in the schema `{schema}` cannot be made: {why}"))?;
+        Box::pin(database.upkeep()).await;
         Ok(database)
     }
 
     async fn prepare(&mut self) -> Result<(), String> {
         match self.tables.migrate(&self.client).await? {
-            schema::Storage::Partitions => self.partitions = Some(Partitions::default()),
+            schema::Storage::Partitions => {
+                let found = Partitions::find(&self.client, &self.tables, self.queue.host.now());
+                self.partitions = Some(found.await.map_err(|error| explain(&error))?);
+            },
             schema::Storage::Hypertable => {
                 if let Err(why) = self.tables.set_policies(&self.client, &self.target).await {
                     self.queue
@@ -97,22 +101,33 @@ impl Database {
             },
             schema::Storage::Foreign => {},
         }
-        self.upkeep().await.map_err(|error| explain(&error))
+        Ok(())
     }
 
-    /// Makes the partitions that are needed next, and deletes what is older than the retention.
-    async fn upkeep(&mut self) -> Result<(), Error> {
+    /// Makes tomorrow's partition, and deletes what is older than the retention. Both may have to wait for somebody's long
+    /// query, and rows must not: what fails is told, and tried again in an hour.
+    async fn upkeep(&mut self) {
         self.upkeep_at = Instant::now() + UPKEEP_EVERY;
         let (now, retention) = (self.queue.host.now(), self.target.retention);
-        if let Some(partitions) = &mut self.partitions {
-            partitions
-                .upkeep(&self.client, &self.tables, now, retention)
-                .await?;
-        }
-        match retention.filter(|_| self.target.ids.is_none()) {
-            Some(retention) => self.tables.expire_events(&self.client, retention).await,
-            None => Ok(()),
-        }
+        let done = timeout(DONE_WITHIN, async {
+            if let Some(partitions) = &mut self.partitions {
+                partitions
+                    .upkeep(&self.client, &self.tables, now, retention)
+                    .await?;
+            }
+            match retention.filter(|_| self.target.ids.is_none()) {
+                Some(retention) => self.tables.expire_events(&self.client, retention).await,
+                None => Ok(()),
+            }
+        });
+        let why = match Box::pin(done).await {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => explain(&error),
+            Err(_late) => "no answer in time".to_owned(),
+        };
+        self.queue.stats.note(&format!(
+            "partitions or the retention are not up to date: {why}"
+        ));
     }
 
     /// What becomes of a record without being sent.
@@ -173,12 +188,14 @@ impl Connection for Database {
         1000
     }
 
+    fn linger(&self) -> Duration {
+        Duration::from_millis(100)
+    }
+
     fn send<'a>(&'a mut self, items: &'a mut [Item]) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
             if Instant::now() >= self.upkeep_at {
-                let done = timeout(DONE_WITHIN, Box::pin(self.upkeep())).await;
-                let done = done.map_err(|_late| "Postgres does not answer".to_owned())?;
-                done.map_err(|error| explain(&error))?;
+                Box::pin(self.upkeep()).await;
             }
             Ok(self.send_all(items).await?)
         })

@@ -28,7 +28,34 @@ pub(super) struct Partitions {
 }
 
 impl Partitions {
-    /// Looks which there are, makes those of today and tomorrow, and deletes what has expired.
+    /// Looks which there are, and makes the one for what is older.
+    pub(super) async fn find(
+        client: &Client,
+        tables: &Tables,
+        now: Timestamp,
+    ) -> Result<Self, Error> {
+        let mut found = Self::default();
+        client.batch_execute(&format!("BEGIN; {LOCK}")).await?;
+        if let Some(first) = found.look(client, tables).await? {
+            found.first = first;
+        } else {
+            let usual = day(now).saturating_sub(DAYS_BACK);
+            found.first = found
+                .days
+                .first()
+                .map_or(usual, |oldest| usual.min(*oldest));
+            let (before, table, end) =
+                (found.before(tables), tables.readings(), start(found.first));
+            let statement = format!(
+                "CREATE TABLE {before} PARTITION OF {table} FOR VALUES FROM (MINVALUE) TO ('{end}')"
+            );
+            client.batch_execute(&statement).await?;
+        }
+        client.batch_execute("COMMIT").await?;
+        Ok(found)
+    }
+
+    /// Makes those of today and tomorrow, and deletes what has expired.
     pub(super) async fn upkeep(
         &mut self,
         client: &Client,
@@ -36,34 +63,31 @@ impl Partitions {
         now: Timestamp,
         retention: Option<Duration>,
     ) -> Result<(), Error> {
-        let (table, today) = (tables.readings(), day(now));
-        client.batch_execute(&format!("BEGIN; {LOCK}")).await?;
-        let first = self.look(client, tables).await?;
-        let oldest = self.days.first().copied().unwrap_or(today);
-        self.first = first.unwrap_or_else(|| oldest.min(today.saturating_sub(DAYS_BACK)));
-        let (before, end) = (
-            tables.partition(&format!("{BEFORE}{}", digits(self.first))),
-            start(self.first),
-        );
-        let mut statements = Vec::new();
-        if first.is_none() {
-            statements.push(format!(
-                "CREATE TABLE {before} PARTITION OF {table} FOR VALUES FROM (MINVALUE) TO ('{end}')"
-            ));
-        }
-        if let Some(retention) = retention {
-            let kept_from = today.saturating_sub(retention.as_secs().div_ceil(DAY_MILLIS / 1000));
-            let kept = self.days.split_off(&kept_from);
-            for day in std::mem::replace(&mut self.days, kept) {
-                statements.push(format!("DROP TABLE {}", tables.partition(&digits(day))));
-            }
-            let (time, start) = (tables.time_column(), start(kept_from));
-            statements.push(format!("DELETE FROM {before} WHERE \"{time}\" < '{start}'"));
-        }
-        statements.push("COMMIT".to_owned());
-        client.batch_execute(&statements.join("; ")).await?;
+        let today = day(now);
+        self.look(client, tables).await?;
         self.ensure(client, tables, BTreeSet::from([today, today + 1]))
+            .await?;
+        let Some(retention) = retention else {
+            return Ok(());
+        };
+        let kept_from = today.saturating_sub(retention.as_secs().div_ceil(DAY_MILLIS / 1000));
+        let kept = self.days.split_off(&kept_from);
+        for day in std::mem::replace(&mut self.days, kept) {
+            let partition = tables.partition(&digits(day));
+            client
+                .batch_execute(&format!("{LOCK}; DROP TABLE IF EXISTS {partition}"))
+                .await?;
+        }
+        let (before, time, start) = (self.before(tables), tables.time_column(), start(kept_from));
+        client
+            .batch_execute(&format!(
+                "{LOCK}; DELETE FROM {before} WHERE \"{time}\" < '{start}'"
+            ))
             .await
+    }
+
+    fn before(&self, tables: &Tables) -> String {
+        tables.partition(&format!("{BEFORE}{}", digits(self.first)))
     }
 
     /// Makes the partitions that these days lack.

@@ -7,10 +7,10 @@ use umbel_core::sink::Postgres;
 
 use super::explain;
 
-/// Takes our advisory lock ("umbel" in ASCII) until the transaction ends. One that is left open, or that waits for a long query
-/// of somebody else while others queue behind it, is given up.
-pub(super) const LOCK: &str = "SET LOCAL idle_in_transaction_session_timeout = '30s'; SET LOCAL lock_timeout = '20s'; \
-    SET LOCAL client_min_messages = warning; SELECT pg_advisory_xact_lock(504346338668)";
+/// Takes our advisory lock ("umbel" in ASCII) until the transaction ends. One that is left open is ended; and a change of a table
+/// does not wait long for somebody's query, because rows queue behind it.
+pub(super) const LOCK: &str = "SET LOCAL idle_in_transaction_session_timeout = '30s'; SET LOCAL client_min_messages = warning; \
+    SELECT pg_advisory_xact_lock(504346338668); SET LOCAL lock_timeout = '2s'";
 
 /// The steps to today's tables. One that was released is never changed. `{schema}` is the schema, and `{partitioning}` what
 /// follows the columns of the table of readings.
