@@ -13,14 +13,14 @@ use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::ports::{BoxFuture, Clock};
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    catalog::{Change, Decision, Kind, Name, Rejected, decide},
+    catalog::{Change, Decision, Fault, Kind, Name, Rejected, Resource, decide},
     ids::{NodeId, ShardId},
     message::Message,
     sink::Sink,
     time::Timestamp,
 };
 use umbel_mqtt::broker::{Broker, PublishRefused};
-use umbel_sinks::{Host, NotPublished, Opened, Room, Sinks};
+use umbel_sinks::{Defined, Host, NotPublished, Opened, Room, Sinks};
 use umbel_storage::{
     nodes::Nodes,
     space::{Probe, probe_of},
@@ -61,6 +61,10 @@ impl Running {
             clock: Arc::clone(clock),
             free_bytes: probe_of(data),
             reserve_bytes: config.storage.reserve,
+            history_bytes: config
+                .history
+                .as_ref()
+                .map_or(0, |history| history.free_bytes_min),
         };
         let sinks = Arc::new(Sinks::new(&data.join(SPOOLS), Arc::new(host)));
         sinks.adopt(defined(catalog)).await;
@@ -111,20 +115,20 @@ async fn follow(catalog: Arc<CatalogStore>, sinks: Arc<Sinks>) {
     }
 }
 
-/// Every sink with its revision; its secrets stay sealed until it connects.
-fn defined(catalog: &CatalogStore) -> BTreeMap<Name, (u64, Sink)> {
-    catalog.read(|catalog| {
-        let all = catalog.list(Kind::Sink, None);
-        all.filter_map(|(name, resource)| match Sink::of(resource) {
-            Ok(sink) => Some((name.clone(), (resource.revision, sink))),
-            Err(fault) => {
-                let (member, why) = (fault.pointer, fault.detail);
-                tracing::error!(sink = %name, member, why, "this release cannot run a sink");
-                None
-            },
-        })
-        .collect()
-    })
+/// Every sink; its secrets stay sealed until it connects.
+fn defined(catalog: &CatalogStore) -> BTreeMap<Name, Defined> {
+    let read = |(name, resource): (&Name, &Arc<Resource>)| {
+        let sink = Sink::of(resource).inspect_err(|Fault { pointer, detail }| {
+            tracing::error!(sink = %name, pointer, detail, "this release cannot run a sink");
+        });
+        let defined = Defined {
+            created: Sink::created(resource),
+            revision: resource.revision,
+            sink: sink.ok(),
+        };
+        (name.clone(), defined)
+    };
+    catalog.read(|catalog| catalog.list(Kind::Sink, None).map(read).collect())
 }
 
 /// Whether this program can run the sink that a change makes. To be asked while the secrets that it brings are plain.
@@ -151,6 +155,8 @@ struct ThisNode {
     clock: Arc<dyn Clock>,
     free_bytes: Probe,
     reserve_bytes: u64,
+    /// With less free than this, history gives up its oldest files.
+    history_bytes: u64,
 }
 
 impl Host for ThisNode {
@@ -163,7 +169,11 @@ impl Host for ThisNode {
     }
 
     fn room(&self) -> Room {
-        Room::of((self.free_bytes)().unwrap_or_default(), self.reserve_bytes)
+        Room::of(
+            (self.free_bytes)().ok(),
+            self.reserve_bytes,
+            self.history_bytes,
+        )
     }
 
     fn open(&self, sink: Name) -> BoxFuture<'_, Result<Opened, String>> {

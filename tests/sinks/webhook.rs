@@ -245,11 +245,15 @@ fn a_node_that_is_killed_with_full_spools_delivers_what_they_held() {
         assert_eq!(came, kept.collect::<Vec<_>>(), "{choice}");
     }
 
-    let spool = node.folder().join("data/state/spool/drop_oldest");
-    assert!(spool.exists());
+    let spools = || {
+        fs::read_dir(node.folder().join("data/state/spool"))
+            .unwrap()
+            .count()
+    };
+    assert_eq!(spools(), 2);
     api.ctl(&["delete", "sink", "drop_oldest"]);
     eventually("the spool goes with its sink", || {
-        (!spool.exists()).then_some(())
+        (spools() == 1).then_some(())
     });
 }
 

@@ -7,6 +7,7 @@ use super::{
     copy::{Catalog, Resource},
     kind::Kind,
     spec::{Fault, Spec},
+    status::STATUS,
 };
 use crate::{
     json::Json,
@@ -57,7 +58,15 @@ const TYPES: [(&str, (&[&str], Reader)); 4] = [
 impl Sink {
     /// What a resource says, with its secrets as they stand in it.
     pub fn of(resource: &Resource) -> Result<Self, Fault> {
-        read(&Spec::new(&resource.members()))
+        read(&Spec::new(&resource.said()))
+    }
+
+    /// The revision that made a stored sink. It tells it from an earlier one of its name, whose records are not for its server.
+    pub fn created(resource: &Resource) -> u64 {
+        match resource.members().get(STATUS) {
+            Some(Json::Number(revision)) => revision.as_u64().unwrap_or_default(),
+            Some(_) | None => 0,
+        }
     }
 }
 

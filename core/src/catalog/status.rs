@@ -7,14 +7,14 @@ use super::{
     kind::Kind,
     rollout,
 };
-use crate::{json::Members, time::Timestamp};
+use crate::{json::Members, sink::Sink, time::Timestamp};
 
 /// Its member in what is stored. No kind accepts it from people.
 pub(super) const STATUS: &str = "$status";
 
 impl Kind {
     pub(super) const fn has_status(self) -> bool {
-        matches!(self, Self::Configuration | Self::Rollout)
+        matches!(self, Self::Configuration | Self::Rollout | Self::Sink)
     }
 }
 
@@ -37,6 +37,10 @@ pub(super) fn attach(
     if change.kind == Kind::Rollout {
         let status = rollout::status(catalog, change, wanted, (revision, now))?;
         wanted.insert(STATUS, status);
+    } else if change.kind == Kind::Sink {
+        let current = catalog.get(change.kind, &change.name);
+        let created = current.map_or(revision, |current| Sink::created(current));
+        wanted.insert(STATUS, created.into());
     } else if change.kind == Kind::Configuration {
         let current = catalog.get(change.kind, &change.name);
         if let Some(status) = configuration::status(current.map(AsRef::as_ref), wanted, revision) {

@@ -114,7 +114,10 @@ fn add_report(out: &mut Object, report: &Report) {
         .value("metrics", metrics.end());
     if let Some(event) = &report.event {
         let mut inner = Object::new();
-        inner.text("kind", &event.kind).json("data", &event.data);
+        // Its syntax is JSON's, but half an emoji or a number like 1e999 would stop consumers.
+        if !inner.text("kind", &event.kind).json("data", &event.data) {
+            inner.text("data_text", &event.data);
+        }
         out.value("event", inner.end());
     }
 }
@@ -158,6 +161,23 @@ mod tests {
         });
         assert_eq!(umbel(&record).parse::<Value>().unwrap(), ours);
         assert_eq!(cloud_event(&record).parse::<Value>().unwrap(), event);
+    }
+
+    #[test]
+    fn data_of_an_event_that_parsers_refuse_goes_as_text() {
+        for (data, member) in [
+            ("[1]", "data"),
+            (r#""\ud83d""#, "data_text"),
+            ("1e999", "data_text"),
+        ] {
+            let mut report = report("d", &[]);
+            let (kind, data) = ("k".to_owned(), data.to_owned());
+            report.event = Some(Box::new(umbel_core::stream::Event { kind, data }));
+            let read: Value = umbel(&record(Body::Report(report, "t".to_owned())))
+                .parse()
+                .unwrap();
+            assert!(read["event"].get(member).is_some(), "{read}");
+        }
     }
 
     #[test]

@@ -54,17 +54,22 @@ impl Room {
     /// Least distance between two steps, so that a small reserve is not jumped over.
     const STEP_BYTES_MIN: u64 = 16 << 20;
 
-    /// By the free bytes of a disk and its reserve.
-    pub fn of(free_bytes: u64, reserve_bytes: u64) -> Self {
+    /// By the free bytes of a disk. Spools give up records only for `reserve_bytes`, and do not grow into `others_bytes`, where
+    /// others would begin to give up theirs. A disk that does not say what is free is no reason to delete anything.
+    pub fn of(free_bytes: Option<u64>, reserve_bytes: u64, others_bytes: u64) -> Self {
+        let Some(free) = free_bytes else {
+            return Self::Tight;
+        };
         let step = Self::STEP_BYTES_MIN.max(reserve_bytes / 4);
-        match free_bytes
-            .checked_sub(reserve_bytes)
-            .map(|above| above / step)
-        {
-            None => Self::None,
-            Some(0) => Self::Short,
-            Some(1) => Self::Tight,
-            Some(_) => Self::Plenty,
+        let short = reserve_bytes.saturating_add(step);
+        if free < reserve_bytes {
+            Self::None
+        } else if free < short {
+            Self::Short
+        } else if free < short.max(others_bytes).saturating_add(step) {
+            Self::Tight
+        } else {
+            Self::Plenty
         }
     }
 }

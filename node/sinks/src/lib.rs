@@ -28,4 +28,4 @@ mod webhook;
 
 pub use connection::check;
 pub use host::{Host, NotPublished, Opened, Room};
-pub use sinks::Sinks;
+pub use sinks::{Defined, Sinks};

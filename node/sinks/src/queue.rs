@@ -162,7 +162,7 @@ impl Queue {
             let written = this.on(&mut store, |spools, room| {
                 unwritten = 0;
                 let limits = *this.limits.lock();
-                let limit = limit(limits.bytes_max, spools.waiting.bytes(), room);
+                let limit = limit(&mut spools.waiting, limits.bytes_max, room);
                 spools
                     .waiting
                     .append(&taken.frames, limit, limits.when_full)
@@ -183,7 +183,8 @@ impl Queue {
             let limits = *queue.limits.lock();
             if matches!(room, Room::Short | Room::None) {
                 for spool in [&mut *waiting, &mut *dead] {
-                    spool.shrink(limit(limits.bytes_max, 0, room), WhenFull::DropOldest)?;
+                    let limit = limit(spool, limits.bytes_max, room);
+                    spool.shrink(limit, WhenFull::DropOldest)?;
                 }
             }
             let first = waiting.read(1, 512)?.records.pop().and_then(Record::decode);
@@ -230,7 +231,7 @@ impl Queue {
                 frame::put(&mut frames, |out| letter.put(out));
             }
             let bytes_max = DEAD_BYTES_MAX.min(queue.limits.lock().bytes_max);
-            let limit = limit(bytes_max, spools.dead.bytes(), room);
+            let limit = limit(&mut spools.dead, bytes_max, room);
             let kept = spools.dead.append(&frames, limit, WhenFull::DropOldest);
             // What could not be kept is counted, and must not come again and again.
             spools.waiting.commit(end).and(kept)
@@ -275,7 +276,7 @@ impl Queue {
         for letter in oldest.records.into_iter().filter_map(Dead::decode) {
             frame::put(&mut frames, |out| letter.put_revived(out));
         }
-        let limit = limit(bytes_max, spools.waiting.bytes(), room);
+        let limit = limit(&mut spools.waiting, bytes_max, room);
         // With a margin for the headers of segments.
         let others_max = limit.saturating_sub(frames.len() as u64 + 1024);
         if !spools.waiting.shrink(others_max, WhenFull::DropNewest)? {
@@ -365,12 +366,16 @@ impl Queue {
     }
 }
 
-/// How large a spool may be that has so many bytes now.
-fn limit(bytes_max: u64, bytes: u64, room: Room) -> u64 {
+/// How large a spool may be now.
+fn limit(spool: &mut Spool, bytes_max: u64, room: Room) -> u64 {
     let least = segment_bytes(bytes_max);
     match room {
-        Room::Plenty => bytes_max,
-        Room::Tight => bytes.clamp(least, bytes_max.max(least)),
+        Room::Plenty => {
+            spool.release();
+            bytes_max
+        },
+        // It drops a segment at a time, and has to get that room again.
+        Room::Tight => spool.hold(2 * least).max(least).min(bytes_max),
         Room::Short => least,
         Room::None => 0,
     }

@@ -1,7 +1,7 @@
 //! All sinks of a node: they follow their definitions, and take what is published.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
     sync::{
@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use ring::rand::{SystemRandom, generate};
 use tokio::{
     task::spawn_blocking,
@@ -42,6 +42,20 @@ const SPOOLED_WITHIN: Duration = Duration::from_secs(2);
 const SHOWN_BYTES_MAX: usize = 2 << 10;
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
+/// Between the name of a sink and the revision that made it, in the name of its folder. No name has it.
+const SEPARATOR: char = '~';
+
+/// A sink as the catalog has it.
+#[derive(Clone, Debug)]
+pub struct Defined {
+    /// The revision that made it.
+    pub created: u64,
+    /// That of its last change.
+    pub revision: u64,
+    /// None if this release cannot run it: its spool stays as it is.
+    pub sink: Option<Sink>,
+}
+
 /// The sinks of a node.
 pub struct Sinks {
     dir: PathBuf,
@@ -49,11 +63,14 @@ pub struct Sinks {
     run: u64,
     numbers: AtomicU64,
     all: RwLock<BTreeMap<Name, Running>>,
+    /// The folders of all sinks that are defined.
+    folders: Mutex<BTreeSet<String>>,
     /// Whether any wants messages as they were published: every message of the node asks.
     has_topics: AtomicBool,
 }
 
 struct Running {
+    created: u64,
     revision: u64,
     sink: Sink,
     queue: Arc<Queue>,
@@ -62,7 +79,7 @@ struct Running {
 }
 
 impl Sinks {
-    /// None so far. Each will have its spool in a folder of its name in `dir`.
+    /// None so far. Each will have its spool in a folder in `dir`.
     pub fn new(dir: &Path, host: Arc<dyn Host>) -> Self {
         let run = generate(&SystemRandom::new()).map(|bytes| u64::from_le_bytes(bytes.expose()));
         Self {
@@ -71,19 +88,34 @@ impl Sinks {
             host,
             numbers: AtomicU64::new(0),
             all: RwLock::default(),
+            folders: Mutex::default(),
             has_topics: AtomicBool::new(false),
         }
     }
 
-    /// Runs these sinks, each of a revision, and no others. Spools stay until [`Self::delete_orphans`]. One call at a time.
-    pub async fn adopt(&self, wanted: BTreeMap<Name, (u64, Sink)>) {
+    /// Runs these sinks and no others. Spools stay until [`Self::delete_orphans`]. One call at a time.
+    pub async fn adopt(&self, wanted: BTreeMap<Name, Defined>) {
+        let folders = wanted.iter().map(|(name, one)| folder(name, one.created));
+        *self.folders.lock() = folders.collect();
         let gone: Vec<_> = {
             let mut all = self.all.write();
-            let gone = all.extract_if(.., |name, _| !wanted.contains_key(name));
+            let gone = all.extract_if(.., |name, running| {
+                let defined = wanted.get(name);
+                defined.is_none_or(|one| one.created != running.created || one.sink.is_none())
+            });
             let gone = gone.map(|(_, running)| running.queue).collect();
-            for (name, (revision, sink)) in wanted {
+            for (
+                name,
+                Defined {
+                    created,
+                    revision,
+                    sink,
+                },
+            ) in wanted
+            {
+                let Some(sink) = sink else { continue };
                 let running = all.entry(name.clone());
-                let running = running.or_insert_with(|| self.start(&name, sink.clone()));
+                let running = running.or_insert_with(|| self.start(&name, created, sink.clone()));
                 if running.revision != revision {
                     (running.revision, running.sink) = (revision, sink);
                     self.restart(name, running);
@@ -100,11 +132,12 @@ impl Sinks {
         }
     }
 
-    fn start(&self, name: &Name, sink: Sink) -> Running {
+    fn start(&self, name: &Name, created: u64, sink: Sink) -> Running {
         let stats = Stats::new(name, Arc::clone(&self.host));
-        let dir = self.dir.join(name.as_str());
+        let dir = self.dir.join(folder(name, created));
         let queue = Arc::new(Queue::new(&dir, Arc::clone(&self.host), stats, sink.spool));
         Running {
+            created,
             revision: 0,
             sink,
             _writer: AbortOnDropHandle::new(tokio::spawn(Arc::clone(&queue).run())),
@@ -130,27 +163,29 @@ impl Sinks {
         }
     }
 
-    /// The spools on the disk that belong to no sink that runs.
-    pub async fn orphans(&self) -> Vec<Name> {
+    /// The folders of spools that belong to no sink that is defined.
+    pub async fn orphans(&self) -> Vec<String> {
         let dir = self.dir.clone();
         let found = spawn_blocking(move || {
             let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-            let names = entries.filter_map(|entry| Name::parse(entry.file_name().to_str()?).ok());
-            names.collect::<Vec<_>>()
+            let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+            names
+                .filter(|name| name.contains(SEPARATOR))
+                .collect::<Vec<_>>()
         });
         let mut found = found.await.unwrap_or_default();
-        found.retain(|name| !self.all.read().contains_key(name));
+        found.retain(|name| !self.folders.lock().contains(name));
         found
     }
 
     /// Deletes them. The caller has to be sure that it knows every sink.
     pub async fn delete_orphans(&self) {
-        for name in self.orphans().await {
-            let dir = self.dir.join(name.as_str());
+        for folder in self.orphans().await {
+            let dir = self.dir.join(&folder);
             let deleted = spawn_blocking(move || fs::remove_dir_all(dir)).await;
             match deleted.unwrap_or_else(|panic| Err(io::Error::from(panic))) {
-                Ok(()) => tracing::info!(sink = %name, "the spool of a deleted sink is gone"),
-                Err(error) => tracing::warn!(sink = %name, %error, "a spool cannot be deleted"),
+                Ok(()) => tracing::info!(folder, "the spool of a deleted sink is gone"),
+                Err(error) => tracing::warn!(folder, %error, "a spool cannot be deleted"),
             }
         }
     }
@@ -277,6 +312,10 @@ impl SinkPort for Sinks {
         }
         spooled(receipts)
     }
+}
+
+fn folder(name: &Name, created: u64) -> String {
+    format!("{name}{SEPARATOR}{created}")
 }
 
 fn spooled(receipts: Vec<Receipt>) -> Option<Spooled> {

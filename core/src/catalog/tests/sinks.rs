@@ -129,6 +129,21 @@ fn a_mistake_is_named_by_its_place_and_no_secret_is_quoted() {
 }
 
 #[test]
+fn a_sink_that_is_made_again_is_another_one() {
+    let mut world = World::default();
+    let put = |world: &mut World, spec: &str| {
+        world.put(Kind::Sink, "s", spec).unwrap();
+        Sink::created(world.catalog.get(Kind::Sink, &name("s")).unwrap())
+    };
+    assert_eq!(put(&mut world, HOOK), 1);
+    assert_eq!(put(&mut world, &HOOK.replace("//a", "//b")), 1);
+    world
+        .decide(&change(Kind::Sink, "s", Verb::Delete))
+        .unwrap();
+    assert_eq!(put(&mut world, HOOK), 4);
+}
+
+#[test]
 fn there_are_only_so_many_sinks() {
     let mut world = World::default();
     let mut put = |at: usize, path| {
@@ -186,7 +201,8 @@ impl World {
 
     fn opened(&self) -> Result<String, &'static str> {
         let stored = self.catalog.get(Kind::Sink, &name("s")).unwrap();
-        sealed::open((Kind::Sink, &name("s")), stored, &Envelope).map(|open| open.spec)
+        let opened = sealed::open((Kind::Sink, &name("s")), stored, &Envelope);
+        opened.map(|open| crate::json::Json::Object(open.said()).to_text())
     }
 }
 
@@ -197,7 +213,10 @@ fn a_secret_is_sealed_for_its_destination_and_kept_while_that_stays() {
     let mut world = World::default();
     world.apply(Verb::Replace, HOOK).unwrap();
     let stored = r#"sealed:sink/s/secret {\"type\":\"webhook\",\"url\":\"https://a\"}|hush"#;
-    assert_eq!(world.spec(Kind::Sink, "s"), HOOK.replace("hush", stored));
+    let golden = HOOK
+        .replace("hush", stored)
+        .replacen('{', r#"{"$status":1,"#, 1);
+    assert_eq!(world.spec(Kind::Sink, "s"), golden);
     assert_eq!(world.opened().as_deref(), Ok(HOOK));
     for same in [HOOK, &HOOK.replace("hush", "set")] {
         assert_eq!(world.apply(Verb::Replace, same), Ok(Decision::Keep(1)));

@@ -148,5 +148,5 @@ fn digits(day: u64) -> String {
 
 fn parse(digits: &str) -> Option<u64> {
     let (year, month, rest) = (digits.get(..4)?, digits.get(4..6)?, digits.get(6..)?);
-    Timestamp::parse(&format!("{year}-{month}-{rest}T00:00:00Z")).map(day)
+    Timestamp::parse(&format!("{year}-{month}-{rest}T{:02}:00:00Z", 0)).map(day)
 }

@@ -10,8 +10,8 @@ const LIMITS: SpoolLimits = SpoolLimits {
     when_full: WhenFull::DropNewest,
 };
 
-/// A node with so many free bytes.
-struct Disk(Mutex<u64>);
+/// A node with so many free bytes, if its disk tells.
+struct Disk(Mutex<Option<u64>>);
 
 impl Host for Disk {
     fn node(&self) -> NodeId {
@@ -23,7 +23,7 @@ impl Host for Disk {
     }
 
     fn room(&self) -> Room {
-        Room::of(*self.0.lock(), RESERVE)
+        Room::of(*self.0.lock(), RESERVE, RESERVE * 2)
     }
 
     fn open(&self, _sink: Name) -> BoxFuture<'_, Result<Opened, String>> {
@@ -40,7 +40,7 @@ impl Host for Disk {
 }
 
 fn queue(dir: &Path) -> (Arc<Disk>, Arc<Queue>) {
-    let disk = Arc::new(Disk(Mutex::new(RESERVE * 2)));
+    let disk = Arc::new(Disk(Mutex::new(Some(RESERVE * 3))));
     let host = Arc::clone(&disk) as Arc<dyn Host>;
     let stats = Stats::new(&"s".parse().unwrap(), Arc::clone(&host));
     (disk, Arc::new(Queue::new(dir, host, stats, LIMITS)))
@@ -63,18 +63,38 @@ async fn a_spool_gives_way_before_the_reserve_is_reached() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, queue) = queue(dir.path());
     assert_eq!(write(&queue, 50).await, (50, 0));
-    *disk.0.lock() = RESERVE + RESERVE / 3;
+    *disk.0.lock() = Some(RESERVE + RESERVE / 3);
     assert_eq!(write(&queue, 10).await, (50, 10), "it grows no more");
-    *disk.0.lock() = RESERVE + 1;
+    *disk.0.lock() = Some(RESERVE + 1);
     let (waiting, dropped) = write(&queue, 1).await;
     assert!(
         waiting <= 6 && waiting + dropped == 61,
         "it shrinks: {waiting}, {dropped}"
     );
-    *disk.0.lock() = RESERVE - 1;
+    *disk.0.lock() = Some(RESERVE - 1);
     assert_eq!(write(&queue, 1).await, (0, 62));
-    *disk.0.lock() = RESERVE * 2;
+    *disk.0.lock() = Some(RESERVE * 3);
     assert_eq!(write(&queue, 3).await, (3, 62));
+}
+
+#[tokio::test]
+async fn a_spool_keeps_its_size_where_history_would_give_way_or_the_disk_does_not_tell() {
+    for free in [Some(RESERVE * 2 + 1), None] {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, queue) = queue(dir.path());
+        let when_full = WhenFull::DropOldest;
+        queue.set_limits(SpoolLimits {
+            when_full,
+            ..LIMITS
+        });
+        write(&queue, 50).await;
+        *disk.0.lock() = free;
+        let (waiting, dropped) = write(&queue, 100).await;
+        assert!(
+            (40..=50).contains(&waiting) && waiting + dropped == 150,
+            "{waiting}, {dropped}"
+        );
+    }
 }
 
 #[tokio::test]

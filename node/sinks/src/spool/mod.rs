@@ -77,6 +77,7 @@ pub(crate) struct Spool {
     file: Arc<File>,
     /// Of all segments.
     bytes: u64,
+    held: Option<u64>,
     /// The number of the next record.
     next: u64,
     cursor: Position,
@@ -109,6 +110,7 @@ impl Spool {
             file: Arc::new(head.file),
             next: first + head.records,
             saved,
+            held: None,
             unsynced: Vec::new(),
             losses: Losses {
                 damaged: u64::from(head.was_torn),
@@ -300,9 +302,15 @@ impl Spool {
         (self.next - self.cursor.number, bytes)
     }
 
-    /// The bytes of all its segments.
-    pub(crate) const fn bytes(&self) -> u64 {
-        self.bytes
+    /// The size of its files when this was first asked, or as much more than their size now as `slack`, if that is less.
+    pub(crate) fn hold(&mut self, slack: u64) -> u64 {
+        let held = self.held.unwrap_or(self.bytes).min(self.bytes + slack);
+        *self.held.insert(held)
+    }
+
+    /// The next [`Self::hold`] is a first one again.
+    pub(crate) const fn release(&mut self) {
+        self.held = None;
     }
 
     /// What was lost since this was asked last.

@@ -181,7 +181,7 @@ proptest! {
             prop_assert_eq!((losses.damaged, losses.unwritten), (0, 0));
             lost += losses.for_room;
             let on_disk: u64 = segments(&dir).iter().map(|one| one.bytes).sum();
-            prop_assert!(on_disk <= LIMIT && on_disk == spool.bytes());
+            prop_assert!(on_disk <= LIMIT && on_disk == spool.bytes);
         }
         let seen = spool.peek(usize::MAX, LIMIT).unwrap();
         prop_assert_eq!(seen.len() as u64, spool.waiting().0);
