@@ -214,10 +214,10 @@ impl Host for ThisNode {
             let published = broker.publish_external(message).await;
             published.map_err(|refused| match refused {
                 PublishRefused::Unavailable => NotPublished::Unavailable(refused.to_string()),
-                PublishRefused::Topic(_)
-                | PublishRefused::Retain
-                | PublishRefused::QuotaExceeded
-                | PublishRefused::TooLarge => NotPublished::Refused(refused.to_string()),
+                PublishRefused::QuotaExceeded => NotPublished::Busy(refused.to_string()),
+                PublishRefused::Topic(_) | PublishRefused::Retain | PublishRefused::TooLarge => {
+                    NotPublished::Refused(refused.to_string())
+                },
             })
         })
     }

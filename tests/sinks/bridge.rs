@@ -51,6 +51,22 @@ fn listener(server: SocketAddr, filter: &str) -> Session {
     session
 }
 
+fn shadow_requests_are_done_once_in_order(cluster: &Cluster, owner: usize, far: &mut Session) {
+    let device = cluster.name_at(owner, "lamp");
+    for n in 1..=70 {
+        let topic = format!("hub/$aws/things/{device}/shadow/update");
+        publish(far, &topic, &json!({"state": {"desired": {"n": n}}}));
+    }
+    let status = Api(cluster.node(owner).at("http"))
+        .until("hub", |status| status["received"].as_u64() >= Some(73));
+    let shadow = cluster.node(owner).shadow(&device);
+    assert_eq!(
+        (&shadow["version"], &shadow["desired"]["n"]),
+        (&json!(70), &json!(70)),
+        "{status}"
+    );
+}
+
 #[test]
 fn messages_cross_the_bridge_once_in_both_directions_whoever_dies() {
     let (mut cluster, folder) = (Cluster::start(), tempfile::tempdir().unwrap());
@@ -64,7 +80,7 @@ fn messages_cross_the_bridge_once_in_both_directions_whoever_dies() {
         "type": "mqtt", "url": format!("mqtts://{secure}"), "username": "umbel", "password": "not this one",
         "ca": pem(folder, "ca.pem"), "certificate": pem(folder, "bridge.pem"), "key": pem(folder, "bridge.key"),
         "out": [{"filter": "plant/#", "strip": "plant/", "prefix": "site/"}],
-        "in": [{"filter": "site/#", "strip": "site/", "prefix": "plant/"}],
+        "in": [{"filter": "site/#", "strip": "site/", "prefix": "plant/"}, {"filter": "hub/$aws/things/#", "strip": "hub/"}],
     });
     api.put("sinks/hub", &spec);
     api.failing("hub", "refuses the connection");
@@ -93,6 +109,8 @@ fn messages_cross_the_bridge_once_in_both_directions_whoever_dies() {
         status["received"] == 3 && status["skipped"] == 3
     });
     api.delivered("hub", 3);
+
+    shadow_requests_are_done_once_in_order(&cluster, witness, &mut far);
 
     let mut device = client(cluster.node(witness).at("mqtt"), "device");
     publish(&mut device, "plant/forbidden", &json!(0));

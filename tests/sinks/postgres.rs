@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use umbel_core::time::Timestamp;
 use umbel_testbed::{free_addresses, good};
-use umbel_tests::{Authority, Node, eventually, outcome};
+use umbel_tests::{Authority, Node, Running, eventually, outcome};
 
 use crate::support::{Api, F2_FRAME, F2_TOPIC, Server, client, pem, publish, telemetry};
 
@@ -239,6 +239,30 @@ fn rows_outlast_a_crash_of_postgres_and_a_record_that_it_refuses_blocks_nothing(
 }
 
 #[test]
+fn a_long_reader_a_burst_and_a_huge_value_cost_no_row() {
+    let (node, postgres) = (Node::start(), Postgres::start());
+    let api = Api(node.at.http);
+    api.put("sinks/db", &postgres.sink(&json!({})));
+    api.delivered("db", 0);
+    let url = format!("postgres://postgres@127.0.0.1:{}/fleet", postgres.port);
+    let reading = "BEGIN; SELECT count(*) FROM umbel.readings; SELECT pg_sleep(600)";
+    let _reader = Running::start(Command::new("psql").args([&url, "-c", reading]));
+    let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    eventually("it reads", || (postgres.sql(sleeping) == "1").then_some(()));
+    let old = json!({"n": 1, "timestamp": postgres.now() - 3 * DAY});
+    let mut batch = vec![json!({"n": 1}); 200];
+    batch.extend([json!({"n": 1e200}), old]);
+    publish(
+        &mut client(node.at.mqtt, "d"),
+        &telemetry("d"),
+        &batch.into(),
+    );
+    assert_eq!(api.delivered("db", 202)["retries"], 0);
+    let all = "SELECT sum(count), max(stddev) > 0 FROM umbel.telemetry_hourly";
+    assert_eq!(postgres.sql(all), "202|t");
+}
+
+#[test]
 fn a_point_that_comes_twice_is_one_row_with_the_later_value() {
     let (node, postgres) = (Node::start(), Postgres::start());
     let api = Api(node.at.http);
@@ -285,7 +309,8 @@ fn a_point_that_comes_twice_is_one_row_with_the_later_value() {
         assert_eq!(api.delivered(schema, 3)["retries"], 0);
         assert_eq!(rows(schema), "5|1|-5.25\n5|2|81.25\n5|3|412");
     }
-    let hourly = "SELECT avg, min, max, count FROM made.decoded_data_hourly WHERE datapoint_id = 3";
+    let hourly =
+        "SELECT avg::float8, min, max, count FROM made.decoded_data_hourly WHERE datapoint_id = 3";
     assert_eq!(postgres.sql(hourly), "412|412|412|1");
 }
 

@@ -184,10 +184,16 @@ fn requests_are_signed_and_retried_and_dead_letters_can_be_sent_again() {
         "1 dead letter deleted\n"
     );
     assert_eq!(api.dead_letters("hook"), [] as [Value; 0]);
+    publish(
+        &mut device,
+        &telemetry("d"),
+        &vec![json!({"n": 6}); 10].into(),
+    );
+    api.failing("hook", "422");
 
     let page = eventually("the gauges are set", || {
         let page = node.http("GET", "/metrics", &[], b"").text();
-        page.contains("umbel_sink_spool_records{sink=\"mute\"} 6\n")
+        page.contains("umbel_sink_spool_records{sink=\"mute\"} 16\n")
             .then_some(page)
     });
     assert!(page.contains("umbel_sink_delivered_total{sink=\"hook\"} 5\n"));

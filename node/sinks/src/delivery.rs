@@ -28,6 +28,8 @@ pub(crate) const BACKOFF: Backoff = Backoff {
 const RETRY_AFTER_MAX: Duration = Duration::from_mins(5);
 /// Before a connection is made again that ended while it was idle.
 const RECONNECT_AFTER: Duration = Duration::from_secs(1);
+/// A server that refuses so many records, and takes none, is failing.
+const REFUSALS_MAX: u32 = 10;
 const BATCH_BYTES: u64 = 1 << 20;
 /// After so long a device may have come back through another node, whose records do not wait for these.
 const LATE_AFTER: Duration = Duration::from_mins(1);
@@ -42,6 +44,8 @@ pub(crate) struct Delivery {
     batch: Option<Batch>,
     /// Since the server last took a record.
     failures: u32,
+    /// Dead letters since then.
+    refusals: u32,
 }
 
 struct Batch {
@@ -58,6 +62,7 @@ impl Delivery {
             run,
             batch: None,
             failures: 0,
+            refusals: 0,
         }
     }
 
@@ -111,17 +116,25 @@ impl Delivery {
             }
             if self.batch.is_some() {
                 self.send(connection.as_mut()).await?;
-                self.queue.stats.succeeded(Direction::Out);
+                self.tell_state();
                 if self.queue.stats.status().waiting < connection.batch_max() as u64 {
                     sleep(connection.linger()).await;
                 }
                 continue;
             }
-            self.queue.stats.succeeded(Direction::Out);
+            self.tell_state();
             tokio::select! {
                 () = self.queue.has_records.notified() => {},
                 () = connection.idle() => return Ok(()),
             }
+        }
+    }
+
+    fn tell_state(&self) {
+        if self.refusals < REFUSALS_MAX {
+            self.queue.stats.succeeded(Direction::Out);
+        } else {
+            self.queue.stats.is_refused();
         }
     }
 
@@ -168,6 +181,7 @@ impl Delivery {
             match item.outcome {
                 Some(Outcome::Delivered) => delivered += 1,
                 Some(Outcome::Refused(why)) => {
+                    self.refusals = self.refusals.saturating_add(1);
                     // What follows the colon may quote the record, and whoever sees a sink need not see devices.
                     let cause = why.split(": ").next().unwrap_or_default();
                     stats.note(&format!("a record became a dead letter: {cause}"));
@@ -183,7 +197,7 @@ impl Delivery {
         stats.delivered(delivered);
         stats.skipped(skipped);
         if delivered > 0 {
-            self.failures = 0;
+            (self.failures, self.refusals) = (0, 0);
         }
         if let Some(done) = self.batch.take_if(|batch| batch.items.is_empty()) {
             self.queue.commit(done.end, done.dead).await?;

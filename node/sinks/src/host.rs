@@ -33,7 +33,9 @@ pub struct Opened {
 pub enum NotPublished {
     /// It never will be.
     Refused(String),
-    /// It may be, later.
+    /// A bound was reached, which may pass in a moment.
+    Busy(String),
+    /// It may have been, or may be later.
     Unavailable(String),
 }
 

@@ -126,6 +126,11 @@ impl Stats {
         self.note(detail);
     }
 
+    /// Its server answers, and takes nothing.
+    pub(crate) fn is_refused(&self) {
+        self.set(Direction::Out, State::Failing);
+    }
+
     /// Something went wrong that does not stop the sink.
     pub(crate) fn note(&self, detail: &str) {
         let (at, node, detail) = (self.host.now(), self.host.node(), one_line(detail));

@@ -3,7 +3,7 @@
 //! Whichever node receives uses the same persistent session there, and acknowledges a message when it is published here. So the
 //! other broker keeps what comes while no node is connected, and two nodes that both think it is their turn get nothing twice.
 
-use std::{convert::Infallible, pin::pin, time::Duration};
+use std::{convert::Infallible, pin::pin, sync::OnceLock, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use rumqttc::v5::{
@@ -13,13 +13,16 @@ use rumqttc::v5::{
         v5::{Filter, Packet, Publish, RetainForwardRule, SubscribeReasonCode},
     },
 };
-use tokio::{sync::mpsc, time::sleep};
+use tokio::{
+    sync::{Mutex, mpsc},
+    time::sleep,
+};
 use umbel_core::{
     catalog::Name,
-    ids::ClientId,
+    ids::{ClientId, ShardId},
     message::{Message, Properties, Qos},
     sink::{Bridge, Mapping, Target},
-    topic::mix,
+    topic::{device_scope, mix},
 };
 
 use super::{PUBLISHER, REQUESTS_MAX, VIA, explain, options, short};
@@ -33,6 +36,10 @@ use crate::{
 
 /// Messages that are being published here.
 const IN_FLIGHT_MAX: u16 = 64;
+/// Devices whose requests are under way at once.
+const LANES: u16 = 16;
+/// How often a message waits for a quota: about ten seconds in all.
+const BUSY_ATTEMPTS: u32 = 8;
 /// The other broker leaves out larger ones.
 const PACKET_BYTES_MAX: u32 = 1 << 20;
 /// How long the other broker is asked to keep messages for us.
@@ -73,6 +80,10 @@ struct Session<'a> {
     cluster: String,
     publisher: Option<ClientId>,
     client: AsyncClient,
+    /// Turns come in the order in which they were asked for.
+    lanes: Vec<Mutex<()>>,
+    /// From then on nothing more is published: it would come again.
+    failure: OnceLock<String>,
 }
 
 async fn session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
@@ -103,6 +114,8 @@ async fn session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
         cluster,
         publisher: ClientId::parse(&format!("{PUBLISHER}{}", short(name))).ok(),
         client,
+        lanes: (0..LANES).map(|_| Mutex::default()).collect(),
+        failure: OnceLock::new(),
     };
     // Two loops: the connection must not be dropped in the middle of a packet whenever a message is done.
     let (arrived, arrivals) = mpsc::channel(IN_FLIGHT_MAX.into());
@@ -165,17 +178,41 @@ impl Session<'_> {
             stats.skipped(1);
             return Ok(packet);
         };
-        match self.queue.host.publish(message).await {
+        // Requests to a shadow queue at its owner. Many at once would time out there, be done all the same, and come again.
+        let device = device_scope(&message.topic).filter(|_| message.topic.starts_with('$'));
+        let lane = device.and_then(|device| {
+            self.lanes
+                .get(usize::from(ShardId::of(device.as_str(), LANES).0))
+        });
+        let _turn = match lane {
+            Some(lane) => Some(lane.lock().await),
+            None => None,
+        };
+        if let Some(why) = self.failure.get() {
+            return Err(why.clone());
+        }
+        match self.publish_patiently(message).await {
             Ok(()) => stats.received(),
-            Err(NotPublished::Refused(why)) => {
+            Err(NotPublished::Refused(why) | NotPublished::Busy(why)) => {
                 stats.lost(Loss::InboundRefused, 1);
                 stats.note(&format!("a message that came in is refused: {why}"));
             },
             Err(NotPublished::Unavailable(why)) => {
-                return Err(format!("a message that came in has to wait: {why}"));
+                let why = || format!("a message that came in has to wait: {why}");
+                return Err(self.failure.get_or_init(why).clone());
             },
         }
         Ok(packet)
+    }
+
+    async fn publish_patiently(&self, message: Message) -> Result<(), NotPublished> {
+        for attempt in 0..BUSY_ATTEMPTS {
+            match self.queue.host.publish(message.clone()).await {
+                Err(NotPublished::Busy(_)) => sleep(BACKOFF.delay(attempt, 0)).await,
+                outcome => return outcome,
+            }
+        }
+        self.queue.host.publish(message).await
     }
 
     /// None if it has been here before, or if no mapping is for it.

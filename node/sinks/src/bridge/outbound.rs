@@ -1,6 +1,6 @@
 //! From the spool to the other broker, with QoS 1.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use rumqttc::{
@@ -32,6 +32,9 @@ const WINDOW_MAX: u16 = 256;
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(30);
 /// How often a message may end a connection before it is a dead letter: some brokers refuse in no other way.
 const ATTEMPTS: u32 = 5;
+
+/// Records in flight, oldest first, each with its packet id once it has left.
+type Window<'a> = VecDeque<(Option<u16>, &'a mut Item)>;
 
 /// The connection of this node.
 pub(crate) struct Outbound {
@@ -130,45 +133,68 @@ impl Outbound {
         Ok(packet)
     }
 
-    /// Sends as many as may be in flight, and waits for all answers: so no packet id is ever in use twice, from which
-    /// rumqttc does not recover after a refusal.
-    async fn send_window(&mut self, items: &mut [Item]) -> Result<(), String> {
-        let mut queued = Vec::new();
-        for item in items {
-            match self.packet(&item.record) {
-                Err(outcome) => item.outcome = Some(outcome),
-                Ok(packet) => {
-                    let topic = String::from_utf8_lossy(&packet.topic).into_owned();
-                    let said = packet.properties.unwrap_or_default();
-                    self.client
-                        .try_publish_with_properties(
-                            topic,
-                            packet.qos,
-                            packet.retain,
-                            packet.payload,
-                            said,
-                        )
-                        .map_err(|error| error.to_string())?;
-                    queued.push(item);
-                },
+    /// Hands a record to the client, and tells whether there is an answer to wait for.
+    fn enqueue(&self, item: &mut Item) -> Result<bool, String> {
+        let packet = match self.packet(&item.record) {
+            Ok(packet) => packet,
+            Err(outcome) => {
+                item.outcome = Some(outcome);
+                return Ok(false);
+            },
+        };
+        let topic = String::from_utf8_lossy(&packet.topic).into_owned();
+        let said = packet.properties.unwrap_or_default();
+        let queued = self.client.try_publish_with_properties(
+            topic,
+            packet.qos,
+            packet.retain,
+            packet.payload,
+            said,
+        );
+        queued.map(|()| true).map_err(|error| error.to_string())
+    }
+
+    /// The window moves on only when its oldest is answered: so no packet id is ever in use twice, from which rumqttc does not
+    /// recover after a refusal. A suspect is in it alone.
+    async fn slide<'a>(
+        &mut self,
+        items: &'a mut [Item],
+        window: &mut Window<'a>,
+    ) -> Result<(), String> {
+        let mut items = items.iter_mut().peekable();
+        loop {
+            while window
+                .front()
+                .is_some_and(|(_, item)| item.outcome.is_some())
+            {
+                window.pop_front();
             }
-        }
-        queued.reverse();
-        let mut in_flight = BTreeMap::new();
-        while !queued.is_empty() || !in_flight.is_empty() {
+            while let Some(item) = items.next_if(|next| {
+                let is_plain =
+                    |(_, first): &(_, &mut Item)| first.failures == 0 && next.failures == 0;
+                window.len() < self.window && window.front().is_none_or(is_plain)
+            }) {
+                if self.enqueue(item)? {
+                    window.push_back((None, item));
+                }
+            }
+            if window.is_empty() {
+                return Ok(());
+            }
             let event = timeout(ACKNOWLEDGED_WITHIN, Box::pin(self.events.poll())).await;
             let event =
                 event.map_err(|_late| format!("{} does not answer", self.target.address))?;
             let event = event.map_err(|error| explain(&self.target, &error))?;
             if let Event::Outgoing(Outgoing::Publish(id)) = event {
-                in_flight.extend(queued.pop().map(|item| (id, item)));
+                if let Some((unsent, _)) = window.iter_mut().find(|(id, _)| id.is_none()) {
+                    *unsent = Some(id);
+                }
             } else if let Event::Incoming(Packet::PubAck(answer)) = event
-                && let Some(item) = in_flight.remove(&answer.pkid)
+                && let Some((_, item)) = window.iter_mut().find(|(id, _)| *id == Some(answer.pkid))
             {
                 item.outcome = Some(self.outcome(answer.reason)?);
             }
         }
-        Ok(())
     }
 
     fn outcome(&self, reason: PubAckReason) -> Result<Outcome, String> {
@@ -185,25 +211,18 @@ impl Outbound {
         }
     }
 
-    async fn send_all(&mut self, mut items: &mut [Item]) -> Result<(), Failure> {
-        while let Some(first) = items.first() {
-            let is_suspect = first.failures > 0;
-            let count = if is_suspect {
-                1
-            } else {
-                self.window.min(items.len())
-            };
-            let (window, rest) = items.split_at_mut(count);
-            if let Err(why) = self.send_window(window).await {
-                // Any of them may be the cause: each will go by itself.
-                for item in window.iter_mut().filter(|item| item.outcome.is_none()) {
-                    item.suspect(&why, ATTEMPTS);
-                }
-                return Err(why.into());
+    async fn send_all(&mut self, items: &mut [Item]) -> Result<(), Failure> {
+        let mut window = Window::new();
+        let Err(why) = self.slide(items, &mut window).await else {
+            return Ok(());
+        };
+        // Any of them may be the cause: each will go by itself.
+        for (_, item) in window {
+            if item.outcome.is_none() {
+                item.suspect(&why, ATTEMPTS);
             }
-            items = rest;
         }
-        Ok(())
+        Err(why.into())
     }
 }
 

@@ -103,9 +103,11 @@ impl Partitions {
             }
             let (partition, table) = (tables.partition(&digits(day)), tables.readings());
             let (from, to) = (start(day), start(day + 1));
-            // Statements that are sent together are one transaction.
+            // Statements that are sent together are one transaction. `PARTITION OF` would wait for every reader, such as a dump.
             let statements = format!(
-                "{LOCK}; CREATE TABLE IF NOT EXISTS {partition} PARTITION OF {table} FOR VALUES FROM ('{from}') TO ('{to}')"
+                "{LOCK}; DO $$ BEGIN CREATE TABLE {partition} (LIKE {table} INCLUDING DEFAULTS INCLUDING CONSTRAINTS); \
+                 ALTER TABLE {table} ATTACH PARTITION {partition} FOR VALUES FROM ('{from}') TO ('{to}'); \
+                 EXCEPTION WHEN duplicate_table THEN NULL; END $$"
             );
             client.batch_execute(&statements).await?;
             self.days.insert(day);

@@ -18,9 +18,9 @@ use crate::{
     record::{Body, Record},
 };
 
-/// Value and lateness by device, metric and time. Postgres refuses a statement that touches a row twice, so the last one wins
+/// Value and lateness by device, metric and time with its microseconds. Postgres refuses a statement that touches a row twice, so the last one wins
 /// here; and nodes that lock rows in one order do not wait for each other.
-type Rows = BTreeMap<(i32, i32, Timestamp), (f64, bool)>;
+type Rows = BTreeMap<(i32, i32, (Timestamp, u64)), (f64, bool)>;
 
 type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
@@ -54,7 +54,7 @@ impl Database {
         if let Some(partitions) = &mut self.partitions {
             let days = rows
                 .keys()
-                .map(|(.., at)| super::partitions::day(*at))
+                .map(|(.., (at, _))| super::partitions::day(*at))
                 .collect();
             partitions.ensure(&self.client, &self.tables, days).await?;
         }
@@ -64,8 +64,18 @@ impl Database {
     fn rows(&self, reports: &[Found<'_>]) -> Rows {
         let mut rows = Rows::new();
         for (report, topic, record) in reports {
+            // A device that empties its queue has many reports arrive in one millisecond, and none replaces another.
+            let is_stamped_here = report.at == report.received_at && self.target.ids.is_none();
+            let micros = if is_stamped_here {
+                record.id.number % 1000
+            } else {
+                0
+            };
             let mut add = |(device, metric, value)| {
-                rows.insert((device, metric, report.at), (value, record.is_late));
+                rows.insert(
+                    (device, metric, (report.at, micros)),
+                    (value, record.is_late),
+                );
             };
             if let Some(ids) = &self.target.ids {
                 f2::points(report, topic, ids).into_iter().for_each(add);
@@ -84,7 +94,10 @@ impl Database {
         if rows.is_empty() {
             return Ok(());
         }
-        let times: Vec<_> = rows.keys().map(|(.., at)| time(*at)).collect();
+        let times: Vec<_> = rows
+            .keys()
+            .map(|(.., (at, micros))| time(*at) + Duration::from_micros(*micros))
+            .collect();
         let (devices, metrics): (Vec<_>, Vec<_>) = rows.keys().map(|key| (key.0, key.1)).unzip();
         let (values, late): (Vec<f64>, Vec<bool>) = rows.values().copied().unzip();
         let mut parameters: Vec<Parameter<'_>> = vec![
