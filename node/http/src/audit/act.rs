@@ -60,6 +60,12 @@ const SPECIAL: &[(&str, &str, &str)] = &[
         "device",
         "readmit",
     ),
+    (
+        "POST /api/v1/sinks/{name}/dead-letters/retry",
+        "sink",
+        "retry",
+    ),
+    ("DELETE /api/v1/sinks/{name}/dead-letters", "sink", "purge"),
     ("POST /api/v1/rollouts/{name}/start", "rollout", "start"),
     ("POST /api/v1/rollouts/{name}/pause", "rollout", "pause"),
     ("POST /api/v1/rollouts/{name}/resume", "rollout", "resume"),
