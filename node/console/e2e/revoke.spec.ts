@@ -15,7 +15,8 @@ test('a stolen device is revoked, goes, stays out, and the audit log says who di
     await page.goto('/');
     await expect(page.getByRole('heading', { name: 'Overview' })).toBeVisible();
     await page.keyboard.type('/lamp\n');
-    await page.getByRole('button', { name: 'Revoke…' }).click();
+    await page.getByRole('link', { name: 'Certificates' }).click();
+    await page.getByRole('button', { name: 'Revoke…' }).first().click();
     const dialog = page.getByRole('dialog');
     await expect(dialog.getByRole('button', { name: 'Revoke' })).toBeDisabled();
     await dialog.getByLabel('Type lamp to confirm').fill('lamp');

@@ -7,7 +7,8 @@
   import { Card, Loaded } from '$lib/ui';
   import Missing from './Missing.svelte';
 
-  let { query = '' }: { query?: string } = $props();
+  /** `offline` is the number of this moment: the last point of the history may be minutes old. */
+  let { query = '', offline }: { query?: string; offline: number } = $props();
 
   const outages = load(
     (signal) => {
@@ -16,7 +17,7 @@
     },
     { every: 60 },
   );
-  const points = $derived(outages.value?.points ?? []);
+  const points = $derived([...(outages.value?.points ?? []), { at: 'now', offline }]);
   const peak = $derived(Math.max(0, ...points.map((point) => point.offline)));
 </script>
 

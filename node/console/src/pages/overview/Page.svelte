@@ -141,7 +141,7 @@
     {/if}
 
     <div class="stack">
-      {#if fleet.value && total(fleet.value.devices) > 0}<Trend />{/if}
+      {#if fleet.value && total(fleet.value.devices) > 0}<Trend offline={fleet.value.devices.offline} />{/if}
       {#if fleet.value?.reasons.length}
         <Card flush title="Why devices are down"><Reasons reasons={fleet.value.reasons.slice(0, 4)} /></Card>
       {/if}

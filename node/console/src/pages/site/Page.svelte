@@ -137,7 +137,7 @@
         {/if}
 
         <div class="stack">
-          {#if total(counts) > 0}<Trend query={here} />{/if}
+          {#if total(counts) > 0}<Trend query={here} offline={counts.offline} />{/if}
           {#if site.value}
             <Card title="About">
               {#snippet actions()}
