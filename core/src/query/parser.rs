@@ -121,8 +121,9 @@ impl<'a> Reader<'a> {
         let is_field = matches!(self.tokens.get(self.at + 1), Some((_, Token::Sign(":"))));
         if !is_field {
             self.check_operator(of)?;
-            let test = self.value()?;
+            let (from, test) = (self.at, self.value()?);
             let field = of.cloned().unwrap_or(Field::Any);
+            self.check_versions(&field, from)?;
             self.check_state(&field, &test)?;
             return Ok(match (field, test) {
                 (Field::Any, Test::There) => Node::all(Vec::new()),
@@ -140,6 +141,7 @@ impl<'a> Reader<'a> {
         if self.takes_sign(&["("]).is_some() {
             return self.rest_of_parentheses(depth, Some(&field));
         }
+        let from = self.at;
         let test = match self.takes_sign(&["[", "{", "<=", ">=", "<", ">"]) {
             Some(sign @ ("[" | "{")) => self.rest_of_range(sign, &field)?,
             Some(sign) => {
@@ -157,8 +159,37 @@ impl<'a> Reader<'a> {
         if self.peek() == Some(Token::Sign(":")) {
             return Err(self.wrong("a value with a colon stands in quotes, like id:\"a:1\""));
         }
+        self.check_versions(&field, from)?;
         self.check_state(&field, &test)?;
         Ok(Node::Term((field, test).into()))
+    }
+
+    /// A version among the tokens since `from` that is written in another way would be compared as a number or a text, and
+    /// choose other devices than were meant.
+    fn check_versions(&self, field: &Field, from: usize) -> Result<(), QueryError> {
+        for (column, token) in self.tokens.get(from..self.at).unwrap_or_default() {
+            let (Token::Word(word) | Token::Phrase(word)) = token else {
+                continue;
+            };
+            let dotted = word.replace(',', ".");
+            let is_numeric = |c: char| c.is_ascii_digit() || matches!(c, '.' | 'v' | 'V');
+            if !dotted.contains('.') || !dotted.chars().all(is_numeric) {
+                continue;
+            }
+            let meant = match field {
+                Field::ConfigVersion => format!("v{}", dotted.trim_start_matches(['v', 'V'])),
+                _ if field.holds_versions() => dotted,
+                _ => continue,
+            };
+            if !meant.eq_ignore_ascii_case(word) {
+                let (meant, word) = (shown(&meant), shown(word));
+                return Err(QueryError {
+                    column: *column,
+                    cause: format!("write `{meant}` in place of `{word}`"),
+                });
+            }
+        }
+        Ok(())
     }
 
     /// `near:…`, `bbox:…` or `polygon:…`, from the name of the field on.

@@ -304,3 +304,33 @@ fn what_would_silently_find_nothing_is_refused() {
         assert!(Query::parse(value).is_ok(), "{value}");
     }
 }
+
+#[test]
+fn quotes_and_versions_that_would_choose_other_devices_are_refused() {
+    for (text, column, cause) in [
+        ("NOT site:“hq”", 10, "quotes are written \" and not “"),
+        ("site:'north hall'", 6, "quotes are written \" and not '"),
+        (
+            "config_version:<2.10",
+            17,
+            "write `v2.10` in place of `2.10`",
+        ),
+        (
+            "config_version:(v1.0 OR v1,1)",
+            25,
+            "write `v1.1` in place of `v1,1`",
+        ),
+        ("firmware:[2.0 TO 2,1]", 18, "write `2.1` in place of `2,1`"),
+    ] {
+        let error = Query::parse(text).unwrap_err();
+        assert_eq!((error.column, error.cause.as_str()), (column, cause));
+    }
+    for text in [
+        "site:o'hare",
+        "site:\"'t Zand\"",
+        "config_version:V2.10",
+        "tags.size:2,1",
+    ] {
+        assert!(Query::parse(text).is_ok(), "{text}");
+    }
+}

@@ -5,6 +5,9 @@ use super::QueryError;
 /// Longer ones first, so that `<=` is not read as `<`.
 const SIGNS: [&str; 11] = ["<=", ">=", "<", ">", "(", ")", "[", "]", "{", "}", ":"];
 
+/// Those of shells and word processors. As part of a value they would match no device, and after `NOT` every one.
+const OTHER_QUOTES: &str = "'`‘’‚“”„«»";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Token<'a> {
     /// `(`, `)`, `[`, `]`, `{`, `}`, `:`, `-`, `<`, `>`, `<=` or `>=`.
@@ -35,6 +38,9 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, QueryError> 
             }
             let phrase = inner.get(..end).unwrap_or_default();
             (Some(Token::Phrase(phrase)), end + 2)
+        } else if OTHER_QUOTES.contains(first) {
+            let cause = format!("quotes are written \" and not {first}");
+            return Err(QueryError { column, cause });
         } else {
             let ends = |c: char| c.is_whitespace() || "()[]{}:\"<>".contains(c);
             let end = end_of(rest, ends);
