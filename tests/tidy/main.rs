@@ -209,7 +209,8 @@ fn is_code(word: &str) -> bool {
         .next()
         .is_some_and(|c| matches!(c, 'F' | 'G' | 'T'));
     let digits = characters.as_str();
-    is_kind && matches!(digits.len(), 1 | 2) && digits.bytes().all(|b| b.is_ascii_digit())
+    // `T00` is midnight in a date.
+    is_kind && !digits.starts_with('0') && matches!(digits.len(), 1 | 2) && digits.bytes().all(|b| b.is_ascii_digit())
 }
 
 /// Codes in the comments, messages and test names of a source.

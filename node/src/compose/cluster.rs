@@ -242,7 +242,7 @@ impl Cluster {
             clocks: self.clocks(),
             started_at: self.started_at,
             cuts: Cuts::default(),
-            sinks: std::sync::OnceLock::new(),
+            sinks: Arc::clone(&services.sinks.sinks),
             access: Arc::clone(access),
         }));
         if let Some(transport) = self.transport() {

@@ -100,10 +100,6 @@ impl Node {
         sys_topics::start(&health, &services.broker, config.mqtt.sys_interval);
         let (broker, judging) = (Arc::clone(&services.broker), (&clock, &access));
         let operations = cluster.operations(&disk, &services, judging);
-        operations
-            .0
-            .sinks
-            .get_or_init(|| Arc::clone(&services.sinks.sinks));
         let signers = people::signers(&cluster.catalog, &clock, &access);
         let (people, defined) = people::start(config, &cluster, checks, &clock, &signers);
         let enrolment = Arc::new(Desk::new(config, &signers, &services.router, &access));

@@ -82,8 +82,7 @@ pub(crate) struct Parts {
     pub(crate) clocks: Option<Arc<ClockOffsets>>,
     pub(crate) started_at: Timestamp,
     pub(crate) cuts: Cuts,
-    /// From the moment they run.
-    pub(crate) sinks: std::sync::OnceLock<Arc<umbel_sinks::Sinks>>,
+    pub(crate) sinks: Arc<umbel_sinks::Sinks>,
     /// Judges who is connected here.
     pub(crate) access: Arc<AccessControl>,
 }

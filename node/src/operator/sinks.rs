@@ -41,7 +41,7 @@ impl Operations {
     }
 
     pub(super) async fn answer_for_sinks(&self, ask: SinkAsk) -> Result<SinkAnswer, String> {
-        let sinks = self.0.sinks.get().ok_or("the node is starting")?;
+        let sinks = &self.0.sinks;
         Ok(match ask {
             SinkAsk::Statuses => SinkAnswer::Statuses(sinks.statuses()),
             SinkAsk::DeadLetters { sink, limit } => {
