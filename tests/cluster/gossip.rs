@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use umbel_tests::{Cluster, Member, Plan, Session, compare, eventually};
+use umbel_tests::{Cluster, Member, Plan, Session, Wire, compare, eventually};
 
 /// Owners and terms.
 fn terms(cluster: &Cluster) -> Vec<(Value, Value)> {
@@ -98,7 +98,7 @@ fn dashboard_and_alerts_fit_the_nodes_of_a_cluster() {
         br#"{"region":"north"}"#,
     );
     assert_eq!(made.unwrap().status, 201);
-    let _door = umbel_tests::Wire::connected(cluster.node(0).at("mqtt"), "door", 0);
+    let _door = Wire::connected(cluster.node(0).at("mqtt"), "door", 0);
     eventually("its region is counted", || {
         cluster
             .running()
@@ -122,6 +122,8 @@ fn dashboard_and_alerts_fit_the_nodes_of_a_cluster() {
         "umbel_state_size",
         "umbel_link_busy",
         "umbel_link_downs",
+        // Only where there is a sink: compared in its tests.
+        "umbel_sink_",
     ];
     for name in unseen.unwrap() {
         assert!(

@@ -83,6 +83,8 @@ fn every_counter_that_an_alert_reads_is_there_from_the_start() {
     let missing: BTreeSet<&str> = words
         .filter(|word| word.starts_with("umbel_") && word.ends_with("_total"))
         .filter(|name| !name.starts_with("umbel_link") && !name.starts_with("umbel_gossip"))
+        // Those of a sink begin with it, as its tests see.
+        .filter(|name| !name.starts_with("umbel_sink_"))
         .filter(|name| !is_there(name))
         .collect();
     assert!(missing.is_empty(), "{missing:?}");

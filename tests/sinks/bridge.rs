@@ -143,8 +143,14 @@ fn messages_cross_the_bridge_once_in_both_directions_whoever_dies() {
     );
     api.delivered("hub", 54);
 
-    // The other broker keeps what comes until another node receives.
     drop(here);
+    another_node_receives(&mut cluster, receiver, open);
+}
+
+/// The other broker keeps what comes until then.
+fn another_node_receives(cluster: &mut Cluster, receiver: usize, open: SocketAddr) {
+    let witness = cluster.others(receiver)[0];
+    let api = Api(cluster.node(witness).at("http"));
     let mut here = listener(cluster.node(witness).at("mqtt"), "plant/kept");
     let gone = cluster.id(receiver);
     cluster.node_mut(receiver).kill();

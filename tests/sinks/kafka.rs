@@ -214,6 +214,11 @@ fn consumers_of_the_f2_pipeline_and_of_cloud_events_get_their_formats() {
         );
     }
 
+    a_record_too_large_blocks_no_cloud_event(&node, at);
+}
+
+fn a_record_too_large_blocks_no_cloud_event(node: &Node, at: SocketAddr) {
+    let (api, mut app) = (Api(node.at.http), client(node.at.mqtt, "other"));
     // Six times as long in JSON, and so more than Kafka takes.
     assert!(app.publish("any/large", &"\u{1}".repeat(200_000)) < 0x80);
     publish(&mut app, "any/small", &json!(7));

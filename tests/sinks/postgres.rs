@@ -137,6 +137,8 @@ impl Postgres {
     }
 }
 
+const SUM: &str = "SELECT count(*), sum(value) FROM umbel.telemetry WHERE device = 'd'";
+
 #[test]
 fn rows_outlast_a_crash_of_postgres_and_a_record_that_it_refuses_blocks_nothing() {
     let (node, mut postgres) = (Node::start(), Postgres::start());
@@ -191,8 +193,7 @@ fn rows_outlast_a_crash_of_postgres_and_a_record_that_it_refuses_blocks_nothing(
     api.failing("db", "Postgres");
     postgres.server.start_again();
     assert_eq!(api.delivered("db", 101)["dead_letters"], 2);
-    let sum = "SELECT count(*), sum(value) FROM umbel.telemetry WHERE device = 'd'";
-    assert_eq!(postgres.sql(sum), "99|4937");
+    assert_eq!(postgres.sql(SUM), "99|4937");
     assert_eq!(
         postgres.sql("SELECT device, kind, data->>'by' FROM umbel.events"),
         "d|opened|a badge"
@@ -210,6 +211,11 @@ fn rows_outlast_a_crash_of_postgres_and_a_record_that_it_refuses_blocks_nothing(
             .contains("lucky")
     );
 
+    dead_letters_go_in_later_and_old_days_out(&node, &postgres, now);
+}
+
+fn dead_letters_go_in_later_and_old_days_out(node: &Node, postgres: &Postgres, now: u64) {
+    let (api, mut app) = (Api(node.at.http), client(node.at.mqtt, "other"));
     postgres.sql("ALTER TABLE umbel.readings DROP CONSTRAINT lucky");
     assert_eq!(
         api.ctl(&["sink", "retry", "db"]),
@@ -232,9 +238,9 @@ fn rows_outlast_a_crash_of_postgres_and_a_record_that_it_refuses_blocks_nothing(
     });
     // The day in which the retention ends stays whole.
     assert!(
-        ["11|55", "10|45"].contains(&postgres.sql(sum).as_str()),
+        ["11|55", "10|45"].contains(&postgres.sql(SUM).as_str()),
         "{}",
-        postgres.sql(sum)
+        postgres.sql(SUM)
     );
 }
 

@@ -191,12 +191,21 @@ fn requests_are_signed_and_retried_and_dead_letters_can_be_sent_again() {
     );
     api.failing("hook", "422");
 
+    metrics_show_what_alerts_and_dashboard_read(&node);
+}
+
+fn metrics_show_what_alerts_and_dashboard_read(node: &Node) {
     let page = eventually("the gauges are set", || {
         let page = node.http("GET", "/metrics", &[], b"").text();
         page.contains("umbel_sink_spool_records{sink=\"mute\"} 16\n")
             .then_some(page)
     });
     assert!(page.contains("umbel_sink_delivered_total{sink=\"hook\"} 5\n"));
+    // An increase is seen only if the counter was there before.
+    let mut dropped = page
+        .lines()
+        .filter(|line| line.starts_with("umbel_sink_dropped_total{"));
+    assert!(dropped.any(|line| line.ends_with(" 0")));
     let (_, unseen) = compare(&page);
     assert!(
         !unseen.iter().any(|name| name.starts_with("umbel_sink_")),

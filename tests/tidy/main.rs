@@ -210,7 +210,10 @@ fn is_code(word: &str) -> bool {
         .is_some_and(|c| matches!(c, 'F' | 'G' | 'T'));
     let digits = characters.as_str();
     // `T00` is midnight in a date.
-    is_kind && !digits.starts_with('0') && matches!(digits.len(), 1 | 2) && digits.bytes().all(|b| b.is_ascii_digit())
+    is_kind
+        && !digits.starts_with('0')
+        && matches!(digits.len(), 1 | 2)
+        && digits.bytes().all(|b| b.is_ascii_digit())
 }
 
 /// Codes in the comments, messages and test names of a source.

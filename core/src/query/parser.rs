@@ -176,10 +176,12 @@ impl<'a> Reader<'a> {
             if !dotted.contains('.') || !dotted.chars().all(is_numeric) {
                 continue;
             }
-            let meant = match field {
-                Field::ConfigVersion => format!("v{}", dotted.trim_start_matches(['v', 'V'])),
-                _ if field.holds_versions() => dotted,
-                _ => continue,
+            let meant = if *field == Field::ConfigVersion {
+                format!("v{}", dotted.trim_start_matches(['v', 'V']))
+            } else if field.holds_versions() {
+                dotted
+            } else {
+                continue;
             };
             if !meant.eq_ignore_ascii_case(word) {
                 let (meant, word) = (shown(&meant), shown(word));

@@ -59,9 +59,9 @@ impl UsedLinks {
         if end <= now {
             return Err("this link is more than an hour old");
         }
-        let mut used = self.0.lock();
-        used.retain(|end, _| *end > now);
-        let users = used.entry(end).or_default();
+        let mut redeemed = self.0.lock();
+        redeemed.retain(|end, _| *end > now);
+        let users = redeemed.entry(end).or_default();
         if users.contains(&user) {
             return Err("this link was used already");
         }

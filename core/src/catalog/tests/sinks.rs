@@ -40,84 +40,87 @@ fn what_leaves_the_machine_has_tls_unless_people_say_no() {
     assert!(!has_tls(r#""brokers":["127.0.0.1"]"#));
 }
 
+/// A spec, the member that is wrong in it, and a word of what is said of that.
+const MISTAKES: &[(&str, &str, &str)] = &[
+    (r#""url":"https://h""#, "type", "kafka"),
+    (r#""type":"webhook","url":"http://h/""#, "url", "tls: false"),
+    (r#""type":"webhook","url":"h/x""#, "url", "https://"),
+    (
+        r#""type":"webhook","url":"https://h:0""#,
+        "url",
+        "host:port",
+    ),
+    (
+        r#""type":"webhook","url":"https://h","topic":"t""#,
+        "topic",
+        "this type",
+    ),
+    (
+        r#""type":"webhook","url":"https://h","ca":"/etc/ca.pem""#,
+        "ca",
+        "file",
+    ),
+    (
+        r#""type":"webhook","url":"https://h","authorization":"hush\nX: 1""#,
+        "authorization",
+        "line",
+    ),
+    (
+        r#""type":"webhook","url":"https://h","spool":{"size":"1KiB"}"#,
+        "spool/size",
+        "1MiB",
+    ),
+    (
+        r#""type":"postgres","url":"postgres://u:hush@h/d""#,
+        "url",
+        "password",
+    ),
+    (
+        r#""type":"postgres","url":"postgres://u@h/d?password=hush""#,
+        "url",
+        "sslmode",
+    ),
+    (
+        r#""type":"postgres","url":"postgres://u@%2Frun/d""#,
+        "url",
+        "one server",
+    ),
+    (
+        r#""type":"postgres","url":"postgres://u@h/d","schema":"a\"b""#,
+        "schema",
+        "letters",
+    ),
+    (
+        r#""type":"postgres","url":"postgres://u@h/d","retention":"13m""#,
+        "retention",
+        "1d",
+    ),
+    (
+        r#""type":"kafka","brokers":"h","topic":"a/b""#,
+        "topic",
+        "letters",
+    ),
+    (
+        r#""type":"kafka","brokers":"h","topic":"t","password":"hush""#,
+        "sasl",
+        "PLAIN",
+    ),
+    (
+        r#""type":"kafka","brokers":"h","topic":"t","topics":["a#"]"#,
+        "topics/0",
+        "wildcard",
+    ),
+    (r#""type":"mqtt","url":"mqtts://h""#, "out", "needs"),
+    (
+        r#""type":"mqtt","url":"mqtts://h","in":[{"filter":"a/#","strip":"b/"}]"#,
+        "in/0/strip",
+        "begins",
+    ),
+];
+
 #[test]
 fn a_mistake_is_named_by_its_place_and_no_secret_is_quoted() {
-    for (spec, member, word) in [
-        (r#""url":"https://h""#, "type", "kafka"),
-        (r#""type":"webhook","url":"http://h/""#, "url", "tls: false"),
-        (r#""type":"webhook","url":"h/x""#, "url", "https://"),
-        (
-            r#""type":"webhook","url":"https://h:0""#,
-            "url",
-            "host:port",
-        ),
-        (
-            r#""type":"webhook","url":"https://h","topic":"t""#,
-            "topic",
-            "this type",
-        ),
-        (
-            r#""type":"webhook","url":"https://h","ca":"/etc/ca.pem""#,
-            "ca",
-            "file",
-        ),
-        (
-            r#""type":"webhook","url":"https://h","authorization":"hush\nX: 1""#,
-            "authorization",
-            "line",
-        ),
-        (
-            r#""type":"webhook","url":"https://h","spool":{"size":"1KiB"}"#,
-            "spool/size",
-            "1MiB",
-        ),
-        (
-            r#""type":"postgres","url":"postgres://u:hush@h/d""#,
-            "url",
-            "password",
-        ),
-        (
-            r#""type":"postgres","url":"postgres://u@h/d?password=hush""#,
-            "url",
-            "sslmode",
-        ),
-        (
-            r#""type":"postgres","url":"postgres://u@%2Frun/d""#,
-            "url",
-            "one server",
-        ),
-        (
-            r#""type":"postgres","url":"postgres://u@h/d","schema":"a\"b""#,
-            "schema",
-            "letters",
-        ),
-        (
-            r#""type":"postgres","url":"postgres://u@h/d","retention":"13m""#,
-            "retention",
-            "1d",
-        ),
-        (
-            r#""type":"kafka","brokers":"h","topic":"a/b""#,
-            "topic",
-            "letters",
-        ),
-        (
-            r#""type":"kafka","brokers":"h","topic":"t","password":"hush""#,
-            "sasl",
-            "PLAIN",
-        ),
-        (
-            r#""type":"kafka","brokers":"h","topic":"t","topics":["a#"]"#,
-            "topics/0",
-            "wildcard",
-        ),
-        (r#""type":"mqtt","url":"mqtts://h""#, "out", "needs"),
-        (
-            r#""type":"mqtt","url":"mqtts://h","in":[{"filter":"a/#","strip":"b/"}]"#,
-            "in/0/strip",
-            "begins",
-        ),
-    ] {
+    for (spec, member, word) in MISTAKES {
         let refused = World::default().put(Kind::Sink, "s", &format!("{{{spec}}}"));
         let (pointer, detail) = fault(refused);
         assert_eq!(pointer, format!("/spec/{member}"), "{spec}");
