@@ -267,7 +267,10 @@ fn a_trace_follows_its_device(cluster: &mut Cluster, door: &str, operator: &str,
         false
     );
 
-    let node = cluster.node(0);
+    ctl_shows_a_trace_and_there_are_few_at_once(cluster.node(0), door);
+}
+
+fn ctl_shows_a_trace_and_there_are_few_at_once(node: &Member, door: &str) {
     let shown = node.umbel(&["ctl", "--server", &node.server(), "trace", door, "--read"]);
     assert!(
         shown

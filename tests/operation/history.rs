@@ -165,22 +165,25 @@ fn the_chart_of_a_day_is_what_was_sent_also_after_a_kill() {
         chart(&steps),
         (0..1440).step_by(2).map(two_minutes).collect::<Vec<_>>()
     );
+    an_hour_is_summed_up_for_a_device_and_a_site(&node, eight);
+    exports_have_everything(&node);
+    mistakes_are_named(&node);
+}
+
+fn an_hour_is_summed_up_for_a_device_and_a_site(node: &Node, eight: u64) {
     let hour = format!("metric=t&from={eight}&to={}&step=1h", eight + HOUR);
-    let probe = get(&node, &format!("devices/probe/history?{hour}"));
+    let probe = get(node, &format!("devices/probe/history?{hour}"));
     assert_eq!(chart(&probe), [json!([eight, 23.0, 20.0, 26.0, 3])]);
     assert_eq!(probe["missing_nodes"], json!([]));
     for fleet in ["site=hq", "q=site:hq"] {
-        let site = get(&node, &format!("history?{fleet}&{hour}"));
+        let site = get(node, &format!("history?{fleet}&{hour}"));
         assert_eq!(
             (&site["devices"], &site["points"][0]["count"]),
             (&json!(2), &json!(63))
         );
     }
-    let names = awaited(&node, "devices/oven/history/metrics", "items", 2);
+    let names = awaited(node, "devices/oven/history/metrics", "items", 2);
     assert_eq!(member(&names, "name"), ["=h,1", "t"]);
-
-    exports_have_everything(&node);
-    mistakes_are_named(&node);
 }
 
 fn exports_have_everything(node: &Node) {
@@ -308,20 +311,25 @@ fn a_timeline_tells_what_happened_and_the_past_who_was_there() {
     assert!(paged.ends_with(&entries), "{paged:?}");
     assert_eq!(ctl(&node, "timeline door --kind event").lines().count(), 2);
 
-    let then = |at: u64| get(&node, &format!("devices/door/presence?at={at}"));
+    the_past_is_as_it_was(&node, online, offline);
+    heartbeats_are_listed_and_counted(&node);
+}
+
+fn the_past_is_as_it_was(node: &Node, online: u64, offline: u64) {
+    let then = |at: u64| get(node, &format!("devices/door/presence?at={at}"));
     assert_eq!(then(online)["state"], "online");
     assert_eq!(then(offline)["reason"], "CLIENT_INITIATED_DISCONNECT");
     assert_eq!(then(online - HOUR)["state"], Value::Null);
     let away = awaited(
-        &node,
+        node,
         &format!("history/presence?at={offline}&was=offline"),
         "items",
         1,
     );
     assert_eq!(member(&away, "id"), ["door"]);
-    assert!(ctl(&node, &format!("presence --at {offline}")).contains("lamp"));
+    assert!(ctl(node, &format!("presence --at {offline}")).contains("lamp"));
     for (fleet, times) in [("q=*", 1), ("site=hq", 1), ("site=away", 0)] {
-        let outages = get(&node, &format!("history/outages?from=-10m&step=1m&{fleet}"));
+        let outages = get(node, &format!("history/outages?from=-10m&step=1m&{fleet}"));
         let points = outages["points"].as_array().unwrap();
         let sum = |name: &str| {
             points
@@ -336,7 +344,6 @@ fn a_timeline_tells_what_happened_and_the_past_who_was_there() {
         );
         assert_eq!(points[0]["offline"], 0);
     }
-    heartbeats_are_listed_and_counted(&node);
 }
 
 fn heartbeats_are_listed_and_counted(node: &Node) {
@@ -406,6 +413,11 @@ fn a_right_for_one_site_shows_neither_other_sites_nor_an_earlier_device_of_the_s
     // Whose right is for all devices sees both.
     awaited(&node, "devices/cam/history?metric=t", "points", 2);
 
+    only_the_present_cam_is_shown(&as_anna, before);
+    assert_eq!(as_anna("history/export?device=vault").status, 404);
+}
+
+fn only_the_present_cam_is_shown(as_anna: &impl Fn(&str) -> Answer, before: u64) {
     for path in [
         "devices/cam/history?metric=t",
         "devices/cam/history?metric=t&step=1d",
@@ -459,5 +471,4 @@ fn a_right_for_one_site_shows_neither_other_sites_nor_an_earlier_device_of_the_s
             "{route}"
         );
     }
-    assert_eq!(as_anna("history/export?device=vault").status, 404);
 }

@@ -203,15 +203,15 @@ fn baseline(folder: &Path, devices: usize, minutes: u64) -> Outcome<()> {
             let mut insert =
                 transaction.prepare("INSERT INTO reports VALUES (?, ?, ?, ?, ?, ?, ?)")?;
             for report in reports {
-                let [a, b, c, d, e] = <[f64; 5]>::try_from(report.readings.values())?;
+                let [one, two, three, four, five] = <[f64; 5]>::try_from(report.readings.values())?;
                 insert.execute(params![
                     report.device,
                     report.at.millis().cast_signed(),
-                    a,
-                    b,
-                    c,
-                    d,
-                    e
+                    one,
+                    two,
+                    three,
+                    four,
+                    five
                 ])?;
             }
             drop(insert);
