@@ -117,7 +117,8 @@ export interface paths {
         put?: never;
         /** Keeps the rule and group of an alert quiet for some time, by a silence called `alert-{alert}`. */
         post: operations["silenceAlert"];
-        delete?: never;
+        /** Ends the silence of an alert, if that is for its rule and group and for nothing else. */
+        delete: operations["unsilenceAlert"];
         options?: never;
         head?: never;
         patch?: never;
@@ -2890,7 +2891,7 @@ export interface components {
              * @description Of how many.
              */
             population?: number | null;
-            /** @description For `GET /api/v1/devices?q=`: those that are concerned. Of metrics and certificates it names the examples. */
+            /** @description For `GET /api/v1/devices?q=`: those that are concerned. Of `absent` and `certificate` it names the examples. */
             query?: string | null;
             resolved_at?: null | components["schemas"]["Moment"];
             /** @description Its rule. */
@@ -3018,7 +3019,7 @@ export interface components {
             metric?: string;
             /**
              * Format: int32
-             * @description A group with fewer devices has no alert.
+             * @description No alert begins in a group with fewer devices.
              * @default 1
              */
             min_devices?: number;
@@ -3556,7 +3557,7 @@ export interface components {
             url?: string;
             /** @description Of `email`: who logs in. */
             username?: string;
-            /** @description Of `slack`, secret: the address of the incoming webhook. */
+            /** @description Of `slack`, secret: the address of the incoming webhook. Of `webhook`: in the place of a `url` that holds a token. */
             webhook_url?: string | null;
         };
         /** @description One check. */
@@ -4458,6 +4459,8 @@ export interface components {
             damaged_nodes: number[];
             /** @description Nodes that did not answer. What they hold is not in this answer. */
             missing_nodes: number[];
+            /** @description There, and `true`, if a device has too many different metrics: some are left out, and can be asked for by name. */
+            truncated?: boolean;
         };
         /** @description A metric that has samples. */
         HistoryMetric: components["schemas"]["MetricAggregate"] & {
@@ -7293,6 +7296,30 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["Alert"];
                 };
+            };
+        };
+    };
+    unsilenceAlert: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description Its number.
+                 * @example 17
+                 */
+                alert: number;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The silence is gone */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
         };
     };
