@@ -218,6 +218,8 @@ fn is_code(word: &str) -> bool {
 
 /// Codes in the comments, messages and test names of a source.
 fn codes(text: &str) -> BTreeSet<String> {
+    // Not the end of a path: `Type::F32` is a float.
+    let text = &text.replace("::", "_");
     let written = text.split(|c: char| !c.is_alphanumeric() && c != '_');
     let functions = text.lines().filter_map(|line| line.split_once("fn "));
     let named = functions.flat_map(|(_, name)| name.split('_').map(str::to_uppercase));

@@ -309,9 +309,11 @@ async fn deliveries(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.only(&["channel", "alert", "limit", "cursor"], &[])?;
-    let alert = parameters.one("alert").map(str::parse).transpose();
+    // The description says `int64`.
+    let number = |text: &str| u64::try_from(text.parse::<i64>().ok()?).ok();
+    let alert = parameters.one("alert").map(|text| number(text).ok_or(()));
     let listing = Listing {
-        alert: alert.map_err(|_no_number| {
+        alert: alert.transpose().map_err(|()| {
             Problem::invalid(
                 "query:alert",
                 "malformed",
