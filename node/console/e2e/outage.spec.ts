@@ -1,5 +1,5 @@
 import type { Schemas } from '../src/lib/api';
-import { cluster, consoleOf, expect, expectAccessible, test } from './fixtures';
+import { cluster, consoleOf, expect, expectAccessible, settled, test } from './fixtures';
 
 test('the overview leads to a site that is dark, and the site says why', async ({ page }) => {
   await page.goto('/');
@@ -27,6 +27,10 @@ test('a node that hangs is named by the others, and its own console says that it
   await other.goto('/');
   await page.goto(`${consoleOf(2)}/cluster`);
   await expect(page.getByRole('banner')).toContainText('Live');
+  // A node that hangs before it has answered leaves nothing that could be old.
+  const ownRow = page.getByRole('rowheader', { name: 'Node 3' });
+  await expect(ownRow).toBeVisible();
+  await settled(other);
 
   process.kill(pid, 'SIGSTOP');
   try {
@@ -36,7 +40,7 @@ test('a node that hangs is named by the others, and its own console says that it
       .first();
     await expect(concern).toContainText('Our side');
     await expect(page.getByText('What you see is old')).toBeVisible();
-    await expect(page.getByRole('rowheader', { name: 'Node 3' })).toBeVisible();
+    await expect(ownRow).toBeVisible();
   } finally {
     process.kill(pid, 'SIGCONT');
   }
