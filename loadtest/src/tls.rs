@@ -44,6 +44,7 @@ pub(crate) fn client_config(
         roots.add(certificate)?;
     }
     // What devices offer, whatever the library's defaults are: figures of two builds must be comparable.
+    #[expect(deprecated, reason = "devices offer no post-quantum key exchange")]
     let provider = CryptoProvider {
         kx_groups: vec![ring::kx_group::X25519, ring::kx_group::SECP256R1],
         ..ring::default_provider()
