@@ -22,6 +22,7 @@
 mod bookkeeping;
 mod config;
 mod device;
+mod event_rows;
 mod executions;
 mod feed;
 mod fleet;
@@ -53,8 +54,11 @@ pub use model::{
     Counts, DeviceView, EditError, EntryPage, Filter, NamedPage, Page, Quarantined, Refused,
     visible,
 };
+pub use remote::events::{EventPage, Written};
 pub use router::{
     AlertStore, Executions, FleetRouter, Opened, Pulse, RolloutProgress, Rounds, StreamStatuses,
-    Superseded, Tapped, Timing, list_sync::Lists,
+    Superseded, Tapped, Timing,
+    events::{Deleted, EventStore},
+    list_sync::Lists,
 };
 pub use upkeep::recover::Recovered;

@@ -74,6 +74,8 @@ pub const CONFIGURATIONS: &str = "umbel_configurations_devices";
 pub const HEARTBEATS: &str = "umbel_fleet_heartbeats_total";
 /// Changes of enrolment lists that met a bound.
 pub const LISTS_FULL: &str = "umbel_fleet_lists_full_total";
+/// Parts of device events, by what became of them.
+pub const DEVICE_EVENTS: &str = "umbel_device_events_total";
 /// Executions of rollouts and commands that came into a status.
 pub const EXECUTIONS: &str = "umbel_executions_total";
 /// Rollouts by state; the same on every node.
@@ -178,6 +180,7 @@ pub fn describe() {
         "Heartbeats of devices without a connection, noted by their owner"
     );
     describe_counter!(LISTS_FULL, "Changes of enrolment lists that met a bound");
+    describe_counter!(DEVICE_EVENTS, "Parts of device events, by outcome");
     describe_gauge!(SHARDS_SERVED, "Shards whose devices live here");
 }
 

@@ -4,6 +4,7 @@ use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use umbel_core::{
     device::DeviceRecord,
+    event::Event,
     ids::{ClientId, NodeId, SessionEpoch},
     message::Message,
     time::{Tick, Timestamp},
@@ -44,6 +45,12 @@ pub trait Observer: Send + Sync + 'static {
     );
     /// The feed tells something.
     fn event(&self, client: &ClientId, event: &FleetEventKind, at: Timestamp);
+}
+
+/// Hears of the events of the devices that this node owns, in the order of their commits. It must not block.
+pub trait EventObserver: Send + Sync + 'static {
+    /// An event is new, or a part added something to it. Not told is a commit whose outcome this node never learnt.
+    fn merged(&self, before: Option<&Event>, after: &Event);
 }
 
 /// Why the cluster ends a connection.

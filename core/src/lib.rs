@@ -12,6 +12,7 @@ pub mod certificate;
 pub mod cluster;
 pub mod configuration;
 pub mod device;
+pub mod event;
 pub mod execution;
 pub mod geo;
 pub mod ids;

@@ -40,11 +40,15 @@ pub enum Table {
     Execution = 15,
     /// Alerts and the log of deliveries, in the first shard: key = kind of row, then its number (see `actors`). Since 0.2.
     Alert = 18,
+    /// Events of devices, their indexes and counts: key = kind of row, then its name (see `actors`). Since 0.2.
+    Event = 19,
+    /// Media files that events hold, and those to be deleted: key = kind of row, then the file (see `actors`). Since 0.2.
+    Media = 20,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 18] = [
         Self::Device,
         Self::Shadow,
         Self::Subscription,
@@ -61,6 +65,8 @@ impl Table {
         Self::List,
         Self::Execution,
         Self::Alert,
+        Self::Event,
+        Self::Media,
     ];
 
     /// The table of a number on disk.

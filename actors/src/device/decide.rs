@@ -21,6 +21,7 @@ use crate::{
         incarnations::Life,
         wills::Publication,
     },
+    event_rows,
     model::Refused,
     records,
     remote::{Call, RequestId},
@@ -416,7 +417,9 @@ impl Turn<'_> {
             match effect {
                 Effect::Persist(writes) => {
                     let oldest = common.oldest_release();
+                    let purge = event_rows::purge_of(self.shard.rows(), self.slot.id(), &writes)?;
                     let mut writes = records::writes(self.slot.id(), writes, oldest)?;
+                    writes.extend(purge);
                     let is_remembered = remembered.is_some();
                     writes.extend(remembered.take());
                     crash::point("actor.persist.before");

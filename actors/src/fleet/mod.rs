@@ -6,6 +6,7 @@ pub(crate) mod audit;
 pub(crate) mod certificates;
 mod configuration;
 mod edits;
+pub(crate) mod events;
 mod heartbeats;
 mod list_sync;
 mod lists;

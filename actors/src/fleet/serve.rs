@@ -9,7 +9,8 @@ use umbel_core::{
 };
 
 use super::{
-    LocalFleet, alerts, certificates, heartbeats, list_sync, lists, query, reports, resync, tally,
+    LocalFleet, alerts, certificates, events, heartbeats, list_sync, lists, query, reports, resync,
+    tally,
 };
 use crate::{
     device::{Work, telling::Telling},
@@ -99,6 +100,7 @@ async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
             Answer::of(fleet.note(shard, &entries).await, |()| Answer::Done)
         },
         Verb::Alerts(ask) => Answer::of(alerts::serve(fleet, *ask).await, Answer::Alerts),
+        Verb::Events(ask) => Answer::of(events::serve(fleet, *ask).await, Answer::Events),
         Verb::Entries(look) => Answer::of(fleet.entries_of(*look).await, Answer::Entries),
         Verb::Certificates(ask) => of_certificates(fleet, *ask).await,
         Verb::Executions(ask) => of_executions(fleet, *ask).await,
@@ -222,6 +224,7 @@ fn subject(fleet: &LocalFleet, verb: &Verb) -> Option<Arc<Shard>> {
             fleet.numbered(*shard)
         },
         Verb::Alerts(ask) => alerts::subject(fleet, ask),
+        Verb::Events(ask) => events::subject(fleet, ask),
         Verb::Resync(part) => fleet.numbered(part.shard),
         Verb::Certificates(ask) => certificates::subject(fleet, ask),
         Verb::Lists(ask) => list_sync::subject(fleet, ask),

@@ -6,6 +6,7 @@
 pub mod alerts;
 mod arguments;
 pub mod certificates;
+pub mod events;
 pub mod executions;
 pub mod heartbeats;
 pub mod list_sync;
@@ -188,6 +189,8 @@ pub enum Verb {
     Draw(Box<map::Draw>),
     /// Something about alerts. Since 0.2.
     Alerts(Box<alerts::Ask>),
+    /// Something about events of devices. Since 0.2.
+    Events(Box<events::Ask>),
 }
 
 /// What a gateway says of a connection that is recorded as its own.
@@ -263,6 +266,8 @@ pub enum Answer {
     Map(Box<DeviceMap>),
     /// What is known of alerts. Since 0.2.
     Alerts(Box<alerts::Told>),
+    /// What is known of events of devices. Since 0.2.
+    Events(Box<events::Told>),
 }
 
 impl Verb {
@@ -297,6 +302,7 @@ impl Verb {
             | Self::Count(_)
             | Self::Draw(_)
             | Self::Alerts(_)
+            | Self::Events(_)
             | Self::Configured { .. }
             | Self::Heartbeats(_) => {},
         }
@@ -310,6 +316,7 @@ impl Verb {
             Self::Shadow { request, .. } => request.verb != Shadow::Get,
             Self::Certificates(ask) => ask.is_change(),
             Self::Lists(ask) => ask.is_change(),
+            Self::Events(ask) => ask.is_change(),
             Self::Executions(ask) => ask.is_change(),
             Self::Alerts(ask) => matches!(**ask, alerts::Ask::Acknowledge { .. }),
             Self::Ended { .. }
@@ -373,6 +380,7 @@ impl Verb {
             Self::Heartbeats(_) => "heartbeats",
             Self::Lists(_) => "lists",
             Self::Alerts(_) => "alerts",
+            Self::Events(_) => "events",
         }
     }
 }

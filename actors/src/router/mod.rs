@@ -10,6 +10,8 @@ pub(crate) mod certificate_upkeep;
 mod certificates;
 mod concurrency;
 mod edits;
+mod event_sinks;
+pub(crate) mod events;
 mod executions;
 mod forwarding;
 mod gateway;

@@ -46,6 +46,8 @@ pub struct StreamStatuses {
 impl FleetRouter {
     /// Says where the sinks of this node are. Only the first call counts.
     pub fn deliver_to(&self, sinks: Arc<dyn SinkPort>) {
+        let events = super::event_sinks::ToSinks(Arc::clone(&sinks));
+        self.0.fleet.observe_events(Arc::new(events));
         if self.0.sinks.set(sinks).is_err() {
             tracing::warn!("there are sinks already");
         }

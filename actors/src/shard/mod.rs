@@ -40,6 +40,7 @@ use crate::{
         configurations::{Standing, Tally},
         deduplication::Applied,
         departures::Served,
+        event_gate::EventGate,
         gateway_sweep::Rolls,
         last_words::AllLastWords,
         latest::LatestTable,
@@ -86,6 +87,8 @@ pub(crate) struct Shard {
     pub(crate) lists: tokio::sync::Mutex<Manifests>,
     /// Likewise alerts, which only the first shard has.
     pub(crate) alerts: tokio::sync::Mutex<HeldAlerts>,
+    /// Likewise the events of its devices.
+    pub(crate) events: EventGate,
     supervisor: RwLock<Option<ActorCell>>,
     /// The term whose state the table shows, plus one; zero before the first recovery.
     recovered: AtomicU64,
@@ -122,6 +125,7 @@ impl Shard {
             certificates: tokio::sync::Mutex::default(),
             lists: tokio::sync::Mutex::default(),
             alerts: tokio::sync::Mutex::default(),
+            events: EventGate::default(),
             supervisor: RwLock::new(None),
             recovered: AtomicU64::new(0),
             retry_at: AtomicU64::new(0),

@@ -423,6 +423,10 @@ impl Backend for Api {
         self.router.configured().boxed()
     }
 
+    fn event_store(&self) -> Result<umbel_actors::EventStore, Refused> {
+        self.router.event_store()
+    }
+
     fn executions(&self) -> Result<Executions, Refused> {
         self.router.executions()
     }

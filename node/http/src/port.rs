@@ -10,8 +10,9 @@ use bytes::Bytes;
 use futures_util::Stream;
 pub use umbel_actors::ports::BoxFuture;
 use umbel_actors::{
-    AlertStore, AuditPage, ConfigurationProgress, Counted, DeviceView, EditError, Executions,
-    Filter, LastWords, Lists, NamedPage, Noted, Page, Quarantined, Refused, StreamStatuses,
+    AlertStore, AuditPage, ConfigurationProgress, Counted, DeviceView, EditError, EventStore,
+    Executions, Filter, LastWords, Lists, NamedPage, Noted, Page, Quarantined, Refused,
+    StreamStatuses,
 };
 use umbel_core::{
     audit::{self, Entry, Stamp},
@@ -257,6 +258,10 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Executions of rollouts and commands.
     fn executions(&self) -> Result<Executions, Refused> {
+        Err(Refused::Unavailable)
+    }
+    /// The events of devices.
+    fn event_store(&self) -> Result<EventStore, Refused> {
         Err(Refused::Unavailable)
     }
     /// Alerts, and the log of deliveries.
