@@ -22,6 +22,7 @@ pub mod device;
 mod history;
 pub mod identity;
 mod key_maker;
+mod media;
 mod membership;
 mod operator;
 mod output;

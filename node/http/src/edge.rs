@@ -2,7 +2,9 @@
 //! in the words of that API, counters.
 //!
 //! The body is read here, whole and bounded, before a handler runs: 413 and 408 come from one place and a
-//! handler never waits for a client.
+//! handler never waits for a client. Only events and their files are read by their handlers ([`bodies`]).
+
+mod bodies;
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -30,6 +32,7 @@ use tokio::{
 };
 
 use crate::{
+    api::Dialect,
     aws::{AwsError, unknown_operation},
     limits::{DISCARDED_BYTES_MAX, Limits, REQUEST_ID_BYTES_MAX},
     metrics as names,
@@ -86,13 +89,14 @@ async fn pass(State(edge): State<Arc<Edge>>, mut request: Request, next: Next) -
     let id = edge.request_id(request.headers());
     let asked = request.method().clone();
     let method = method_label(&asked);
+    let dialect = request.extensions().get::<Dialect>().copied();
     request.extensions_mut().insert(RequestId(Arc::clone(&id)));
     let answer = match Box::pin(edge.answer(request, next, &id)).await {
         Ok(response) => response,
         Err(problem) => problem.into_response(),
     };
     // No Strict-Transport-Security: it would hold for every port of the host, also for our listeners without TLS.
-    let response = edge.finish(problem::retried(answer, &asked), &id);
+    let response = edge.finish(problem::retried(answer, &asked), &id, dialect);
     let listener = edge.role.label();
     let status = status_label(response.status());
     metrics::counter!(names::REQUESTS, "listener" => listener, "method" => method, "status" => status)
@@ -132,11 +136,40 @@ impl Edge {
             ));
         }
         let _slot = self.slot(parts.uri.path())?;
+        if bodies::is_streamed(&parts) {
+            return self
+                .stream(Request::from_parts(parts, body), next, id)
+                .await;
+        }
         let body = self.read(&parts, body).await?;
         let request = Request::from_parts(parts, Body::from(body));
+        Self::run(request, next, id, self.limits.answer_timeout).await
+    }
+
+    /// Has a handler read the body itself.
+    async fn stream(&self, request: Request, next: Next, id: &str) -> Result<Response, Problem> {
+        // Who waits to be told to go on may have sent nothing.
+        let is_waiting = request.headers().contains_key(header::EXPECT);
+        let (parts, body) = request.into_parts();
+        let (lent, body) = bodies::Lent::new(body, self.limits.body_timeout);
+        let request = Request::from_parts(parts, body);
+        let answer = Self::run(request, next, id, bodies::STREAMED_WITHIN).await;
+        if !is_waiting {
+            let rest = async { discard(lent.rest().await).await };
+            drop(timeout(self.limits.body_timeout, rest).await);
+        }
+        answer
+    }
+
+    async fn run(
+        request: Request,
+        next: Next,
+        id: &str,
+        within: std::time::Duration,
+    ) -> Result<Response, Problem> {
         // A handler holds no state that a panic could leave half-changed: it owns its input and calls a port.
         let run = AssertUnwindSafe(next.run(request)).catch_unwind();
-        match timeout(self.limits.answer_timeout, run).await {
+        match timeout(within, run).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(_panic)) => {
                 metrics::counter!(names::PANICS).increment(1);
@@ -189,7 +222,13 @@ impl Edge {
     }
 
     /// Renders a failure and adds what every answer carries.
-    fn finish(&self, mut response: Response, id: &str) -> Response {
+    fn finish(&self, mut response: Response, id: &str, dialect: Option<Dialect>) -> Response {
+        if let Some(dialect) = dialect
+            && let Some(failure) = response.extensions_mut().remove::<Problem>()
+        {
+            let status = response.status();
+            response = replace(response, status, dialect.render(failure, id));
+        }
         if let Some(failure) = response.extensions_mut().remove::<Problem>() {
             let (status, body) = match self.role {
                 Role::Api | Role::SecureApi => (
@@ -316,6 +355,8 @@ fn status_label(status: StatusCode) -> &'static str {
         200 => "200",
         201 => "201",
         204 => "204",
+        206 => "206",
+        207 => "207",
         303 => "303",
         304 => "304",
         400 => "400",
@@ -330,6 +371,7 @@ fn status_label(status: StatusCode) -> &'static str {
         412 => "412",
         413 => "413",
         415 => "415",
+        416 => "416",
         429 => "429",
         431 => "431",
         500 => "500",

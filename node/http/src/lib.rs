@@ -17,6 +17,7 @@ mod cursor;
 mod edge;
 pub mod enrolment;
 mod etag;
+pub mod events;
 pub mod guard;
 pub mod history;
 pub mod limits;

@@ -76,6 +76,7 @@ impl Edges {
         let connections = open_files::raise_limit(wanted, servers);
         let limits = umbel_http::Limits {
             connections_max: connections.http,
+            faces_prefix: config.events.path_prefix.clone(),
             ..limits
         };
         let api = start_api(config, &backends, &limits).await?;

@@ -242,6 +242,7 @@ fn describe_metrics() {
     umbel_cluster::metrics::describe();
     umbel_actors::metrics::describe();
     umbel_history::metrics::describe();
+    umbel_media::metrics::describe();
     umbel_mqtt::metrics::describe();
     umbel_mqtt::broker::metrics::describe();
     umbel_http::metrics::describe();

@@ -6,6 +6,7 @@
 mod addresses;
 mod certificates;
 mod cluster;
+mod events;
 mod history;
 mod load;
 mod mqtt;
@@ -27,6 +28,7 @@ use thiserror::Error;
 
 pub use certificates::{Pair, Tls};
 pub use cluster::{Cluster, Link};
+pub use events::DeviceEvents;
 pub use load::{Loaded, Origin, load};
 pub use mqtt::Mqtt;
 pub use raw::{Admission, Identity, ListenerKind, LogFormat, NodeRole};

@@ -55,6 +55,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
             reserve: raw.storage.reserve.0,
         },
         history: super::history::resolve(raw)?,
+        events: Box::new(super::events::resolve(raw)?),
         tls: tls(raw)?,
         http: http(&raw.http)?,
         api: api(raw)?,

@@ -46,6 +46,8 @@ pub struct Config {
     pub storage: Storage,
     /// What is kept of what devices send, if this node keeps any.
     pub history: Option<umbel_history::Config>,
+    /// What is kept of what devices see and hear.
+    pub events: Box<super::DeviceEvents>,
     /// Certificates, if any listener needs them.
     pub tls: Option<Tls>,
     /// Address of our API.

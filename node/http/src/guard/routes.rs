@@ -22,7 +22,7 @@ pub(crate) enum Need {
     Enrolment,
 }
 
-use Area::{Certificates, Clients, Cluster, Devices, Enrollments, Shadows};
+use Area::{Certificates, Clients, Cluster, Devices, Enrollments, Events, Shadows};
 use Need::{Device, Login, Nothing, Right};
 use Verb::{Delete, Read, Write};
 
@@ -330,9 +330,51 @@ const MORE: &[Route] = &[
     ),
 ];
 
+/// Events of devices. Boxes name their device in a header or the body, so there the handler judges.
+const EVENTS: &[Route] = &[
+    ("/api/v1/device-events", &[("get", Right(Events, Read))]),
+    (
+        "/api/v1/devices/{id}/events",
+        &[
+            ("get", Device(Events, Read)),
+            ("post", Need::Own(Events, Write)),
+        ],
+    ),
+    (
+        "/api/v1/devices/{id}/event-count",
+        &[("get", Device(Events, Read))],
+    ),
+    (
+        "/api/v1/devices/{id}/events/{event}",
+        &[
+            ("get", Device(Events, Read)),
+            ("delete", Device(Events, Delete)),
+        ],
+    ),
+    (
+        "/api/v1/devices/{id}/events/{event}/attachments/{name}",
+        &[
+            ("get", Device(Events, Read)),
+            ("put", Need::Own(Events, Write)),
+        ],
+    ),
+    (
+        "/api/v1/persons/{person}",
+        &[("delete", Right(Events, Delete))],
+    ),
+    (
+        "/api/v1/persons/{person}/events",
+        &[("delete", Right(Events, Delete))],
+    ),
+    ("/api/v1/events", &[("post", Login)]),
+    ("/api/v1/events/media", &[("post", Login)]),
+    ("/heartbeat", &[("post", Login)]),
+];
+
 /// What a route needs, by its method in small letters; `None` if nobody has said it.
 pub(crate) fn need(method: &str, path: &str) -> Option<Need> {
     let said = find(OPEN, method, path).or_else(|| find(MORE, method, path));
+    let said = said.or_else(|| find(EVENTS, method, path));
     said.or_else(|| of_catalog(method, path))
 }
 
