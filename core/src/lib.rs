@@ -24,6 +24,7 @@ pub mod payload;
 pub mod people;
 pub mod placement;
 pub mod policy;
+pub mod profile;
 pub mod provisioning;
 pub mod query;
 pub mod rollout;

@@ -231,6 +231,7 @@ impl CertificateDesk {
         let own = session.filter(|session| {
             let proof = self.proofs.get(&session.listener);
             proof.is_none_or(|proof| *proof == Proof::Own)
+                && !session.listener.contains(umbel_core::device::SHARED_MARK)
         });
         Ok(own.and_then(|session| session.principal.parse().ok()))
     }

@@ -262,6 +262,11 @@ async fn dev_node(args: DevArgs) -> ExitCode {
             let fleet = dev::Fleet::of(&args);
             let greet = |at: &Endpoints| {
                 drop(say(dev::welcome(&files, at, args.devices)));
+                let ports = ports_json(at, Some(&files.ca));
+                files
+                    .profiles
+                    .welcome(&ports)
+                    .for_each(|line| drop(say(line)));
                 if let Some(http) = at.http {
                     drop(say(dev::console::invitation(&files, &files.config, http)));
                 }
@@ -269,13 +274,12 @@ async fn dev_node(args: DevArgs) -> ExitCode {
                     .get("mqtt")
                     .map(|broker| fleet.start(at.http, vec![*broker], |line| drop(say(line))))
             };
-            let ca = Some(files.ca.clone());
             concluded(
                 serve(
                     &loaded.config,
                     Some(&files.config),
                     args.ports_file,
-                    ca,
+                    Some(&files),
                     Parent::default(),
                     greet,
                 )
@@ -349,7 +353,7 @@ async fn serve<T>(
     config: &Config,
     path: Option<&Path>,
     ports_file: Option<PathBuf>,
-    ca: Option<PathBuf>,
+    dev: Option<&dev::Files>,
     parent: Parent,
     ready: impl FnOnce(&Endpoints) -> T,
 ) -> Result<End> {
@@ -372,9 +376,7 @@ async fn serve<T>(
             return Ok(End::Asked);
         },
     };
-    if let Some(path) = ports_file {
-        write_ports(&path, node.endpoints(), ca.as_deref())?;
-    }
+    announce(node.endpoints(), ports_file, dev).await?;
     notify(sd_notify::NotifyState::Status("serves"));
     notify(sd_notify::NotifyState::Ready);
     let company = ready(node.endpoints());
@@ -461,7 +463,20 @@ async fn reload_when_asked(mut hangup: Signal, path: Option<PathBuf>, listeners:
     }
 }
 
-fn write_ports(path: &Path, at: &Endpoints, ca: Option<&Path>) -> Result<()> {
+/// Whoever waits for the ports file finds the profiles of `umbel dev` applied.
+async fn announce(
+    at: &Endpoints,
+    ports_file: Option<PathBuf>,
+    dev: Option<&dev::Files>,
+) -> Result<()> {
+    if let Some(files) = dev {
+        Box::pin(files.profiles.apply(at.http.as_slice())).await?;
+    }
+    let ports = ports_json(at, dev.map(|files| files.ca.as_path()));
+    ports_file.map_or(Ok(()), |path| write_json(&path, &ports))
+}
+
+fn ports_json(at: &Endpoints, ca: Option<&Path>) -> serde_json::Value {
     let mut ports = json!({
         "http": at.http,
         "api": at.api,
@@ -477,7 +492,7 @@ fn write_ports(path: &Path, at: &Endpoints, ca: Option<&Path>) -> Result<()> {
                 .map(|(name, address)| (name.clone(), json!(address))),
         );
     }
-    write_json(path, &ports)
+    ports
 }
 
 /// Written beside and renamed: whoever waits for the file finds it whole. Everybody may read where a node listens, also if

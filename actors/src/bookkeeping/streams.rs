@@ -110,6 +110,14 @@ impl Streams {
         }
     }
 
+    /// Counts a message that decoded, and of which something could not be stored.
+    pub(crate) fn failed(&self, stream: &str, failure: Failure) {
+        if let Some(meter) = self.meter(stream) {
+            meter.failures.add(1);
+            *meter.last_failure.lock() = Some(failure);
+        }
+    }
+
     /// Counts latest values that had to go for those of a report.
     pub(crate) fn evicted(&self, report: &Report, values: usize) {
         counter!(STREAM_EVICTED).increment(values as u64);

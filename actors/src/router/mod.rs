@@ -20,6 +20,7 @@ mod held_connections;
 pub(crate) mod list_sync;
 mod lists;
 mod map;
+mod profiles;
 mod pulse;
 mod reconciliation;
 mod route;
@@ -49,6 +50,7 @@ use umbel_storage::nodes::Nodes;
 
 pub use alerts::AlertStore;
 pub use executions::{Executions, RolloutProgress};
+pub use profiles::Committed;
 pub use pulse::{Opened, Pulse};
 pub use reconciliation::Rounds;
 pub use streams::{StreamStatuses, Tapped};
@@ -136,6 +138,7 @@ pub(crate) struct Inner {
     /// Reports on their way to owners.
     reports: Queues,
     sinks: OnceLock<Arc<dyn SinkPort>>,
+    profiles: profiles::Interpreter,
     meters: ForwardMeters,
 }
 
@@ -162,6 +165,7 @@ impl FleetRouter {
             entries: AtomicUsize::new(0),
             reports: Queues::new(shards),
             sinks: OnceLock::new(),
+            profiles: profiles::Interpreter::default(),
             meters: ForwardMeters::new(),
             fleet,
         }));

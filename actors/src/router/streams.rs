@@ -32,6 +32,8 @@ pub struct Tapped {
     pub is_consumed: bool,
     /// What its acknowledgement waits for.
     pub spooled: Vec<Spooled>,
+    /// And what a profile makes of it.
+    pub committed: Option<super::Committed>,
 }
 
 /// How streams are doing in the whole cluster.
@@ -67,6 +69,7 @@ impl FleetRouter {
                     .extend(inner.pass_on(running, message, decoded));
             }
         }
+        self.interpret(message, author, &mut tapped);
         if let Some((rule, _)) = basic_ingest(&message.topic) {
             if !tapped.is_taken {
                 counter!(STREAM_UNKNOWN_RULE).increment(1);
@@ -147,7 +150,7 @@ impl Inner {
             .collect()
     }
 
-    fn pass_on(
+    pub(super) fn pass_on(
         &self,
         running: &RunningStream,
         message: &Message,

@@ -92,6 +92,7 @@ impl Area {
                 | Kind::AlertRule
                 | Kind::Silence
                 | Kind::Policy
+                | Kind::Profile
                 | Kind::Stream
                 | Kind::Type
                 | Kind::Configuration

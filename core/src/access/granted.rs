@@ -63,6 +63,7 @@ fn given(catalog: &Catalog, kind: Kind, spec: &Members) -> Rights {
                 (Area::Clients | Area::Shadows, Read) | (Area::Devices, Write)
             )
         }),
+        Kind::Profile => used_by_profile(),
         // Giving policies to its devices is the same as giving them to their certificates.
         Kind::Group if spec.get("policies").is_some() => {
             Rights::that(|area, verb| (area, verb) == (Area::Certificates, Write))
@@ -79,6 +80,17 @@ fn given(catalog: &Catalog, kind: Kind, spec: &Members) -> Rights {
         | Kind::Type
         | Kind::Configuration => Rights::none(),
     }
+}
+
+/// A profile reads any topic, writes the values and shadows of any device, and gives rights to certificates.
+fn used_by_profile() -> Rights {
+    Rights::that(|area, verb| {
+        matches!(
+            (area, verb),
+            (Area::Clients | Area::Shadows, Read)
+                | (Area::Devices | Area::Shadows | Area::Certificates, Write)
+        )
+    })
 }
 
 /// A rollout does to devices what its author could do to each. A webhook has a node call any address, its own among them.

@@ -22,6 +22,7 @@ mod kind;
 mod membership;
 mod merge;
 mod policy;
+mod profile;
 mod role;
 mod rollout;
 pub mod sealed;

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     json::{Json, Members},
+    profile::STREAM_PREFIX,
     sink::SINKS_MAX,
     stream::{
         BaseName, ByteOrder, Capture, Decoder, Encoding, EventKind, Format, FrameField, HEARTBEATS,
@@ -100,14 +101,19 @@ const BASE_NAMES: [(&str, BaseName); 3] = [
 ];
 
 impl Catalog {
-    /// All streams in the order of their names, the built-in ones among them.
+    /// All streams in the order of their names, the built-in ones among them; then those of profiles.
     pub fn streams(&self) -> Vec<Stream> {
         let defined = self.list(Kind::Stream, None).map(|(name, _)| name.as_str());
         let mut names: Vec<_> = defined.chain([HEARTBEATS, TELEMETRY]).collect();
         names.sort_unstable();
         names.dedup();
         let streams = names.into_iter().filter_map(|name| Name::parse(name).ok());
-        streams.filter_map(|name| self.stream(&name)).collect()
+        let streams = streams.filter_map(|name| self.stream(&name));
+        let profiles = self.profiles();
+        let mapping = profiles.iter().filter(|one| !one.messages.is_empty());
+        streams
+            .chain(mapping.map(|one| one.stream.clone()))
+            .collect()
     }
 
     /// One stream. `None` also if a later release wrote what this one cannot read.
@@ -119,6 +125,10 @@ impl Catalog {
 }
 
 pub(super) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
+    if name.as_str().starts_with(STREAM_PREFIX) {
+        let detail = format!("names that begin with `{STREAM_PREFIX}` are those of profiles");
+        return Err(Fault::new("/name", detail));
+    }
     Stream::of(name, spec.members())?;
     let used = |name| Use {
         kind: Kind::Sink,
@@ -211,7 +221,7 @@ fn topics(spec: &Spec<'_>) -> Result<Vec<Pattern>, Fault> {
     topics.map(read).collect()
 }
 
-fn format(spec: &Spec<'_>) -> Result<Format, Fault> {
+pub(super) fn format(spec: &Spec<'_>) -> Result<Format, Fault> {
     let word = spec.choice("format", &FORMATS)?.unwrap_or(Word::Json);
     let has = |member: &str| spec.members().get(member).is_some();
     let refuse = |members: &[&str], detail: &str| match members.iter().find(|one| has(one)) {

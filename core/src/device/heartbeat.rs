@@ -17,7 +17,7 @@ use super::{
 use crate::{ids::SessionEpoch, time::Timestamp};
 
 /// A device that misses so many heartbeats is offline.
-const MISSED: u32 = 3;
+pub const MISSED_HEARTBEATS: u32 = 3;
 
 /// A word of a device that it is there.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,7 +82,7 @@ impl Rules {
         let rule = &self.heartbeats;
         let of_type = record.attributes.device_type.as_ref();
         let of_type = of_type.and_then(|of_type| rule.by_type.get(of_type));
-        Some(of_type.copied().unwrap_or(rule.every) * MISSED)
+        Some(of_type.copied().unwrap_or(rule.every) * MISSED_HEARTBEATS)
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ShadowFields,
+    Announcement, ShadowFields,
     heartbeat::{Heartbeat, HeartbeatRule},
     ownership::Proofs,
     record::{DeviceRecord, Kind, Will},
@@ -44,6 +44,8 @@ pub enum Input {
     },
     /// A device is heard outside of any connection.
     Heartbeat(Heartbeat),
+    /// A message says whether a device is there.
+    Announced(Announcement),
     /// A device that is online by its heartbeats was silent for as long as it may be.
     HeartbeatLate {
         /// When it was last heard, if that is known.

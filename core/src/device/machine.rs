@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     Change, DeviceRecord, Disconnect, Effect, Input, Kind, RecordChange, RecordWrite, Reply, Rules,
-    Timer, expiry, heartbeat, registry,
+    Timer, announcement, expiry, heartbeat, registry,
 };
 use crate::{
     configuration::failure,
@@ -39,6 +39,7 @@ pub fn handle(
         Input::Timer(timer) => scene.timer(timer),
         Input::WillPublished { epoch } => scene.known(|turn| turn.will_published(epoch)),
         Input::Heartbeat(heartbeat) => heartbeat::heard(scene, &heartbeat),
+        Input::Announced(said) => announcement::heard(scene, said),
         Input::HeartbeatLate { seen } => scene.known(|turn| turn.fall_silent(seen)),
         Input::Heard { epoch } => scene.known(|turn| turn.heard(epoch)),
         Input::Shadow { current, request } => scene.derive(scene.shadow(&current, &request)),

@@ -32,13 +32,20 @@ pub enum Proof {
 /// What each listener has its clients prove, by the name of the listener.
 pub type Proofs = Arc<BTreeMap<String, Proof>>;
 
+/// Stands behind the name of the listener, with the name of a profile, if that let a client in by a shared certificate.
+pub const SHARED_MARK: &str = " as ";
+
 impl Rules {
     /// What a client has proved. A listener that this node does not know is taken at what its clients are.
     pub(super) fn proof(&self, listener: &str, kind: Kind) -> Proof {
-        self.proofs.get(listener).copied().unwrap_or(match kind {
-            Kind::Device => Proof::Own,
-            Kind::App => Proof::Account,
-        })
+        self.proofs
+            .get(listener)
+            .copied()
+            .unwrap_or_else(|| match kind {
+                Kind::Device if listener.contains(SHARED_MARK) => Proof::Fleet,
+                Kind::Device => Proof::Own,
+                Kind::App => Proof::Account,
+            })
     }
 }
 

@@ -154,7 +154,7 @@ impl Stream {
 }
 
 /// The device that the topic names, or else the one that published.
-fn sender(
+pub(crate) fn sender(
     level: Option<&str>,
     publisher: Option<&ClientId>,
     author: Author<'_>,
@@ -170,7 +170,7 @@ fn sender(
 }
 
 /// The device that a payload names, if the author may speak for it.
-fn named(
+pub(crate) fn named(
     name: Option<&str>,
     publisher: Option<&ClientId>,
     author: Author<'_>,

@@ -27,6 +27,9 @@ pub enum DecodeError {
         /// Why.
         cause: String,
     },
+    /// A rule of a profile cannot do with the message what it says.
+    #[error("{0}")]
+    Mapping(String),
     /// What lies deeper is left out.
     #[error("values below {DEPTH_MAX} levels of nesting are left out")]
     TooDeep,

@@ -31,9 +31,11 @@ pub use report::{
 };
 pub use status::{Failure, Status};
 
-pub(crate) use decoder::Format;
+pub(crate) use decoder::{Format, text as payload_text, trimmed};
+pub(crate) use definition::{named, sender};
 pub(crate) use frame::{ByteOrder, Encoding, FrameField, NumberType};
 pub(crate) use json::{Capture, EventKind, Selection};
 pub(crate) use pattern::Pattern;
 pub(crate) use scale::Scale;
 pub(crate) use senml::BaseName;
+pub(crate) use time::plausible;

@@ -60,7 +60,7 @@ impl Services {
         let media = LocalMedia::start(config, (&router, shards), &cluster.nodes, clock);
         let (media, media_rounds) = media.map_err(StartError::Media)?;
         let router = Arc::new(router);
-        let streams = streams::follow(&cluster.catalog, router.local());
+        let streams = streams::follow(&cluster.catalog, &router);
         broker.attach(Arc::new(Arc::downgrade(&router)));
         let known = (&cluster.catalog, &cluster.nodes);
         let sinks = sinks::Running::start(config, known, &broker, clock).await;

@@ -11,6 +11,7 @@ use super::{
     config::ConfigArgs,
     history::HistoryCommand,
     list_sync::EnrollmentArgs,
+    profiles::ProfileCommand,
     provisioning::ProvisioningCommand,
     rollouts::FleetCommand,
     streams::StreamCommand,
@@ -108,7 +109,7 @@ pub enum Command {
         #[arg(long)]
         shadows: bool,
     },
-    /// Show what people defined: sites, groups, types, configurations, rollouts, commands, streams, sinks, alert-rules, channels, silences, policies, roles, users, tokens, authorities and templates.
+    /// Show what people defined: sites, groups, types, configurations, rollouts, commands, profiles, streams, sinks, alert-rules, channels, silences, policies, roles, users, tokens, authorities and templates.
     Get(Selection),
     /// Make the catalog say what these files say. What is not in them stays as it is; the same again changes nothing.
     Apply(Files),
@@ -125,6 +126,12 @@ pub enum Command {
         /// What to do.
         #[command(subcommand)]
         command: StreamCommand,
+    },
+    /// Devices of somebody else: try a message, apply a profile that comes with the program, or see how profiles are doing.
+    Profile {
+        /// What to do.
+        #[command(subcommand)]
+        command: ProfileCommand,
     },
     /// List MQTT clients.
     Clients {

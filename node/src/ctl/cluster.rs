@@ -84,6 +84,7 @@ pub(super) async fn run(
         | Command::Clients { .. }
         | Command::Config(_)
         | Command::Enrollments(_)
+        | Command::Profile { .. }
         | Command::Stream { .. }
         | Command::Zones { .. }
         | Command::Provisioning { .. }

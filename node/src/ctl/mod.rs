@@ -25,6 +25,7 @@ mod history;
 mod list_sync;
 mod login;
 pub mod people;
+pub(crate) mod profiles;
 mod provisioning;
 mod rollouts;
 mod settings;
@@ -125,6 +126,11 @@ async fn execute(args: &CtlArgs, style: Style) -> Result<Printed, Failure> {
     if let Some(done) = login::run(said, &args.command, style).await {
         return done;
     }
+    if let Command::Profile { command } = &args.command
+        && let Some(done) = profiles::run_here(command)
+    {
+        return done;
+    }
     ask(&Client::of(said)?, args.command.clone(), style).await
 }
 
@@ -177,6 +183,7 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
         Command::Audit(filter) => audit::run(client, filter, style).await,
         Command::History(command) => Box::pin(history::run(client, command, style)).await,
         Command::Enrollments(args) => list_sync::run(client, args, style).await,
+        Command::Profile { command } => profiles::run(client, command, style).await,
         Command::Stream { command } => streams::run(client, command, style).await,
         Command::Trace(args) => Box::pin(trace::run(client, args, style)).await,
         Command::Zones { site } => counts::zones(client, &site, style).await,

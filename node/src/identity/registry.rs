@@ -7,7 +7,9 @@ use umbel_actors::{FleetRouter, Refused, ports::BoxFuture};
 use umbel_core::{
     catalog::Name,
     certificate::{Certificate, CertificateId, Status},
+    device::Presence,
     ids::DeviceId,
+    profile::Profile,
 };
 use umbel_pki::Bearer;
 
@@ -21,6 +23,23 @@ pub trait Registry: Send + Sync {
     fn groups<'a>(&'a self, _device: &'a DeviceId) -> BoxFuture<'a, Result<Vec<Name>, Refused>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
+    /// Whether a device was there before as something else than one of this profile.
+    fn is_foreign<'a>(
+        &'a self,
+        _profile: &'a Profile,
+        _device: &'a DeviceId,
+    ) -> BoxFuture<'a, Result<bool, Refused>> {
+        Box::pin(std::future::ready(Ok(false)))
+    }
+    /// See [`FleetRouter::mark`].
+    fn mark<'a>(
+        &'a self,
+        _profile: &'a Profile,
+        _device: &'a DeviceId,
+        _is_sure: bool,
+    ) -> BoxFuture<'a, Result<bool, Refused>> {
+        Box::pin(std::future::ready(Ok(false)))
+    }
     /// What is known of a certificate.
     fn certificate<'a>(
         &'a self,
@@ -30,6 +49,34 @@ pub trait Registry: Send + Sync {
 
 /// As long as the node is there.
 impl Registry for Weak<FleetRouter> {
+    fn is_foreign<'a>(
+        &'a self,
+        profile: &'a Profile,
+        device: &'a DeviceId,
+    ) -> BoxFuture<'a, Result<bool, Refused>> {
+        Box::pin(async move {
+            let view = self
+                .upgrade()
+                .ok_or(Refused::Stopping)?
+                .device(device)
+                .await?;
+            let seen = view.filter(|view| view.record.presence != Presence::Never);
+            Ok(seen.is_some_and(|view| profile.is_foreign(&view.record.attributes)))
+        })
+    }
+
+    fn mark<'a>(
+        &'a self,
+        profile: &'a Profile,
+        device: &'a DeviceId,
+        is_sure: bool,
+    ) -> BoxFuture<'a, Result<bool, Refused>> {
+        Box::pin(async move {
+            let router = self.upgrade().ok_or(Refused::Stopping)?;
+            router.mark(profile, device, is_sure).await
+        })
+    }
+
     fn groups<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, Result<Vec<Name>, Refused>> {
         Box::pin(async move {
             let view = self

@@ -53,6 +53,7 @@ mod list_sync;
 mod login;
 mod login_link;
 mod operations;
+mod profiles;
 mod provider;
 mod quarantine;
 mod revocation_list;
@@ -260,6 +261,7 @@ fn described() -> OpenApiRouter<Context> {
         .merge(catalog::routes())
         .merge(sinks::routes())
         .merge(streams::routes())
+        .merge(profiles::routes())
         .merge(rollouts::routes())
         .merge(executions::routes())
         .merge(alerts::routes())

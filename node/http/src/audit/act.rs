@@ -125,6 +125,7 @@ const SPECIAL: &[(&str, &str, &str)] = &[
     // Nothing changes, and whoever has a backup has everything.
     ("GET /api/v1/cluster/backup", "cluster", "backup"),
     ("POST /api/v1/cluster/backup", "cluster", "backup"),
+    ("POST /api/v1/profiles/{name}/test", "profile", "test"),
     ("POST /api/v1/streams/{name}/test", "stream", "test"),
     ("POST /api/v1/templates/{name}/test", "template", "test"),
     ("POST /api/v1/devices/{id}/heartbeat", "device", "heartbeat"),

@@ -141,6 +141,14 @@ const MORE: &[Route] = &[
         &[("get", Right(Area::Catalog(Kind::Stream), Read))],
     ),
     (
+        "/api/v1/profiles/{name}/test",
+        &[("post", Right(Area::Catalog(Kind::Profile), Read))],
+    ),
+    (
+        "/api/v1/devices/{id}/profile",
+        &[("get", Device(Devices, Read))],
+    ),
+    (
         "/api/v1/streams/{name}/test",
         &[("post", Right(Area::Catalog(Kind::Stream), Read))],
     ),

@@ -1,6 +1,6 @@
 //! The fleet of the whole cluster, as the broker uses it.
 
-use umbel_actors::{Executions, FleetRouter, Superseded, Tapped, ports::BoxFuture};
+use umbel_actors::{Committed, Executions, FleetRouter, Superseded, Tapped, ports::BoxFuture};
 use umbel_core::{
     device::Connect,
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
@@ -77,6 +77,10 @@ impl FleetPort for FleetRouter {
 
     fn tap(&self, message: &Message, author: Author<'_>) -> Tapped {
         Self::tap(self, message, author)
+    }
+
+    fn interpret_again(&self, message: &Message, author: Author<'_>) -> Option<Committed> {
+        Self::interpret_again(self, message, author)
     }
 
     fn executions(&self) -> Option<Executions> {

@@ -29,7 +29,7 @@ pub(super) struct StreamStatuses {
 /// What a stream did. Each node counts from its start.
 #[derive(Serialize, ToSchema)]
 pub(super) struct StreamStatus {
-    /// Its name.
+    /// Its name; `profile:NAME` for what a profile takes.
     name: String,
     /// Whether it is there also without a resource.
     built_in: bool,

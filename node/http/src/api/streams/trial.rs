@@ -160,16 +160,7 @@ pub(super) async fn attempt(
 
 impl StreamTrial {
     fn decode(self, stream: &Stream, now: Timestamp) -> Result<Decoded, String> {
-        let payload = match (self.payload, self.payload_base64) {
-            (Some(_), Some(_)) => {
-                return Err("`payload` and `payload_base64` exclude each other".to_owned());
-            },
-            (None, Some(encoded)) => {
-                let decoded = STANDARD.decode(encoded);
-                decoded.map_err(|error| format!("`payload_base64` is no base64: {error}"))?
-            },
-            (text, None) => text.unwrap_or_default().into_bytes(),
-        };
+        let payload = payload(self.payload, self.payload_base64)?;
         let client = ClientId::parse(self.client.as_deref().unwrap_or(CLIENT));
         let client = client.map_err(|error| error.to_string())?;
         let examples = stream.example_topics(client.as_str());
@@ -194,5 +185,20 @@ impl StreamTrial {
                 examples.join("`, `")
             )
         })
+    }
+}
+
+/// The payload of a message that is tried.
+pub(in crate::api) fn payload(
+    text: Option<String>,
+    encoded: Option<String>,
+) -> Result<Vec<u8>, String> {
+    match (text, encoded) {
+        (Some(_), Some(_)) => Err("`payload` and `payload_base64` exclude each other".to_owned()),
+        (None, Some(encoded)) => {
+            let decoded = STANDARD.decode(encoded);
+            decoded.map_err(|error| format!("`payload_base64` is no base64: {error}"))
+        },
+        (text, None) => Ok(text.unwrap_or_default().into_bytes()),
     }
 }

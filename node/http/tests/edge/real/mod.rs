@@ -180,6 +180,7 @@ impl World {
         let client = ClientId::from(id.clone());
         let identity = Identity {
             until: None,
+            profile: None,
             kind: Kind::Device,
             device: Some(id),
             principal: "certificate-7".to_owned(),
