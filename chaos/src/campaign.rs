@@ -10,7 +10,12 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use rand::Rng;
-use tokio::{runtime::Handle, sync::watch, task::JoinSet, time::sleep};
+use tokio::{
+    runtime::Handle,
+    sync::watch,
+    task::JoinSet,
+    time::{Instant, sleep},
+};
 use umbel_testbed::{Disk, Endpoints, FileSystem, Launcher, Process, SETTLE, alone};
 
 use crate::{
@@ -26,6 +31,10 @@ use crate::{
 
 /// Load between two faults, in milliseconds.
 const BETWEEN_FAULTS: std::ops::Range<u64> = 50..600;
+/// Operations for each fault so far, at least: where the machine is slow, the next fault waits for them …
+const OPERATIONS_PER_FAULT: usize = 80;
+/// … but no longer than this.
+const CATCH_UP: Duration = Duration::from_secs(10);
 /// Load after the last fault.
 const HEALED: Duration = Duration::from_secs(2);
 
@@ -201,7 +210,8 @@ impl Run {
         disk: Option<&Disk>,
     ) -> Result<Arc<History>> {
         let mut rng = stream(seed, Concern::Faults);
-        for _ in 0..options.cycles {
+        for cycle in 0..options.cycles as usize {
+            self.catch_up(cycle * OPERATIONS_PER_FAULT).await;
             sleep(Duration::from_millis(rng.random_range(BETWEEN_FAULTS))).await;
             if let Some(ended) = self.node.ended()? {
                 bail!("the node ended by itself: {ended}");
@@ -216,6 +226,13 @@ impl Run {
         self.readers.end().await?;
         self.node.kill()?;
         Ok(self.history)
+    }
+
+    async fn catch_up(&self, operations: usize) {
+        let until = Instant::now() + CATCH_UP;
+        while self.history.operations() < operations && Instant::now() < until {
+            sleep(Duration::from_millis(20)).await;
+        }
     }
 
     async fn break_once(&mut self, disk: Option<&Disk>) -> Result<()> {
