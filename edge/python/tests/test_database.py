@@ -81,7 +81,7 @@ def test_vectors_of_any_type_are_stored_as_float32_and_others_are_refused():
     for vector in (VECTOR.astype(">f8"), VECTOR.tolist(), VECTOR[np.newaxis], np.repeat(VECTOR, 2)[::2]):
         assert db.upsert_enrollment("EMP-1", vector, "ArcFace", sync_version=np.int64(3))
         stored = db.get_all_enrollments()["EMP-1"]
-        assert (stored.dtype, stored.tolist(), stored.flags.writeable) == (np.float32, VECTOR.tolist(), True)
+        assert (stored.dtype, stored.tolist(), stored.flags.owndata) == (np.float32, VECTOR.tolist(), True)
     for wrong in ([], [np.nan], [1e300], np.ones((2, 512)), "text", None):
         with pytest.raises(ValueError, match="an embedding"):
             db.bulk_upsert_enrollments([("EMP-2", VECTOR, "M", None, None, 0), ("EMP-3", wrong, "M", None, None, 0)])
