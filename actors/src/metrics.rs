@@ -180,8 +180,13 @@ pub fn describe() {
         "Heartbeats of devices without a connection, noted by their owner"
     );
     describe_counter!(LISTS_FULL, "Changes of enrolment lists that met a bound");
-    describe_counter!(DEVICE_EVENTS, "Parts of device events, by outcome");
+    describe_events();
     describe_gauge!(SHARDS_SERVED, "Shards whose devices live here");
+}
+
+fn describe_events() {
+    describe_counter!(DEVICE_EVENTS, "Parts of device events, by outcome");
+    counter!(DEVICE_EVENTS, "outcome" => "full").increment(0);
 }
 
 /// Which command, as a label.

@@ -25,6 +25,7 @@ mod cluster;
 mod compare;
 mod crowd;
 mod enrol;
+mod faces;
 mod interrupt;
 mod limits;
 mod measure;
@@ -69,6 +70,8 @@ enum Command {
     Million(Box<million::MillionArgs>),
     /// Start a node, and have it give certificates to new devices as fast as it can.
     Enrol(enrol::EnrolArgs),
+    /// Play face-recognition boxes against `umbel dev`: heartbeats, enrolment sync, and events with pictures.
+    Faces(faces::FacesArgs),
     /// Measure what a report costs from MQTT to history, beside mosquitto and a bare insert.
     Ingest(compare::ingest::IngestArgs),
     /// Start a cluster of three nodes and measure it.
@@ -94,6 +97,7 @@ fn main() -> Result<ExitCode> {
             Command::Compare(args) => return until_interrupted(compare::run(*args)).await,
             Command::Enrol(args) => until_interrupted(enrol::run(args)).await?,
             Command::Ingest(args) => until_interrupted(compare::ingest::run(args)).await?,
+            Command::Faces(args) => faces::run(args).await?,
             Command::Shapes { name } => shape::show(name.as_deref())?,
             Command::Cluster(verb) => until_interrupted(cluster::run(verb)).await?,
             Command::Worker => {},

@@ -4,3 +4,6 @@
     clippy::indexing_slicing,
     reason = "a test fails by panicking"
 )]
+
+mod events;
+mod faces;

@@ -4,6 +4,7 @@ mod alerts;
 mod bounds;
 mod configurations;
 mod crash;
+mod events;
 mod executions;
 mod heartbeats;
 mod list_sync;

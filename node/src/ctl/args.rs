@@ -218,6 +218,8 @@ pub enum Command {
     /// The lists that the devices of a site hold: faces, badges, number plates.
     #[command(alias = "enrolments")]
     Enrollments(EnrollmentArgs),
+    /// What devices saw and heard, the latest first; and deleting all that is known of a person.
+    Events(super::events::EventArgs),
     /// The zones of a site, and how many devices are in each.
     Zones {
         /// The site.

@@ -85,6 +85,7 @@ pub(super) async fn run(
         | Command::Config(_)
         | Command::Enrollments(_)
         | Command::Profile { .. }
+        | Command::Events(_)
         | Command::Stream { .. }
         | Command::Zones { .. }
         | Command::Provisioning { .. }

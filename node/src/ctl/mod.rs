@@ -20,6 +20,7 @@ pub(crate) mod client;
 mod cluster;
 mod config;
 mod counts;
+mod events;
 pub(crate) mod failure;
 mod history;
 mod list_sync;
@@ -184,6 +185,7 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
         Command::History(command) => Box::pin(history::run(client, command, style)).await,
         Command::Enrollments(args) => list_sync::run(client, args, style).await,
         Command::Profile { command } => profiles::run(client, command, style).await,
+        Command::Events(args) => Box::pin(events::run(client, args, style)).await,
         Command::Stream { command } => streams::run(client, command, style).await,
         Command::Trace(args) => Box::pin(trace::run(client, args, style)).await,
         Command::Zones { site } => counts::zones(client, &site, style).await,

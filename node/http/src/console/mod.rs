@@ -20,7 +20,7 @@ use crate::{
 
 /// How the paths of pages begin, as in `node/console/src/shell/routes.ts`. Any other path stays "not found", so that a
 /// program with a wrong address is not answered with a page.
-const PAGES: [&str; 14] = [
+const PAGES: [&str; 15] = [
     "account",
     "admin",
     "alerts",
@@ -28,6 +28,7 @@ const PAGES: [&str; 14] = [
     "cluster",
     "configurations",
     "devices",
+    "events",
     "login",
     "map",
     "provisioning",
