@@ -345,6 +345,14 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} drops reports of devices: {{ $labels.reason }}'
           action: '`umbel ctl stream status` names the stream, a device and the cause'
+      - alert: UmbelEventsRefused
+        expr: >-
+          sum by (instance) (increase(umbel_device_events_total{outcome="full"}[15m]))
+          + sum by (instance) (increase(umbel_media_full_total[15m]) + increase(umbel_media_s3_failures_total[15m])) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: '{{ $labels.instance }} refuses events of devices, or their files'
+          action: 'raise the bounds of [events] or [media], shorten their `keep`, or see to the disk or the S3 store'
       - alert: UmbelPanics
         expr: sum by (instance) (increase(umbel_actors_panics_total[15m]) + increase(umbel_http_panics_total[15m])) > 0
         labels: { severity: ticket }

@@ -397,6 +397,22 @@ tests:
               summary: 'b: the link certificate two has ended'
               action: 'the other nodes refuse this one: `umbel ctl remove --force`, then join with an empty data folder'
 
+  - name: files for which there is no room are told of
+    interval: 1m
+    input_series:
+      - { series: 'umbel_device_events_total{job="umbel", instance="a", outcome="full"}', values: '0x10' }
+      - { series: 'umbel_media_s3_failures_total{job="umbel", instance="a"}', values: '0x10' }
+      - { series: 'umbel_media_full_total{job="umbel", instance="a"}', values: '0x5 3x5' }
+    alert_rule_test:
+      - { alertname: UmbelEventsRefused, eval_time: 4m, exp_alerts: [] }
+      - alertname: UmbelEventsRefused
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a }
+            exp_annotations:
+              summary: 'a refuses events of devices, or their files'
+              action: 'raise the bounds of [events] or [media], shorten their `keep`, or see to the disk or the S3 store'
+
   - name: reports that are dropped are told of with their reason
     interval: 1m
     input_series:

@@ -18,6 +18,7 @@ const ROUTES: [pattern: string, page: string][] = [
   ['/sites', 'sites'],
   ['/sites/:name', 'site'],
   ['/telemetry', 'telemetry'],
+  ['/events', 'events'],
   ['/configurations', 'configurations'],
   ['/configurations/:name', 'configuration'],
   ['/rollouts', 'rollouts'],
@@ -80,6 +81,7 @@ export const SECTIONS: { label: string; places: Place[] }[] = [
       { label: 'Devices', href: '/devices', icon: 'device', key: 'd', areas: ['devices'] },
       { label: 'Sites', href: '/sites', icon: 'site', key: 's', areas: ['devices'] },
       { label: 'Telemetry', href: '/telemetry', icon: 'chart', key: 't', areas: ['devices'] },
+      { label: 'Events', href: '/events', icon: 'user', key: 'e', areas: ['events'] },
     ],
   },
   {

@@ -2,6 +2,7 @@
   import { api, ApiError, ok } from '$lib/api';
   import { live } from '$lib/live.svelte';
   import { load } from '$lib/load.svelte';
+  import EventList from '$lib/parts/EventList.svelte';
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Card, Empty, Loaded, Page, Presence, Tabs } from '$lib/ui';
@@ -28,6 +29,7 @@
       { key: '', label: 'Overview', isOffered: true },
       { key: 'shadows', label: 'Shadows', isOffered: session.may('shadows') },
       { key: 'commands', label: 'Commands', isOffered: true },
+      { key: 'events', label: 'Events', isOffered: session.may('events') },
       { key: 'trace', label: 'Trace', isOffered: mayTrace },
       { key: 'certificates', label: 'Certificates', isOffered: session.may('certificates') },
     ].filter((part) => part.isOffered),
@@ -67,6 +69,8 @@
             <Shadows {id} />
           {:else if tab === 'commands'}
             <Commands {id} />
+          {:else if tab === 'events'}
+            <EventList device={id} />
           {:else if tab === 'trace'}
             <Trace {id} />
           {:else if tab === 'certificates'}
