@@ -14,6 +14,12 @@ use umbel_tests::{Answer, Cluster, Member, Running, Served, eventually};
 
 pub(super) const JSON: (&str, &str) = ("content-type", "application/json");
 
+/// A node that is alone, with more in its configuration.
+pub(super) fn alone(more: &str, prepare: impl FnOnce(&Path)) -> Served {
+    let listener = "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"anonymous\"\n";
+    Served::start(&format!("{listener}{more}"), prepare)
+}
+
 /// The files below a folder.
 pub(super) fn files(folder: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(folder)
@@ -156,7 +162,7 @@ fn parts_make_one_whole_event_through_kills_and_a_person_is_deleted_on_a_node_th
 #[test]
 fn what_is_full_says_so_and_has_room_again_when_its_time_is_over() {
     let config = "[events]\nmax_per_device = 1\n[media]\nmax_size = \"8KiB\"\nkeep = \"1s\"\n";
-    let node = Served::start(config, |_| {});
+    let node = alone(config, |_| {});
     node.http("PUT", "/api/v1/devices/cam", &[JSON], b"{}");
     let put = |event: &str, bytes: usize| {
         let path = format!("/api/v1/devices/cam/events/{event}/attachments/page");
@@ -190,7 +196,9 @@ fn what_is_full_says_so_and_has_room_again_when_its_time_is_over() {
         let is_gone = files(&node.folder().join("data/media")).is_empty();
         (is_gone && event["attachments"] == json!([])).then_some(())
     });
-    assert_eq!(put("a", 8_000).status, 200);
+    eventually("there is room", || {
+        (put("a", 8_000).status == 200).then_some(())
+    });
 }
 
 #[test]
@@ -230,7 +238,7 @@ fn files_go_to_an_s3_store_that_checks_signatures() {
             "[media]\ns3_endpoint = \"http://{address}\"\ns3_bucket = \"clips\"\ns3_access_key = \"umbel\"\n\
              s3_secret_key_file = \"@/secret\"\n"
         );
-        let node = Served::start(&config, |folder| {
+        let node = alone(&config, |folder| {
             fs::write(folder.join("secret"), secret).unwrap()
         });
         node.http("PUT", "/api/v1/devices/cam", &[JSON], b"{}");

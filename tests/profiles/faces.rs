@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use umbel_core::time::Timestamp;
 use umbel_tests::{Authority, Events, Receiver, Served, eventually, outcome, program};
 
-use super::events::{JSON, files};
+use super::events::{JSON, alone, files};
 
 const NODE: &str = r#"
 [tls]
@@ -46,9 +46,7 @@ struct Site(Served);
 
 impl Site {
     fn start() -> Self {
-        let site = Self(Served::start(NODE, |folder| {
-            drop(Authority::create(folder))
-        }));
+        let site = Self(alone(NODE, |folder| drop(Authority::create(folder))));
         fs::write(site.0.folder().join("fleet.yaml"), FLEET).unwrap();
         site.shell(
             "$UMBEL ca --dir factory init --name Factory
@@ -395,7 +393,13 @@ fn a_box_lives_its_life_and_a_person_is_deleted() {
             .then_some(())
     });
     let audited = eventually("it is audited", || {
-        site.items("audit?kind=person&name=EMP-1&by=local").pop()
+        let entries = site.shell("$UMBEL ctl audit --kind person --name EMP-1 -o json");
+        let entries: Value = serde_json::from_str(&entries).unwrap();
+        entries["items"]
+            .as_array()?
+            .iter()
+            .find(|entry| entry["verb"] == "delete")
+            .cloned()
     });
     assert_eq!(audited["before"]["events"], 2, "{audited}");
     assert!(
@@ -407,7 +411,7 @@ fn a_box_lives_its_life_and_a_person_is_deleted() {
 
 #[test]
 fn the_simulator_needs_only_a_node() {
-    let node = Served::start("", |_| {});
+    let node = alone("", |_| {});
     let mut play = Command::new(program("umbel-loadtest"));
     play.args([
         "faces",

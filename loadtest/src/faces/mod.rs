@@ -125,7 +125,7 @@ impl FaceBox {
                 Err(late) => (late.to_string(), None),
             };
             let Some(pause) = pauses.next() else {
-                bail!("{}{path}: {why}");
+                bail!("{}{path}: {why}", self.server);
             };
             sleep(Duration::from_secs(wanted.unwrap_or(pause))).await;
         }

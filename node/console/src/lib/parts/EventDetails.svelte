@@ -1,7 +1,7 @@
 <!-- @component All that is known of one event. -->
 <script lang="ts">
   import type { Schemas } from '../api';
-  import { bytes, percent, plural, words } from '../format';
+  import { bytes, percent, plural } from '../format';
   import { Dialog, Time } from '../ui';
 
   let { event, onclose }: { event: Schemas['DeviceEvent']; onclose: () => void } = $props();
@@ -10,7 +10,7 @@
   const files = $derived(event.attachments.slice(0, FILES_MAX));
 </script>
 
-<Dialog wide title="{words(event.kind ?? 'incomplete event')} at {event.device}" {onclose}>
+<Dialog wide title="{event.kind ?? 'Incomplete event'} at {event.device}" {onclose}>
   <div class="row">
     {#each files as { name, url, content_type } (name)}
       {#if content_type.startsWith('image/')}

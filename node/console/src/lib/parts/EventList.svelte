@@ -1,7 +1,6 @@
 <!-- @component Events of devices with their pictures, the latest first. The page and the filters stand in the address. -->
 <script lang="ts">
   import { request, type Schemas } from '../api';
-  import { words } from '../format';
   import { load } from '../load.svelte';
   import { link, router } from '../router.svelte';
   import { Button, Card, Empty, Loaded, Time } from '../ui';
@@ -51,7 +50,7 @@
                 <span class="blank muted">no picture</span>
               {/if}
               <div class="grow">
-                <strong class="truncate"><bdi>{words(event.kind ?? 'incomplete')}</bdi></strong>
+                <strong class="truncate"><bdi>{event.kind ?? 'incomplete'}</bdi></strong>
                 {#if event.person}
                   <a class="truncate" href={link.person(event.person)}><bdi>{event.person}</bdi></a>
                 {/if}

@@ -2,7 +2,6 @@
   import { api, ApiError, ok } from '$lib/api';
   import { live } from '$lib/live.svelte';
   import { load } from '$lib/load.svelte';
-  import EventList from '$lib/parts/EventList.svelte';
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Card, Empty, Loaded, Page, Presence, Tabs } from '$lib/ui';
@@ -70,7 +69,7 @@
           {:else if tab === 'commands'}
             <Commands {id} />
           {:else if tab === 'events'}
-            <EventList device={id} />
+            {#await import('$lib/parts/EventList.svelte') then { default: EventList }}<EventList device={id} />{/await}
           {:else if tab === 'trace'}
             <Trace {id} />
           {:else if tab === 'certificates'}

@@ -31,8 +31,8 @@
   <Loaded of={found}>
     {#snippet children(all)}
       <p>
-        This deletes {counted(all)}, on all devices that your rights are for. It cannot be undone. Backups keep what they
-        have, and the audit log keeps the id.
+        This deletes {counted(all)}, on all devices that your rights are for. It cannot be undone. Backups keep what
+        they have, and the audit log keeps the id.
       </p>
     {/snippet}
   </Loaded>

@@ -10,7 +10,7 @@
   let deletions = $state(0);
 </script>
 
-<Page title={person ? `Events of ${person}` : 'Events'} crumbs={person ? [['Events', '/events']] : []}>
+<Page title={person || 'Events'} crumbs={person ? [['Events', '/events']] : []}>
   {#snippet actions()}
     {#if person && session.may('events', 'delete')}
       <Button variant="danger" icon="trash" onclick={() => (isDeleting = true)}>Delete person…</Button>
