@@ -21,8 +21,10 @@ use crate::{
     },
 };
 
-/// What the parts in one message to an owner weigh, about.
-const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// What the parts in one message to an owner weigh, about: some hundred events, which a slow machine commits within a deadline.
+const MESSAGE_BYTES_MAX: usize = 256 << 10;
+/// Events that are deleted at once, for the same reason.
+const DELETED_MAX: usize = 400;
 /// Devices whose events are counted with one question.
 const COUNTED_MAX: usize = 1_000;
 
@@ -174,7 +176,7 @@ impl EventStore {
     pub async fn delete(&self, filter: Filter, is_dry_run: bool) -> Result<Deleted, Refused> {
         let (mut deleted, mut before) = (Deleted::default(), None);
         loop {
-            let page = self.list(filter.clone(), before, EVENTS_MAX).await?;
+            let page = self.list(filter.clone(), before, DELETED_MAX).await?;
             let mut numbers: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
             for event in page.events {
                 let attachments = event.known.attachments.values();
