@@ -56,8 +56,8 @@ pub use model::{
 };
 pub use remote::events::{EventPage, Written};
 pub use router::{
-    AlertStore, Committed, Executions, FleetRouter, Opened, Pulse, RolloutProgress, Rounds,
-    StreamStatuses, Superseded, Tapped, Timing,
+    AlertStore, Committed, Executions, FleetRouter, KvStore, Opened, Pulse, RolloutProgress,
+    Rounds, StreamStatuses, Superseded, Tapped, Timing,
     events::{Deleted, EventStore},
     list_sync::Lists,
 };

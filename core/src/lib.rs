@@ -7,6 +7,7 @@ pub mod access;
 pub mod alert;
 pub mod audit;
 pub mod backoff;
+pub mod camera;
 pub mod catalog;
 pub mod certificate;
 pub mod cluster;

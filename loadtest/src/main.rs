@@ -20,6 +20,7 @@
 
 mod assignment;
 mod backoff;
+mod cameras;
 mod client;
 mod cluster;
 mod compare;
@@ -72,6 +73,8 @@ enum Command {
     Enrol(enrol::EnrolArgs),
     /// Play face-recognition boxes against `umbel dev`: heartbeats, enrolment sync, and events with pictures.
     Faces(faces::FacesArgs),
+    /// Play cameras of the profile hive-cam, or measure a node with a thousand of them.
+    Cameras(Box<cameras::CamerasArgs>),
     /// Measure what a report costs from MQTT to history, beside mosquitto and a bare insert.
     Ingest(compare::ingest::IngestArgs),
     /// Start a cluster of three nodes and measure it.
@@ -95,6 +98,7 @@ fn main() -> Result<ExitCode> {
             Command::Run(args) => return run::run(*args).await,
             Command::Million(args) => return until_interrupted(million::run(*args)).await,
             Command::Compare(args) => return until_interrupted(compare::run(*args)).await,
+            Command::Cameras(args) => until_interrupted(cameras::run(*args)).await?,
             Command::Enrol(args) => until_interrupted(enrol::run(args)).await?,
             Command::Ingest(args) => until_interrupted(compare::ingest::run(args)).await?,
             Command::Faces(args) => faces::run(args).await?,

@@ -43,13 +43,7 @@ pub(crate) fn client_config(
     for certificate in certificates(ca)? {
         roots.add(certificate)?;
     }
-    // What devices offer, whatever the library's defaults are: figures of two builds must be comparable.
-    #[expect(deprecated, reason = "devices offer no post-quantum key exchange")]
-    let provider = CryptoProvider {
-        kx_groups: vec![ring::kx_group::X25519, ring::kx_group::SECP256R1],
-        ..ring::default_provider()
-    };
-    let builder = ClientConfig::builder_with_provider(Arc::new(provider))
+    let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots);
     let config = match identity {
@@ -61,6 +55,15 @@ pub(crate) fn client_config(
         None => builder.with_no_client_auth(),
     };
     Ok(Arc::new(config))
+}
+
+/// What devices offer, whatever the library's defaults are: figures of two builds must be comparable.
+#[expect(deprecated, reason = "devices offer no post-quantum key exchange")]
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(CryptoProvider {
+        kx_groups: vec![ring::kx_group::X25519, ring::kx_group::SECP256R1],
+        ..ring::default_provider()
+    })
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {

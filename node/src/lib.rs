@@ -7,6 +7,7 @@ mod alerts;
 mod authorities;
 mod backup;
 pub mod ca;
+mod cameras;
 mod catalog;
 mod cautions;
 mod certificates;

@@ -41,12 +41,12 @@ pub(crate) const REMOVED: u8 = 3;
 pub async fn run(cli: Cli) -> ExitCode {
     let done = match cli.command {
         Command::Ctl(args) => return ctl::run(args).await,
-        Command::Dev(args) if args.nodes > 1 => dev_cluster(&args).await,
+        Command::Dev(args) if args.nodes > 1 => Box::pin(dev_cluster(&args)).await,
         Command::Dev(args) => return Box::pin(dev_node(args)).await,
         Command::Node(args) => return Box::pin(node(args)).await,
-        Command::Cluster(args) => return cluster_command(args.command).await,
+        Command::Cluster(args) => return Box::pin(cluster_command(args.command)).await,
         Command::Backup(args) => backup::save(&args).await.and_then(say),
-        Command::Restore(args) => return restore(&args).await,
+        Command::Restore(args) => return Box::pin(restore(&args)).await,
         Command::Config(args) => return config_command(&args.command).await,
         Command::Ca(args) => return ca::run(args).await,
         Command::Device(args) => return device::run(args).await,
@@ -482,6 +482,7 @@ fn ports_json(at: &Endpoints, ca: Option<&Path>) -> serde_json::Value {
         "api": at.api,
         "aws": at.aws,
         "ca": ca,
+        "camera": at.camera,
         "cluster": at.link,
         "gossip": at.gossip,
     });

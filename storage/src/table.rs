@@ -44,11 +44,13 @@ pub enum Table {
     Event = 19,
     /// Media files that events hold, and those to be deleted: key = kind of row, then the file (see `actors`). Since 0.2.
     Media = 20,
+    /// Values that expire, in the shard of their key: key = kind of row, then its key or its end (see `actors`). Since 0.2.
+    Kv = 25,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Device,
         Self::Shadow,
         Self::Subscription,
@@ -67,6 +69,7 @@ impl Table {
         Self::Alert,
         Self::Event,
         Self::Media,
+        Self::Kv,
     ];
 
     /// The table of a number on disk.

@@ -5,5 +5,6 @@
     reason = "a test fails by panicking"
 )]
 
+mod cameras;
 mod events;
 mod faces;

@@ -8,6 +8,7 @@ mod configuration;
 mod edits;
 pub(crate) mod events;
 mod heartbeats;
+pub(crate) mod kv;
 mod list_sync;
 mod lists;
 mod map;

@@ -9,6 +9,7 @@ pub mod certificates;
 pub mod events;
 pub mod executions;
 pub mod heartbeats;
+pub mod kv;
 pub mod list_sync;
 pub mod map;
 pub mod reports;
@@ -191,6 +192,8 @@ pub enum Verb {
     Alerts(Box<alerts::Ask>),
     /// Something about events of devices. Since 0.2.
     Events(Box<events::Ask>),
+    /// Something about a value that expires. Since 0.2.
+    Kv(Box<kv::Ask>),
 }
 
 /// What a gateway says of a connection that is recorded as its own.
@@ -268,6 +271,8 @@ pub enum Answer {
     Alerts(Box<alerts::Told>),
     /// What is known of events of devices. Since 0.2.
     Events(Box<events::Told>),
+    /// The value that a key has now. Since 0.2.
+    Kv(Option<String>),
 }
 
 impl Verb {
@@ -281,6 +286,7 @@ impl Verb {
             | Self::Lost { .. }
             | Self::Glance { .. }
             | Self::Client { .. }
+            | Self::Kv(_)
             | Self::Named { .. }
             | Self::Devices { .. }
             | Self::Counts { .. }
@@ -323,6 +329,7 @@ impl Verb {
             | Self::Lost { .. }
             | Self::Glance { .. }
             | Self::Client { .. }
+            | Self::Kv(_)
             | Self::Named { .. }
             | Self::Devices { .. }
             | Self::Counts { .. }
@@ -357,6 +364,7 @@ impl Verb {
             Self::Edit { .. } => "edit",
             Self::Client { .. } => "client",
             Self::Named { .. } => "named",
+            Self::Kv(_) => "kv",
             Self::Devices { .. } => "devices",
             Self::Counts { .. } => "counts",
             Self::Quarantined { .. } => "quarantined",

@@ -17,6 +17,7 @@ mod forwarding;
 mod gateway;
 mod heartbeats;
 mod held_connections;
+mod kv;
 pub(crate) mod list_sync;
 mod lists;
 mod map;
@@ -50,6 +51,7 @@ use umbel_storage::nodes::Nodes;
 
 pub use alerts::AlertStore;
 pub use executions::{Executions, RolloutProgress};
+pub use kv::KvStore;
 pub use profiles::Committed;
 pub use pulse::{Opened, Pulse};
 pub use reconciliation::Rounds;

@@ -83,6 +83,8 @@ pub(crate) struct Shard {
     pub(crate) latest: RwLock<LatestTable>,
     /// What is known of certificates changes one at a time: no actor holds it.
     pub(crate) certificates: tokio::sync::Mutex<()>,
+    /// Likewise values that expire.
+    pub(crate) kv: tokio::sync::Mutex<()>,
     /// Likewise the lists of its sites.
     pub(crate) lists: tokio::sync::Mutex<Manifests>,
     /// Likewise alerts, which only the first shard has.
@@ -123,6 +125,7 @@ impl Shard {
             last_words: AllLastWords::default(),
             latest: RwLock::default(),
             certificates: tokio::sync::Mutex::default(),
+            kv: tokio::sync::Mutex::default(),
             lists: tokio::sync::Mutex::default(),
             alerts: tokio::sync::Mutex::default(),
             events: EventGate::default(),

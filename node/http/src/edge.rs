@@ -88,7 +88,6 @@ async fn pass(State(edge): State<Arc<Edge>>, mut request: Request, next: Next) -
     let started = Instant::now();
     let id = edge.request_id(request.headers());
     let asked = request.method().clone();
-    let method = method_label(&asked);
     let dialect = request.extensions().get::<Dialect>().copied();
     request.extensions_mut().insert(RequestId(Arc::clone(&id)));
     let answer = match Box::pin(edge.answer(request, next, &id)).await {
@@ -97,13 +96,17 @@ async fn pass(State(edge): State<Arc<Edge>>, mut request: Request, next: Next) -
     };
     // No Strict-Transport-Security: it would hold for every port of the host, also for our listeners without TLS.
     let response = edge.finish(problem::retried(answer, &asked), &id, dialect);
-    let listener = edge.role.label();
-    let status = status_label(response.status());
-    metrics::counter!(names::REQUESTS, "listener" => listener, "method" => method, "status" => status)
-        .increment(1);
-    metrics::histogram!(names::REQUEST_SECONDS, "listener" => listener)
+    count(edge.role, &asked, response.status());
+    metrics::histogram!(names::REQUEST_SECONDS, "listener" => edge.role.label())
         .record(started.elapsed().as_secs_f64());
     response
+}
+
+/// Counts a request that was answered.
+pub(crate) fn count(role: Role, method: &Method, status: StatusCode) {
+    let (method, status) = (method_label(method), status_label(status));
+    metrics::counter!(names::REQUESTS, "listener" => role.label(), "method" => method, "status" => status)
+        .increment(1);
 }
 
 impl Edge {
@@ -231,7 +234,7 @@ impl Edge {
         }
         if let Some(failure) = response.extensions_mut().remove::<Problem>() {
             let (status, body) = match self.role {
-                Role::Api | Role::SecureApi => (
+                Role::Api | Role::SecureApi | Role::Camera => (
                     response.status(),
                     ([problem::CONTENT_TYPE], axum::Json(failure.render(id))).into_response(),
                 ),
@@ -274,7 +277,7 @@ impl Edge {
 }
 
 /// The failure's body under the headers its handler set, such as `Retry-After` and `Allow`.
-fn replace(old: Response, status: StatusCode, body: Response) -> Response {
+pub(crate) fn replace(old: Response, status: StatusCode, body: Response) -> Response {
     let mut headers = old.into_parts().0.headers;
     headers.remove(header::CONTENT_LENGTH);
     headers.remove(header::CONTENT_TYPE);
@@ -303,6 +306,12 @@ pub(crate) fn without_port(host: &str) -> &str {
     }
 }
 
+/// A text as one segment of a path.
+pub(crate) fn segment(text: &str) -> String {
+    let encoded: String = form_urlencoded::byte_serialize(text.as_bytes()).collect();
+    encoded.replace('+', "%20")
+}
+
 /// Bytes of the header section, about as they came over the wire.
 fn header_bytes(parts: &Parts) -> usize {
     let line = parts.uri.path().len() + parts.uri.query().map_or(0, str::len);
@@ -316,7 +325,7 @@ fn header_bytes(parts: &Parts) -> usize {
 
 /// Reads what a client still sends, and keeps nothing: most of them look at the answer only when they are done, and would find
 /// a broken connection. One that sends without end is left to that.
-async fn discard(mut body: Body) {
+pub(crate) async fn discard(mut body: Body) {
     let mut left = DISCARDED_BYTES_MAX;
     while let Some(Ok(frame)) = body.frame().await {
         let bytes = frame.data_ref().map_or(0, Bytes::len);

@@ -10,6 +10,7 @@ mod api;
 mod audit;
 mod aws;
 mod backend;
+pub mod camera_port;
 pub mod catalog;
 pub mod certificates;
 mod console;

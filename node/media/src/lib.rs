@@ -6,6 +6,7 @@
 //!
 //! Deliberately absent: the cluster, and which event a file belongs to.
 
+mod archive;
 mod bucket;
 mod error;
 mod folder;
@@ -16,6 +17,7 @@ mod tests;
 mod upload;
 
 pub use self::{
+    archive::{ArchiveError, Attachments, unpack},
     bucket::Bucket,
     error::MediaError,
     store::{CHUNK_BYTES_MAX, Config, Environment, Media, Pending},

@@ -234,6 +234,11 @@ impl Signers {
         found
     }
 
+    /// Where the key of the cluster is.
+    pub(crate) fn vault(&self) -> Arc<dyn Vault> {
+        Arc::clone(&self.vault)
+    }
+
     /// What seals texts for all nodes, if there is a key for it.
     pub(crate) fn sealer(&self) -> Option<Sealer> {
         Sealer::new(&self.vault.known_sealing_key()?)

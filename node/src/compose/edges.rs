@@ -72,7 +72,7 @@ impl Edges {
             mqtt: config.mqtt.max_connections,
             http: limits.connections_max,
         };
-        let servers = 2 + u64::from(config.api.is_some());
+        let servers = 2 + u64::from(config.api.is_some()) + u64::from(config.cameras.is_some());
         let connections = open_files::raise_limit(wanted, servers);
         let limits = umbel_http::Limits {
             connections_max: connections.http,
@@ -83,9 +83,10 @@ impl Edges {
         let secure = start_secure_api(config, &backends, &mut tls, &limits).await?;
         let aws = start_aws(config, &backends, &mut tls, &limits).await?;
         backends.broker.provision_by(Arc::new(counter));
+        let desks = (Arc::clone(&backends.api), Arc::clone(&backends.enrolment));
         let mqtt = start_mqtt(config, backends, &mut tls, connections.mqtt)?;
         let listeners = mqtt.addresses().iter();
-        let endpoints = Endpoints {
+        let mut endpoints = Endpoints {
             listeners: listeners
                 .map(|(id, address)| (id.as_str().to_owned(), *address))
                 .collect(),
@@ -94,9 +95,11 @@ impl Edges {
             aws: aws.as_ref().map(Server::local_addr),
             ..Endpoints::default()
         };
+        let camera = super::cameras::start(config, desks, &endpoints, &mut tls, &limits).await?;
+        endpoints.camera = camera.as_ref().map(Server::local_addr);
         Ok(Self {
             mqtt,
-            http: api.into_iter().chain(secure).chain(aws).collect(),
+            http: [api, secure, aws, camera].into_iter().flatten().collect(),
             endpoints,
             tls,
             _provisioning: office,
@@ -253,6 +256,7 @@ pub(super) async fn serve(
     let name = match role {
         Role::Api => "http",
         Role::SecureApi => "api",
+        Role::Camera => "camera",
         Role::Aws => "aws",
     };
     let server = Server::start(listener, router, role, tls, limits).map_err(at)?;

@@ -2,6 +2,7 @@
 //! the other way round.
 
 mod alerts;
+mod cameras;
 mod cluster;
 mod disk;
 mod drain;
@@ -76,7 +77,7 @@ pub struct Node {
     edges: Edges,
     health: Arc<Health>,
     /// What follows people, policies, certificates, configurations, rollouts, alerts and the readiness of a start.
-    _followers: [AbortOnDropHandle<()>; 9],
+    _followers: [AbortOnDropHandle<()>; 10],
     /// Ends last; none in a cluster of one.
     _raft_runtime: Option<RaftRuntime>,
 }
@@ -118,13 +119,11 @@ impl Node {
             stopping: health.stopping(),
             clock,
         };
+        let telegram = alerting.tell_of_cameras(&backends.api);
         let mut edges = match Edges::start(config, backends).await {
             Ok(edges) => edges,
             Err(error) => {
-                health.stop();
-                services.stop(config.node.drain).await;
-                cluster.leave().await;
-                disk.close().await;
+                Box::pin(abandon(&health, services, cluster, disk, config.node.drain)).await;
                 return Err(error);
             },
         };
@@ -139,6 +138,7 @@ impl Node {
             configurations::follow(&cluster.catalog, services.router.local()),
             rollouts::start(&cluster.catalog, &services.router, system),
             alerting.start(edges.endpoints()),
+            telegram,
             people::found(config, &people, &signers, &cluster).await,
             health.tell_when_it_serves(),
         ];
@@ -200,6 +200,20 @@ impl Node {
         self.cluster.leave().await;
         self.disk.close().await;
     }
+}
+
+/// Ends what a start had begun before a port could not be opened.
+async fn abandon(
+    health: &Health,
+    services: Services,
+    cluster: Cluster,
+    disk: Disk,
+    patience: Duration,
+) {
+    health.stop();
+    services.stop(patience).await;
+    cluster.leave().await;
+    disk.close().await;
 }
 
 /// Opens the disk, and finds the other nodes if there are any. What the cluster stands on gets a runtime of its own.

@@ -4,6 +4,7 @@
 //! overridden from the environment as `UMBEL__SECTION__KEY`. The environment is read here, once, and nowhere else.
 
 mod addresses;
+mod cameras;
 mod certificates;
 mod cluster;
 mod events;
@@ -26,6 +27,7 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
+pub use cameras::CameraPort;
 pub use certificates::{Pair, Tls};
 pub use cluster::{Cluster, Link};
 pub use events::DeviceEvents;

@@ -43,6 +43,7 @@ file! {
     oidc: Oidc,
     aws: Aws,
     provisioning: Provisioning,
+    cameras: super::cameras::Cameras,
     policy: Policy,
     log: Log,
     listener: Vec<Listener>,

@@ -56,6 +56,8 @@ pub struct Config {
     pub api: Option<Api>,
     /// Who else says who people are.
     pub oidc: Option<Oidc>,
+    /// The port of cameras.
+    pub cameras: Option<Box<super::CameraPort>>,
     /// Devices that get their identity by templates.
     pub provisioning: Provisioning,
     /// The data and control planes of AWS.

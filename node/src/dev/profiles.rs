@@ -17,15 +17,26 @@ const APPLIED_WITHIN: Duration = Duration::from_mins(1);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Configuration that a shipped profile needs. `port` makes a node's own port of the usual one.
-fn sections(_profile: &str, _port: &dyn Fn(u16) -> u16) -> String {
-    String::new()
+fn sections(profile: &str, port: &dyn Fn(u16) -> u16) -> String {
+    match profile {
+        "hive-cam" => format!("\n[cameras]\nbind = \"127.0.0.1:{}\"\n", port(8480)),
+        _ => String::new(),
+    }
 }
 
 /// What a newcomer is told of a profile. `ports` is what stands in the ports file.
-fn welcome(profile: &str, _ports: &Value) -> String {
-    format!(
-        "Profile {profile} is applied: `umbel ctl profile status` tells what it makes of messages."
-    )
+fn welcome(profile: &str, ports: &Value) -> String {
+    let at = |listener: &str| ports.get(listener).and_then(Value::as_str).unwrap_or("off");
+    match profile {
+        "hive-cam" => format!(
+            "Profile hive-cam is applied: cameras come to https://{}, `umbel-loadtest cameras` plays four, and http://{}/cameras shows them.",
+            at("camera"),
+            at("http")
+        ),
+        _ => format!(
+            "Profile {profile} is applied: `umbel ctl profile status` tells what it makes of messages."
+        ),
+    }
 }
 
 /// The resources that `--profile` names.

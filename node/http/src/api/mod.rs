@@ -29,6 +29,7 @@ use crate::{
 mod alerts;
 mod audit;
 mod body;
+mod cameras;
 mod catalog;
 mod certificate_policies;
 mod certificates;
@@ -70,6 +71,7 @@ pub(crate) use body::members;
 pub(crate) use enrolment::assign::assign;
 pub use enrolment::claim::{Declined, claim};
 pub(crate) use faces::errors::Dialect;
+pub(crate) use input::Segments;
 use operations::Operations;
 use security::Proofs;
 
@@ -119,6 +121,7 @@ struct Context {
         (name = "history", description = "What devices measured, and what happened to them"),
         (name = "events", description = "What devices saw and heard, with pictures and recordings"),
         (name = "enrollments", description = "Lists that the devices of a site hold: faces, badges, number plates"),
+        (name = "cameras", description = "The dashboard of hive-cam cameras: events, playback and control"),
         (name = "clients", description = "MQTT sessions"),
         (name = "certificates", description = "Certificates of devices, and who is refused"),
         (name = "catalog", description = "What people define: sites, groups, types, policies, roles, users, tokens and authorities"),
@@ -169,7 +172,7 @@ pub fn router(
                 Arc::clone(&backend),
             )
             .route_layer(middleware::map_response(enrolment::est::in_plain_text)),
-        Role::Api | Role::Aws => Router::new(),
+        Role::Api | Role::Camera | Role::Aws => Router::new(),
     };
     let router = guard
         .before(router.merge(faces::undescribed()), audit, backend)
@@ -197,7 +200,8 @@ async fn rewrite(State(prefix): State<Arc<str>>, mut request: Request) -> Reques
     let device = device_called_like_a_route(&request).map(|name| format!("{DEVICES}{name}"));
     let (alias, dialect) =
         faces::paths::route(request.method(), request.uri().path(), &prefix).unzip();
-    if let Some(dialect) = dialect {
+    let of_cameras = cameras::is_route(request.uri().path()).then_some(Dialect::Camera);
+    if let Some(dialect) = dialect.or(of_cameras) {
         request.extensions_mut().insert(dialect);
     }
     if let Some(path) = device.or(alias).filter(|path| path != request.uri().path()) {
@@ -259,6 +263,7 @@ fn described() -> OpenApiRouter<Context> {
         .merge(of_new_and_broken_devices())
         .merge(of_the_fleet())
         .merge(catalog::routes())
+        .merge(cameras::routes())
         .merge(sinks::routes())
         .merge(streams::routes())
         .merge(profiles::routes())

@@ -96,6 +96,10 @@ const SPECIAL: &[(&str, &str, &str)] = &[
     ),
     ("POST /api/v1/devices/{id}/trace", "trace", "start"),
     ("DELETE /api/v1/devices/{id}/trace", "trace", "stop"),
+    ("POST /api/control/mode/{id}/{mode}", "mode", "change"),
+    ("POST /api/control/settings/{id}", "camera", "configure"),
+    ("POST /api/control/reboot/{id}", "camera", "reboot"),
+    ("POST /api/admin/cleanup", "event", "purge"),
     ("POST /api/v1/messages", "message", "publish"),
     ("DELETE /api/v1/clients/{id}", "client", "disconnect"),
     ("DELETE /api/v1/quarantine/{id}", "device", "release"),
@@ -213,14 +217,13 @@ impl Act {
             StatusCode::CREATED if self.verb == "change" => "create",
             _ => self.verb,
         };
+        let about = answer.extensions().get::<About>();
+        let about = about.map(|About(device)| device.as_str().to_owned());
         let entry = Entry {
             verb: verb.to_owned(),
             kind: self.kind.clone(),
             name: self.name.clone().or_else(|| made(answer)),
-            device: self.device.clone().or_else(|| {
-                let About(device) = answer.extensions().get::<About>()?;
-                Some(device.as_str().to_owned())
-            }),
+            device: about.or_else(|| self.device.clone()),
             status: status.as_u16(),
             before: difference.before,
             after: difference.after,

@@ -379,10 +379,33 @@ const EVENTS: &[Route] = &[
     ("/heartbeat", &[("post", Login)]),
 ];
 
+/// The dashboard of cameras. Its ids come in any case, so its handlers judge how far a right reaches.
+const CAMERAS: &[Route] = &[
+    ("/api/cameras", &[("get", Right(Devices, Read))]),
+    ("/api/events", SEE),
+    ("/api/admin/cleanup", &[("post", Right(Events, Delete))]),
+    ("/api/control/mode/{id}/{mode}", ORDER),
+    ("/api/control/reboot/{id}", ORDER),
+    (
+        "/api/control/settings/{id}",
+        &[
+            ("get", Right(Shadows, Read)),
+            ("post", Right(Devices, Write)),
+        ],
+    ),
+    ("/api/media/thumbnail/{event}", SEE),
+    ("/api/media/playlist/{event}", SEE),
+    ("/api/media/key/{event}", SEE),
+    ("/api/media/segment/{event}/{segment}", SEE),
+];
+const SEE: &[(&str, Need)] = &[("get", Right(Events, Read))];
+const ORDER: &[(&str, Need)] = &[("post", Right(Devices, Write))];
+
 /// What a route needs, by its method in small letters; `None` if nobody has said it.
 pub(crate) fn need(method: &str, path: &str) -> Option<Need> {
     let said = find(OPEN, method, path).or_else(|| find(MORE, method, path));
     let said = said.or_else(|| find(EVENTS, method, path));
+    let said = said.or_else(|| find(CAMERAS, method, path));
     said.or_else(|| of_catalog(method, path))
 }
 
@@ -431,7 +454,7 @@ mod tests {
             .collect();
         assert!(missing.is_empty(), "not in guard/routes.rs: {missing:?}");
         // And none is kept for a route that is gone.
-        for (path, methods) in OPEN.iter().chain(MORE) {
+        for (path, methods) in OPEN.iter().chain(MORE).chain(CAMERAS) {
             for (method, _) in *methods {
                 let is_there = routes
                     .iter()

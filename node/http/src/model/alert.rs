@@ -361,6 +361,10 @@ pub(crate) struct ChannelSpec {
     /// Of `telegram`: where the Bot API is.
     #[schema(required = false, default = "https://api.telegram.org")]
     base_url: String,
+    /// Of `telegram`: what it is told of cameras. `false` for nothing, or switches for `motion`, `person`, `sound` and
+    /// `connection`; without it all but sound, or nothing with `only_named`.
+    #[schema(required = false, example = json!({"sound": true}))]
+    cameras: Value,
     /// Whether `http://` may be spoken to another machine.
     #[schema(required = false, default = false)]
     allow_http: bool,

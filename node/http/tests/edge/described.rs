@@ -23,6 +23,16 @@ async fn the_api_describes_itself_in_openapi_3_1() {
     assert_eq!(
         paths,
         [
+            "/api/admin/cleanup",
+            "/api/cameras",
+            "/api/control/mode/{id}/{mode}",
+            "/api/control/reboot/{id}",
+            "/api/control/settings/{id}",
+            "/api/events",
+            "/api/media/key/{event}",
+            "/api/media/playlist/{event}",
+            "/api/media/segment/{event}/{segment}",
+            "/api/media/thumbnail/{event}",
             "/api/v1/alert-rules",
             "/api/v1/alert-rules/{name}",
             "/api/v1/alert-rules/{name}/revisions",

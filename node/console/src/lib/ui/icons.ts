@@ -4,6 +4,7 @@ export const ICONS = {
   alert: 'M4 11V7a4 4 0 0 1 8 0v4l1.2 1.3H2.8zM6.7 14.2h2.6',
   map: 'M2 4l4-1.5 4 1.5 4-1.5V12l-4 1.5L6 12l-4 1.5zM6 2.5V12M10 4v9.5',
   device: 'M4.5 4.5h7v7h-7zM6.5 2v2.5M9.5 2v2.5M6.5 11.5V14M9.5 11.5V14M2 6.5h2.5M2 9.5h2.5M11.5 6.5H14M11.5 9.5H14',
+  camera: 'M1.5 4h9v8h-9zM10.5 7l4-2.3v6.6l-4-2.3',
   site: 'M3 13.5v-11h6.5v11M9.5 6.5H13v7M1.5 13.5h13M5.5 5.5H7M5.5 8H7M5.5 10.5H7',
   chart: 'M1.5 8.5h3L6.5 3l3 10 2-4.5h3',
   configuration:

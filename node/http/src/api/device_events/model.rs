@@ -59,10 +59,7 @@ pub(super) struct DeviceEvents {
 
 /// Where an attachment is served.
 pub(super) fn url(device: &str, event: &str, name: &str) -> String {
-    let [event, name] = [event, name].map(|text| {
-        let encoded: String = form_urlencoded::byte_serialize(text.as_bytes()).collect();
-        encoded.replace('+', "%20")
-    });
+    let [event, name] = [event, name].map(crate::edge::segment);
     format!("/api/v1/devices/{device}/events/{event}/attachments/{name}")
 }
 

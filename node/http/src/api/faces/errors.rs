@@ -27,6 +27,8 @@ pub(crate) enum Dialect {
     Device,
     /// Likewise an entry of an enrolment list.
     Enrollment,
+    /// No box, but the dashboard of cameras, which looks for `success` and `error`, too.
+    Camera,
 }
 
 /// An error for a face-recognition box.
