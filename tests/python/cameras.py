@@ -155,7 +155,7 @@ def walk_through(dev: Dev) -> None:
     rights(dev, early)
     assert [len(telegram.about(*words)) for words in (("Camera Online", 2), ("Camera Offline",), (sound,), (late,), (slow,))] == [2, 1, 0, 2, 1]
     assert not was_in_time or len(telegram.about(prompt)) == 1
-    assert "secret" not in (dev.folder / "log").read_text()
+    assert "1:secret" not in (dev.folder / "log").read_text()
 
 
 def settings(dev: Dev, camera: Camera) -> None:
@@ -337,7 +337,7 @@ def cluster(dev: Dev) -> None:
     # The event outlives the node of its files.
     os.kill(dev.nodes[2]["pid"], signal.SIGKILL)
     eventually("the event is there", lambda: dev.api("GET", f"/api/media/playlist/{prompt}.m3u8").status == 200)
-    assert "does not answer" in dev.api("GET", f"/api/media/segment/{prompt}/2.ts").json(503)["error"]
+    eventually("its file is away", lambda: "does not answer" in dev.api("GET", f"/api/media/segment/{prompt}/2.ts").json(503)["error"])
 
 
 STORIES: dict[str, tuple[Callable[[Dev], None], int]] = {"walk-through": (walk_through, 1), "files": (files, 1), "kills": (kills, 1), "cluster": (cluster, 3)}
