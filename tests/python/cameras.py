@@ -17,6 +17,7 @@ from urllib.parse import quote
 
 from camera import JPEG, KEY, PACKETS, RECORDING, THUMBNAIL, Camera, Dev, Json, Telegram, aes, archive, new_event
 from common import eventually
+from mqtt import Client
 
 ID = "5D0A41C7E2B94F3688A1C07F4E9B2D16"
 
@@ -258,7 +259,20 @@ def files(dev: Dev) -> None:
     assert dev.api("GET", "/api/media/segment/by-form/1.ts").body == content
     assert dev.event(form(dev, JPEG, cameraId=ID)["eventId"])["thumbnail_url"]
     dev.api("PUT", "/api/v1/devices/METER", {"type": "meter"}).json(201)
-    assert dev.port("GET", "/hivecam/cert/METER").status == 404 and form(dev, JPEG, 404, cameraId="METER")
+    lamp = Client(dev.ports["mqtt"].split(":")[1], "LAMP")
+    dev.api("PUT", "/api/v1/devices/LAMP", {})
+    for name in ("METER", "LAMP"):
+        assert dev.port("GET", f"/hivecam/cert/{name}").status == 404 and form(dev, JPEG, 404, cameraId=name)
+    lamp.close()
+
+    # A recording that contradicts its event is not lost, and each camera is shown its own.
+    for _ in range(2):
+        camera.upload("by-form", archive(("aes.key", KEY[::-1]), ("720p/2.ts", b"other")))
+    assert [dev.api("GET", f"/api/media/key/{name}?t=1").body for name in ("by-form", "by-form-2")] == [KEY, KEY[::-1]]
+    wish = {"fileName": "clip.zip", "metadata": {"x-amz-meta-sourceId": "OTHER", "x-amz-meta-eventId": "by-form"}}
+    assert dev.port("PUT", dev.port("POST", "/fileservice/presignedUploadUrl", wish).json()["url"], RECORDING).status == 200
+    (other,) = dev.api("GET", "/api/events?camera_id=OTHER").json()
+    assert b"/by-form/10.ts?camera_id=OTHER" in dev.api("GET", other["recording_url"]).body
 
     # Old events go with their files.
     camera.connect()
@@ -266,8 +280,8 @@ def files(dev: Dev) -> None:
     cleanup = lambda status=200, **wish: dev.api("POST", "/api/admin/cleanup", wish).json(status)
     assert cleanup(400, days=0)["success"] is False
     assert [cleanup(**wish)["deleted_events"] for wish in ({}, {"days": 2, "dry_run": True}, {"days": 2}, {"days": 2})] == [0, 1, 1, 0]
-    eventually("its file is gone", lambda: len(dev.files()) == 3)
-    assert listed(dev)["activity_24h"] == 3
+    eventually("its file is gone", lambda: len(dev.files()) == 5)
+    assert listed(dev)["activity_24h"] == 4
 
 
 def kills(dev: Dev) -> None:

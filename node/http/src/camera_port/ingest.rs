@@ -2,6 +2,7 @@
 //! then named by the event. Whatever ends before that leaves nothing.
 
 use std::{
+    collections::BTreeMap,
     error::Error,
     fmt,
     sync::{
@@ -24,7 +25,7 @@ use tokio::{sync::SemaphorePermit, task::spawn_blocking, time::timeout};
 use umbel_actors::EditError;
 use umbel_core::{
     camera::{self, Entry},
-    event::{Data, EventId, NAME_BYTES_MAX, Outcome, Part},
+    event::{Attachment, Data, EventId, NAME_BYTES_MAX, Outcome, Part},
     ids::DeviceId,
 };
 use umbel_media::{ArchiveError, MediaError, Upload, unpack};
@@ -43,6 +44,10 @@ pub(crate) const UPLOADED_AS: &str = "upload_activity_type";
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// What the reader of a form may hold, or pass over.
 const BESIDE_FILE_BYTES_MAX: usize = 1 << 20;
+/// Recordings that name one event and contradict each other.
+const RECORDINGS_MAX: u32 = 32;
+/// Of AES.
+const BLOCK_BYTES: u64 = 16;
 
 /// Whose an upload is.
 pub(super) struct About {
@@ -62,6 +67,10 @@ impl About {
         unique: &dyn fmt::Display,
     ) -> Result<Self, Problem> {
         let event = event.or_else(|| camera::event_of_file(file_name).map(str::to_owned));
+        if matches!(event.as_deref(), Some("." | "..")) {
+            let detail = "the id of the event is a dot or two, which no address can hold";
+            return Err(Problem::new(Kind::InvalidRequest).with_detail(detail));
+        }
         let event = EventId::parse(&event.unwrap_or_else(|| format!("upload_{unique}")));
         let invalid = |error| {
             Problem::new(Kind::InvalidRequest).with_detail(format!("the id of the event: {error}"))
@@ -74,7 +83,7 @@ impl About {
         })
     }
 
-    fn part(&self, entries: &[Entry]) -> Part {
+    fn part(&self, event: EventId, entries: &[Entry]) -> Part {
         let is_recording = entries
             .iter()
             .any(|entry| matches!(entry, Entry::Segment { .. }));
@@ -91,7 +100,7 @@ impl About {
         Part {
             // Both are short.
             data: Data::of(&said.collect::<Map<_, _>>()).unwrap_or_default(),
-            ..Part::new(self.event.clone())
+            ..Part::new(event)
         }
     }
 }
@@ -158,6 +167,58 @@ impl From<ArchiveError> for Problem {
     }
 }
 
+/// The event that can take a recording: its own, or else `{event}-2` and so on. An event keeps the first file of each name, and a
+/// camera deletes what it was answered 200 for.
+async fn fitting_event(
+    events: &Events,
+    about: &About,
+    new: &BTreeMap<String, Attachment>,
+) -> Result<EventId, Problem> {
+    let later =
+        (2..=RECORDINGS_MAX).map_while(|n| EventId::parse(&format!("{}-{n}", about.event)).ok());
+    for id in std::iter::once(about.event.clone()).chain(later) {
+        let event = events.store.get(&about.camera, &id).await?;
+        let kept = event
+            .map(|event| event.known.attachments)
+            .unwrap_or_default();
+        if agree(events, &kept, new).await {
+            return Ok(id);
+        }
+    }
+    Err(Problem::new(Kind::Conflict).with_detail("its event has too many other recordings"))
+}
+
+/// Whether the key and the segments that both have are the same. In CBC the last block depends on all before it, so that block is
+/// compared. What cannot be read counts as another.
+async fn agree(
+    events: &Events,
+    kept: &BTreeMap<String, Attachment>,
+    new: &BTreeMap<String, Attachment>,
+) -> bool {
+    let last_block = |whole: &Attachment| {
+        let size = whole.size.min(BLOCK_BYTES);
+        let offset = whole.offset + whole.size - size;
+        Attachment {
+            offset,
+            size,
+            ..whole.clone()
+        }
+    };
+    for (name, one) in new {
+        let Some(other) = kept.get(name).filter(|_| name != camera::THUMBNAIL) else {
+            continue;
+        };
+        let (ends, other_ends) = (
+            events.read(&last_block(one)).await,
+            events.read(&last_block(other)).await,
+        );
+        if one.size != other.size || ends.is_err() || ends != other_ends {
+            return false;
+        }
+    }
+    true
+}
+
 impl Port {
     pub(super) async fn upload_key(&self) -> Result<hmac::Key, Problem> {
         let key = self.secrets.upload_key().await;
@@ -219,7 +280,9 @@ impl Port {
             .await
             .map_err(|_panic| Problem::new(Kind::Internal))??;
         self.register(&about.camera).await?;
-        let parts = vec![(about.part(&entries), Some(kept.finish().await?))];
+        let kept = kept.finish().await?;
+        let event = fitting_event(&events, about, &kept.attachments).await?;
+        let parts = vec![(about.part(event, &entries), Some(kept))];
         match events.write(&about.camera, parts).await?.as_deref() {
             None => Err(Problem::not_found("camera", about.camera.as_str())),
             Some([Outcome::Rejected(why)]) => {

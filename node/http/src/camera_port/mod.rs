@@ -24,7 +24,7 @@ use ring::hmac;
 use serde_json::json;
 use tokio::{sync::Semaphore, time::timeout};
 use umbel_actors::{KvStore, Refused};
-use umbel_core::{camera, ids::DeviceId};
+use umbel_core::{camera, device::Presence, ids::DeviceId};
 
 pub(crate) use self::ingest::{RECORDING_FILE, UPLOADED_AS};
 use crate::{
@@ -159,7 +159,7 @@ impl Port {
         address.ok_or_else(|| Problem::header("Host"))
     }
 
-    /// The id of a camera that is let in. Devices of other types are not: their events are nobody's to add to from here.
+    /// The id of a camera that is let in. Devices that are something else are not: their events are nobody's to add to from here.
     async fn admit(&self, said: &str) -> Result<DeviceId, Problem> {
         let unknown = || {
             let shown = umbel_core::json::shown(said);
@@ -168,9 +168,11 @@ impl Port {
         let id = camera::id(said).ok_or_else(unknown)?;
         let is_admitted = match self.backend.device(&id).await? {
             Some(device) => {
-                let attributes = &device.record.attributes;
-                (self.settings.admits_all || device.record.listed)
-                    && (camera::is_camera(attributes) || attributes.device_type.is_none())
+                let (record, attributes) = (&device.record, &device.record.attributes);
+                let is_blank =
+                    attributes.device_type.is_none() && record.presence == Presence::Never;
+                (self.settings.admits_all || record.listed)
+                    && (camera::is_camera(attributes) || is_blank)
             },
             None => self.settings.admits_all,
         };

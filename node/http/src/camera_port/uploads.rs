@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use axum::{
     Json,
     body::Body,
-    extract::State,
+    extract::{RawQuery, State},
     http::{HeaderMap, StatusCode, header},
     response::{IntoResponse, Response},
 };
@@ -92,9 +92,20 @@ async fn address(port: &Port, headers: &HeaderMap, body: Body) -> Result<String,
         file_name(&wish.file_name)?,
         category(wish.category.as_deref())?.word(),
     );
-    let mut metadata = wish.metadata.iter().flatten();
-    let source = metadata.find(|(name, _)| name.eq_ignore_ascii_case(SOURCE));
-    let camera = match source.and_then(|(_, id)| id.as_str()) {
+    let said = |wanted: &str| {
+        let mut metadata = wish.metadata.iter().flatten();
+        metadata
+            .find(|(name, _)| name.eq_ignore_ascii_case(wanted))?
+            .1
+            .as_str()
+    };
+    // Only where the name does not say it: cameras have seen no address with a query.
+    let event = said(EVENT)
+        .filter(|event| !event.is_empty() && Some(*event) != camera::event_of_file(name));
+    let query = event.map_or_else(String::new, |event| {
+        format!("?event={}", edge::segment(event))
+    });
+    let camera = match said(SOURCE) {
         Some(id) => port.admit(id).await?.as_str().to_owned(),
         None => UNKNOWN.to_owned(),
     };
@@ -109,17 +120,23 @@ async fn address(port: &Port, headers: &HeaderMap, body: Body) -> Result<String,
     );
     let (address, name) = (port.address(headers)?, edge::segment(name));
     Ok(format!(
-        "https://{address}/fileservice/upload/{camera}/{category}/{ticket}/{name}"
+        "https://{address}/fileservice/upload/{camera}/{category}/{ticket}/{name}{query}"
     ))
 }
 
 pub(super) async fn put(
     State(port): State<Arc<Port>>,
     Segments(path): Segments<String>,
+    RawQuery(query): RawQuery,
     headers: HeaderMap,
     mut body: Body,
 ) -> Result<StatusCode, Problem> {
-    let stored = Box::pin(put_once(&port, &path, &headers, &mut body)).await;
+    let mut query = form_urlencoded::parse(query.as_deref().unwrap_or_default().as_bytes());
+    let event = query
+        .find(|(name, _)| name == "event")
+        .map(|(_, event)| event.into_owned());
+    let event = text(&headers, EVENT).or(event);
+    let stored = Box::pin(put_once(&port, &path, event, &headers, &mut body)).await;
     let path: Vec<_> = path.split('/').collect();
     let camera = text(&headers, SOURCE).or_else(|| path.first().map(|id| (*id).to_owned()));
     conclude(stored, camera.as_deref(), &headers, body).await?;
@@ -130,6 +147,7 @@ pub(super) async fn put(
 async fn put_once(
     port: &Port,
     path: &str,
+    event: Option<String>,
     headers: &HeaderMap,
     body: &mut Body,
 ) -> Result<(), Problem> {
@@ -150,13 +168,7 @@ async fn put_once(
         ));
     }
     let camera = port.admit(&camera).await?;
-    let about = About::new(
-        camera,
-        text(headers, EVENT),
-        text(headers, ACTIVITY),
-        name,
-        &ticket,
-    )?;
+    let about = About::new(camera, event, text(headers, ACTIVITY), name, &ticket)?;
     let _slot = port.slot(headers)?;
     let file = port.receive(chunks(body)).await?;
     port.store(&about, file).await?;

@@ -22,7 +22,7 @@ export function kindText({ activity_type: kind }: Activity): string {
 
 /** An address of an event's media, for its own camera: another may have an event of the same id. */
 export function mediaOf(activity: Activity, url: string): string {
-  return `${url}?camera_id=${encodeURIComponent(activity.camera_id)}`;
+  return url.includes('?') ? url : `${url}?camera_id=${encodeURIComponent(activity.camera_id)}`;
 }
 
 export function control<T>(method: string, what: string, camera: Camera, rest = '', body?: unknown): Promise<T> {

@@ -182,9 +182,21 @@ impl CameraEvent {
             .filter(|(start, end)| start <= end);
         let seconds = both.map(|(start, end)| end.seconds() - start.seconds());
         let has_picture = known.attachments.contains_key(THUMBNAIL);
-        let thumbnail = has_picture.then(|| media::address("thumbnail", &known.id));
-        let recording = media::has_recording(event)
-            .then(|| media::address("playlist", &known.id) + media::PLAYLIST);
+        // Another camera may have an event of the same id, unless chance made it.
+        let is_uuid = known
+            .id
+            .as_str()
+            .split('-')
+            .map(str::len)
+            .eq([8, 4, 4, 4, 12]);
+        let whose = if is_uuid {
+            String::new()
+        } else {
+            format!("?camera_id={}", event.device)
+        };
+        let thumbnail = has_picture.then(|| media::address("thumbnail", &known.id) + &whose);
+        let playlist = || media::address("playlist", &known.id) + media::PLAYLIST + &whose;
+        let recording = media::has_recording(event).then(playlist);
         let file = text(RECORDING_FILE);
         Self {
             event_id: known.id.as_str().to_owned(),
