@@ -55,6 +55,7 @@ pub use model::{
     visible,
 };
 pub use remote::events::{EventPage, Written};
+pub use router::controllers::{ControllerStore, GroupScan};
 pub use router::{
     AlertStore, Committed, Executions, FleetRouter, KvStore, Opened, Pulse, RolloutProgress,
     Rounds, StreamStatuses, Superseded, Tapped, Timing,

@@ -94,6 +94,8 @@ pub const STREAM_DROPPED: &str = "umbel_stream_reports_dropped_total";
 pub const STREAM_EVICTED: &str = "umbel_stream_latest_evicted_total";
 /// Messages to `$aws/rules/…` that no stream took.
 pub const STREAM_UNKNOWN_RULE: &str = "umbel_stream_unknown_rule_total";
+/// Frames of controllers that the metadata does not explain, by `what` is unknown.
+pub const CONTROLLER_UNKNOWN: &str = "umbel_controller_unknown_total";
 /// Reports that wait for the owners of their devices.
 pub const STREAM_QUEUE_BYTES: &str = "umbel_stream_queue_bytes";
 
@@ -103,6 +105,10 @@ fn describe_streams() {
     describe_counter!(STREAM_FAILURES, "Messages that did not decode wholly");
     describe_counter!(STREAM_DROPPED, "Reports that no owner took, by reason");
     describe_counter!(STREAM_EVICTED, "Latest values that made room for others");
+    describe_counter!(
+        CONTROLLER_UNKNOWN,
+        "Frames whose MAC, pin or data points are unknown"
+    );
     describe_counter!(STREAM_UNKNOWN_RULE, "Basic ingest that no stream took");
     describe_gauge!(
         STREAM_QUEUE_BYTES,

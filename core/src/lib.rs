@@ -12,6 +12,7 @@ pub mod catalog;
 pub mod certificate;
 pub mod cluster;
 pub mod configuration;
+pub mod controller;
 pub mod device;
 pub mod event;
 pub mod execution;

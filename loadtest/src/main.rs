@@ -24,6 +24,7 @@ mod cameras;
 mod client;
 mod cluster;
 mod compare;
+mod controllers;
 mod crowd;
 mod enrol;
 mod faces;
@@ -77,6 +78,8 @@ enum Command {
     Cameras(Box<cameras::CamerasArgs>),
     /// Measure what a report costs from MQTT to history, beside mosquitto and a bare insert.
     Ingest(compare::ingest::IngestArgs),
+    /// Play F2 door and sensor controllers against `umbel dev --profile f2`.
+    Controllers(controllers::ControllersArgs),
     /// Start a cluster of three nodes and measure it.
     #[command(subcommand)]
     Cluster(cluster::Verb),
@@ -102,6 +105,7 @@ fn main() -> Result<ExitCode> {
             Command::Enrol(args) => until_interrupted(enrol::run(args)).await?,
             Command::Ingest(args) => until_interrupted(compare::ingest::run(args)).await?,
             Command::Faces(args) => faces::run(args).await?,
+            Command::Controllers(args) => until_interrupted(controllers::run(args)).await?,
             Command::Shapes { name } => shape::show(name.as_deref())?,
             Command::Cluster(verb) => until_interrupted(cluster::run(verb)).await?,
             Command::Worker => {},

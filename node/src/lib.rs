@@ -30,6 +30,7 @@ mod output;
 mod password;
 mod peers;
 pub mod people;
+mod ports_file;
 mod preflight;
 mod private;
 mod provisioning;

@@ -2,16 +2,14 @@
 //! configuration cannot be used.
 
 use std::{
-    fs, io,
+    io,
     mem::ManuallyDrop,
-    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::ExitCode,
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use anyhow::{Context as _, Result};
-use serde_json::json;
+use anyhow::Result;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use umbel_actors::ports::Clock as _;
 
@@ -26,6 +24,7 @@ use crate::{
     ctl, dev, device, membership,
     output::{complain, complain_in_json, say},
     password,
+    ports_file::{ports_json, write_json},
     preflight::{self, Unfit},
     private, recover,
     systemd::{self, notify},
@@ -474,34 +473,4 @@ async fn announce(
     }
     let ports = ports_json(at, dev.map(|files| files.ca.as_path()));
     ports_file.map_or(Ok(()), |path| write_json(&path, &ports))
-}
-
-fn ports_json(at: &Endpoints, ca: Option<&Path>) -> serde_json::Value {
-    let mut ports = json!({
-        "http": at.http,
-        "api": at.api,
-        "aws": at.aws,
-        "ca": ca,
-        "camera": at.camera,
-        "cluster": at.link,
-        "gossip": at.gossip,
-    });
-    if let Some(ports) = ports.as_object_mut() {
-        ports.extend(
-            at.listeners
-                .iter()
-                .map(|(name, address)| (name.clone(), json!(address))),
-        );
-    }
-    ports
-}
-
-/// Written beside and renamed: whoever waits for the file finds it whole. Everybody may read where a node listens, also if
-/// this process makes private files only.
-pub(crate) fn write_json(path: &Path, value: &serde_json::Value) -> Result<()> {
-    let draft = path.with_extension("draft");
-    let shown = || path.display().to_string();
-    fs::write(&draft, serde_json::to_vec_pretty(value)?).with_context(shown)?;
-    fs::set_permissions(&draft, fs::Permissions::from_mode(0o644)).with_context(shown)?;
-    fs::rename(&draft, path).with_context(shown)
 }

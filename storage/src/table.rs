@@ -46,11 +46,13 @@ pub enum Table {
     Media = 20,
     /// Values that expire, in the shard of their key: key = kind of row, then its key or its end (see `actors`). Since 0.2.
     Kv = 25,
+    /// Metadata and certificates of F2 controllers: key = kind of record, then its name (see `umbel_core::controller`). Since 0.2.
+    Controller = 24,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Device,
         Self::Shadow,
         Self::Subscription,
@@ -69,6 +71,7 @@ impl Table {
         Self::Alert,
         Self::Event,
         Self::Media,
+        Self::Controller,
         Self::Kv,
     ];
 

@@ -6,5 +6,6 @@
 )]
 
 mod cameras;
+mod controllers;
 mod events;
 mod faces;

@@ -5,6 +5,7 @@ pub(crate) mod alerts;
 pub(crate) mod audit;
 pub(crate) mod certificates;
 mod configuration;
+mod controllers;
 mod edits;
 pub(crate) mod events;
 mod heartbeats;

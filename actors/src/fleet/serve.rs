@@ -9,8 +9,8 @@ use umbel_core::{
 };
 
 use super::{
-    LocalFleet, alerts, certificates, events, heartbeats, list_sync, lists, query, reports, resync,
-    tally,
+    LocalFleet, alerts, certificates, controllers, events, heartbeats, list_sync, lists, query,
+    reports, resync, tally,
 };
 use crate::{
     device::{Work, telling::Telling},
@@ -104,6 +104,7 @@ async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
         Verb::Events(ask) => Answer::of(events::serve(fleet, *ask).await, Answer::Events),
         Verb::Entries(look) => Answer::of(fleet.entries_of(*look).await, Answer::Entries),
         Verb::Certificates(ask) => of_certificates(fleet, *ask).await,
+        Verb::Controllers(ask) => of_controllers(fleet, *ask).await,
         Verb::Executions(ask) => of_executions(fleet, *ask).await,
         Verb::Configured { shards } => Answer::of(fleet.configured_of(&shards), Answer::Configured),
         Verb::Reports(ask) => {
@@ -138,6 +139,10 @@ async fn of_certificates(fleet: &LocalFleet, ask: remote::certificates::Ask) -> 
     Answer::of(certificates::serve(fleet, ask).await, |told| {
         Answer::Certificates(Box::new(told))
     })
+}
+
+async fn of_controllers(fleet: &LocalFleet, ask: remote::controllers::Ask) -> Answer {
+    Answer::of(controllers::serve(fleet, ask).await, Answer::Controllers)
 }
 
 async fn of_heartbeats(fleet: &LocalFleet, ask: remote::heartbeats::Ask) -> Answer {
@@ -229,6 +234,7 @@ fn subject(fleet: &LocalFleet, verb: &Verb) -> Option<Arc<Shard>> {
         Verb::Resync(part) => fleet.numbered(part.shard),
         Verb::Kv(ask) => Some(Arc::clone(fleet.shard_of_key(ask.key()))),
         Verb::Certificates(ask) => certificates::subject(fleet, ask),
+        Verb::Controllers(ask) => controllers::subject(fleet, ask),
         Verb::Lists(ask) => list_sync::subject(fleet, ask),
         Verb::Executions(ask) => ask.device().and_then(of),
         Verb::Glance { .. }

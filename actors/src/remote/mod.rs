@@ -6,6 +6,7 @@
 pub mod alerts;
 mod arguments;
 pub mod certificates;
+pub mod controllers;
 pub mod events;
 pub mod executions;
 pub mod heartbeats;
@@ -194,6 +195,8 @@ pub enum Verb {
     Events(Box<events::Ask>),
     /// Something about a value that expires. Since 0.2.
     Kv(Box<kv::Ask>),
+    /// Something about the metadata of controllers. Since 0.2.
+    Controllers(Box<controllers::Ask>),
 }
 
 /// What a gateway says of a connection that is recorded as its own.
@@ -273,6 +276,8 @@ pub enum Answer {
     Events(Box<events::Told>),
     /// The value that a key has now. Since 0.2.
     Kv(Option<String>),
+    /// What is known of controllers. Since 0.2.
+    Controllers(Box<controllers::Told>),
 }
 
 impl Verb {
@@ -304,6 +309,7 @@ impl Verb {
             | Self::Note { .. }
             | Self::Entries(_)
             | Self::Certificates(_)
+            | Self::Controllers(_)
             | Self::Executions(_)
             | Self::Count(_)
             | Self::Draw(_)
@@ -321,6 +327,7 @@ impl Verb {
             Self::Connect(_) | Self::Edit { .. } => true,
             Self::Shadow { request, .. } => request.verb != Shadow::Get,
             Self::Certificates(ask) => ask.is_change(),
+            Self::Controllers(ask) => matches!(**ask, controllers::Ask::Write(..)),
             Self::Lists(ask) => ask.is_change(),
             Self::Events(ask) => ask.is_change(),
             Self::Executions(ask) => ask.is_change(),
@@ -381,6 +388,7 @@ impl Verb {
             Self::Note { .. } => "note",
             Self::Entries(_) => "entries",
             Self::Certificates(_) => "certificates",
+            Self::Controllers(_) => "controllers",
             Self::Executions(_) => "executions",
             Self::Count(_) => "count",
             Self::Draw(_) => "draw",

@@ -32,6 +32,7 @@ impl EventObserver for ToSinks {
         };
         // Nobody waits for the spool: the event itself is safe.
         drop(self.0.offer(Offer {
+            ids: None,
             stream: STREAM,
             sinks: &[],
             message: &message,

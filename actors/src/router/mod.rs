@@ -9,11 +9,13 @@ mod audit;
 pub(crate) mod certificate_upkeep;
 mod certificates;
 mod concurrency;
+pub(crate) mod controllers;
 mod edits;
 mod event_sinks;
 pub(crate) mod events;
 mod executions;
 mod forwarding;
+mod frames;
 mod gateway;
 mod heartbeats;
 mod held_connections;
@@ -139,6 +141,10 @@ pub(crate) struct Inner {
     entries: AtomicUsize,
     /// Reports on their way to owners.
     reports: Queues,
+    /// Messages of controllers that wait for their metadata.
+    frames: frames::FrameQueue,
+    /// Whoever changes that metadata through this node.
+    metadata_edits: tokio::sync::Mutex<()>,
     sinks: OnceLock<Arc<dyn SinkPort>>,
     profiles: profiles::Interpreter,
     meters: ForwardMeters,
@@ -166,6 +172,8 @@ impl FleetRouter {
             numbers: AtomicU64::new(0),
             entries: AtomicUsize::new(0),
             reports: Queues::new(shards),
+            frames: frames::FrameQueue::default(),
+            metadata_edits: tokio::sync::Mutex::default(),
             sinks: OnceLock::new(),
             profiles: profiles::Interpreter::default(),
             meters: ForwardMeters::new(),

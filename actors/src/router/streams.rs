@@ -7,9 +7,12 @@ use futures_util::future::join_all;
 use metrics::counter;
 use umbel_core::{
     cluster::Release,
+    controller::SensorTopic,
     ids::{DeviceId, NodeId},
     message::{Message, Qos},
-    stream::{Author, Decoded, Latest, Offer, SinkPort, Spooled, Status, basic_ingest},
+    stream::{
+        Author, Decoded, F2_SENSORS, Latest, Offer, RowIds, SinkPort, Spooled, Status, basic_ingest,
+    },
 };
 
 use super::{FleetRouter, Inner, odd};
@@ -66,10 +69,19 @@ impl FleetRouter {
                 tapped.is_taken = true;
                 tapped
                     .spooled
-                    .extend(inner.pass_on(running, message, decoded));
+                    .extend(inner.pass_on(running, message, decoded, None));
             }
         }
         self.interpret(message, author, &mut tapped);
+        if let Some(topic) = SensorTopic::parse(&message.topic)
+            && let Some(running) = streams.iter().find(|one| *one.stream.name == *F2_SENSORS)
+            && !running.stream.is_disabled
+        {
+            tapped.is_taken = true;
+            tapped
+                .spooled
+                .extend(inner.queue_frame(running, topic, message));
+        }
         if let Some((rule, _)) = basic_ingest(&message.topic) {
             if !tapped.is_taken {
                 counter!(STREAM_UNKNOWN_RULE).increment(1);
@@ -145,7 +157,12 @@ impl Inner {
             .filter(|one| one.stream.takes_heartbeats() && !one.stream.is_disabled);
         wanting
             .filter_map(|one| {
-                self.pass_on(one, &message, one.stream.take_heartbeat(device, &message))
+                self.pass_on(
+                    one,
+                    &message,
+                    one.stream.take_heartbeat(device, &message),
+                    None,
+                )
             })
             .collect()
     }
@@ -155,6 +172,7 @@ impl Inner {
         running: &RunningStream,
         message: &Message,
         decoded: Decoded,
+        ids: Option<&RowIds>,
     ) -> Option<Spooled> {
         running.meter.took(message, &decoded);
         let offer = Offer {
@@ -163,6 +181,7 @@ impl Inner {
             message,
             device: decoded.device.as_ref(),
             reports: &decoded.reports,
+            ids,
         };
         let spooled = self.sinks.get().and_then(|sinks| sinks.offer(offer));
         for report in decoded.reports {

@@ -85,6 +85,8 @@ pub(crate) struct Shard {
     pub(crate) certificates: tokio::sync::Mutex<()>,
     /// Likewise values that expire.
     pub(crate) kv: tokio::sync::Mutex<()>,
+    /// Likewise the records of controllers.
+    pub(crate) controllers: tokio::sync::Mutex<()>,
     /// Likewise the lists of its sites.
     pub(crate) lists: tokio::sync::Mutex<Manifests>,
     /// Likewise alerts, which only the first shard has.
@@ -126,6 +128,7 @@ impl Shard {
             latest: RwLock::default(),
             certificates: tokio::sync::Mutex::default(),
             kv: tokio::sync::Mutex::default(),
+            controllers: tokio::sync::Mutex::default(),
             lists: tokio::sync::Mutex::default(),
             alerts: tokio::sync::Mutex::default(),
             events: EventGate::default(),

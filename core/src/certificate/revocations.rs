@@ -198,6 +198,11 @@ impl Revocations {
         self.certificates.contains_key(id)
     }
 
+    /// Whether a device is refused with all certificates that it had.
+    pub fn has_device(&self, device: &DeviceId, now: Timestamp) -> bool {
+        self.devices.get(device).is_some_and(|ban| now < ban.until)
+    }
+
     /// Why a certificate lets nobody in, if it does not.
     pub fn refusal(&self, shown: Shown<'_>, now: Timestamp) -> Option<Refusal> {
         if self.has(&shown.id) {

@@ -14,6 +14,8 @@ use crate::{
 pub const TELEMETRY: &str = "telemetry";
 /// The one for what devices say with their heartbeats over HTTP.
 pub const HEARTBEATS: &str = "heartbeats";
+/// The one for frames of the sensors of F2 controllers. It takes no message by itself: `controller::decode` needs stored rows.
+pub const F2_SENSORS: &str = "f2-sensors";
 
 /// A stream as it is run.
 #[derive(Clone, Debug, PartialEq)]

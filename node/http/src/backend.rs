@@ -255,6 +255,10 @@ impl Backend for Api {
         self.router.lists()
     }
 
+    fn controllers(&self) -> Option<umbel_actors::ControllerStore> {
+        self.router.controllers()
+    }
+
     fn takes_heartbeats(&self) -> bool {
         self.router.takes_heartbeats()
     }

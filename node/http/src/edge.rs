@@ -234,7 +234,7 @@ impl Edge {
         }
         if let Some(failure) = response.extensions_mut().remove::<Problem>() {
             let (status, body) = match self.role {
-                Role::Api | Role::SecureApi | Role::Camera => (
+                Role::Api | Role::SecureApi | Role::Camera | Role::F2Certificates => (
                     response.status(),
                     ([problem::CONTENT_TYPE], axum::Json(failure.render(id))).into_response(),
                 ),
@@ -381,6 +381,7 @@ fn status_label(status: StatusCode) -> &'static str {
         413 => "413",
         415 => "415",
         416 => "416",
+        422 => "422",
         429 => "429",
         431 => "431",
         500 => "500",

@@ -19,6 +19,7 @@ mod edge;
 pub mod enrolment;
 mod etag;
 pub mod events;
+pub mod f2_certificates;
 pub mod guard;
 pub mod history;
 pub mod limits;

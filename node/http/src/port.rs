@@ -256,6 +256,11 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
+    /// The metadata of controllers; none before every node of the cluster knows it.
+    fn controllers(&self) -> Option<umbel_actors::ControllerStore> {
+        None
+    }
+
     /// Executions of rollouts and commands.
     fn executions(&self) -> Result<Executions, Refused> {
         Err(Refused::Unavailable)

@@ -65,6 +65,8 @@ pub enum Role {
     Camera,
     /// The AWS data plane.
     Aws,
+    /// The certificate service of F2 controllers.
+    F2Certificates,
 }
 
 impl Role {
@@ -74,6 +76,7 @@ impl Role {
             Self::SecureApi => "api_https",
             Self::Camera => "camera",
             Self::Aws => "aws",
+            Self::F2Certificates => "f2_certificates",
         }
     }
 }

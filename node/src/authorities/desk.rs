@@ -49,7 +49,7 @@ pub(crate) struct Desk {
     /// Common names of certificates that many devices share.
     shared: Vec<String>,
     /// Makes keys for devices that have none.
-    keys: KeyMaker,
+    pub(crate) keys: KeyMaker,
     /// Whoever makes a revocation list.
     lists: Mutex<()>,
     fresh: Fresh,

@@ -244,6 +244,16 @@ impl Signers {
         Sealer::new(&self.vault.known_sealing_key()?)
     }
 
+    /// The same; the key is made if there is none.
+    pub(crate) async fn made_sealer(&self) -> Result<Sealer, String> {
+        let key = self
+            .vault
+            .sealing_key()
+            .await
+            .map_err(|why| why.to_string())?;
+        Sealer::new(&key).ok_or_else(|| "the cluster's sealing key is none".to_owned())
+    }
+
     fn open(&self, name: &Name, sealed: &str) -> Option<String> {
         let key = self.vault.known_sealing_key()?;
         Sealer::new(&key)?.open(&place(name), sealed)

@@ -15,6 +15,8 @@ pub struct Endpoints {
     pub camera: Option<SocketAddr>,
     /// The AWS data plane.
     pub aws: Option<SocketAddr>,
+    /// The certificate service of F2 controllers.
+    pub f2_certificates: Option<SocketAddr>,
     /// The link to other nodes.
     pub link: Option<SocketAddr>,
     /// Gossip of other nodes.

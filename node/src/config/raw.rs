@@ -44,6 +44,7 @@ file! {
     aws: Aws,
     provisioning: Provisioning,
     cameras: super::cameras::Cameras,
+    f2_certificates: super::f2_certificates::F2Certificates,
     policy: Policy,
     log: Log,
     listener: Vec<Listener>,

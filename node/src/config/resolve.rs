@@ -66,6 +66,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
             bind,
             requests_per_minute: raw.api.requests_per_minute,
         }),
+        f2_certificates: super::f2_certificates::resolve(&raw.f2_certificates)?,
         users: users(&raw.user)?,
         own: Vec::new(),
         policies,

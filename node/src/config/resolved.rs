@@ -62,6 +62,8 @@ pub struct Config {
     pub provisioning: Provisioning,
     /// The data and control planes of AWS.
     pub aws: Option<Aws>,
+    /// The certificate service of F2 controllers.
+    pub f2_certificates: Option<super::CertificateService>,
     /// Policies by role.
     pub policies: Policies,
     /// Log.

@@ -9,6 +9,7 @@ use super::{
     audit::AuditFilter,
     certificates::{CertificateCommand, CertificateFilter},
     config::ConfigArgs,
+    controllers::ControllerCommand,
     history::HistoryCommand,
     list_sync::EnrollmentArgs,
     profiles::ProfileCommand,
@@ -220,6 +221,13 @@ pub enum Command {
     Enrollments(EnrollmentArgs),
     /// What devices saw and heard, the latest first; and deleting all that is known of a person.
     Events(super::events::EventArgs),
+    /// F2 controllers: which sensor is at which pin, and what its frames mean.
+    #[command(alias = "controller")]
+    Controllers {
+        /// What to do.
+        #[command(subcommand)]
+        command: ControllerCommand,
+    },
     /// The zones of a site, and how many devices are in each.
     Zones {
         /// The site.

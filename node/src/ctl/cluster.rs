@@ -83,6 +83,7 @@ pub(super) async fn run(
         | Command::Shadow { .. }
         | Command::Clients { .. }
         | Command::Config(_)
+        | Command::Controllers { .. }
         | Command::Enrollments(_)
         | Command::Profile { .. }
         | Command::Events(_)

@@ -19,6 +19,7 @@ mod certificates;
 pub(crate) mod client;
 mod cluster;
 mod config;
+mod controllers;
 mod counts;
 mod events;
 pub(crate) mod failure;
@@ -183,6 +184,9 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
         Command::Alerting(command) => alerts::run(client, command, style).await,
         Command::Audit(filter) => audit::run(client, filter, style).await,
         Command::History(command) => Box::pin(history::run(client, command, style)).await,
+        Command::Controllers { command } => {
+            Box::pin(controllers::run(client, command, style)).await
+        },
         Command::Enrollments(args) => list_sync::run(client, args, style).await,
         Command::Profile { command } => profiles::run(client, command, style).await,
         Command::Events(args) => Box::pin(events::run(client, args, style)).await,

@@ -88,14 +88,15 @@ pub fn prepare(args: &DevArgs) -> Result<Files> {
     fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
     let now = SystemClock::start().wall();
     let authority_folder = folder.join("ca");
-    let authority = Authority::open(&authority_folder, "Umbel development authority", now)?;
+    let keys = profiles.key_kind();
+    let authority = Authority::open(&authority_folder, "Umbel development authority", keys, now)?;
     let names: Vec<String> = ["localhost", "127.0.0.1", "::1"]
         .into_iter()
         .map(str::to_owned)
         .chain(args.names.iter().cloned())
         .collect();
     authority
-        .issue_server(&names, now)?
+        .issue_server_with(&names, keys, now)?
         .write(&authority_folder, "server")?;
     let sample = sample_certificate(&authority, &folder, now)?;
     let config = folder.join("umbel.toml");
@@ -247,7 +248,7 @@ pub async fn cluster(
     files.profiles.apply(&apis).await?;
     let ports = many::ports_json(&members, &files.ca);
     if let Some(path) = &args.ports_file {
-        crate::run::write_json(path, &ports)?;
+        crate::ports_file::write_json(path, &ports)?;
     }
     tell(&many_welcome(&members, args.devices));
     files.profiles.welcome(&ports).for_each(|line| tell(&line));

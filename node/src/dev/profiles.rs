@@ -5,7 +5,10 @@ use std::{net::SocketAddr, path::Path, time::Duration};
 use anyhow::{Context as _, Result, anyhow, bail};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
-use umbel_core::catalog::{Kind, document::Document};
+use umbel_core::{
+    catalog::{Kind, document::Document},
+    certificate::KeyKind,
+};
 
 use crate::ctl::{
     client::{Client, Method},
@@ -20,6 +23,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 fn sections(profile: &str, port: &dyn Fn(u16) -> u16) -> String {
     match profile {
         "hive-cam" => format!("\n[cameras]\nbind = \"127.0.0.1:{}\"\n", port(8480)),
+        "f2" => format!("\n[f2_certificates]\nbind = \"127.0.0.1:{}\"\n", port(8081)),
         _ => String::new(),
     }
 }
@@ -32,6 +36,10 @@ fn welcome(profile: &str, ports: &Value) -> String {
             "Profile hive-cam is applied: cameras come to https://{}, `umbel-loadtest cameras` plays four, and http://{}/cameras shows them.",
             at("camera"),
             at("http")
+        ),
+        "f2" => format!(
+            "Profile f2 is applied: controllers get certificates at http://{}/issue, and `umbel-loadtest controllers` plays four.",
+            at("f2_certificates")
         ),
         _ => format!(
             "Profile {profile} is applied: `umbel ctl profile status` tells what it makes of messages."
@@ -58,6 +66,15 @@ impl Chosen {
     /// Whether a profile of this name is among them, be it shipped or a changed copy.
     pub fn has(&self, profile: &str) -> bool {
         self.names().contains(&profile)
+    }
+
+    /// The keys of a new authority, and of the server. Nobody knows whether cameras and controllers take any but RSA.
+    pub(super) fn key_kind(&self) -> KeyKind {
+        if self.has("f2") || self.has("hive-cam") {
+            KeyKind::Rsa2048
+        } else {
+            KeyKind::default()
+        }
     }
 
     fn names(&self) -> Vec<&str> {

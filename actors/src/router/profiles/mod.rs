@@ -87,7 +87,7 @@ impl FleetRouter {
         {
             tapped
                 .spooled
-                .extend(self.0.pass_on(running, message, decoded));
+                .extend(self.0.pass_on(running, message, decoded, None));
         }
         tapped.committed =
             device.and_then(|device| self.commit(profile, device, meant, message, author));

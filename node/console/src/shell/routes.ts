@@ -20,6 +20,8 @@ const ROUTES: [pattern: string, page: string][] = [
   ['/sites/:name', 'site'],
   ['/telemetry', 'telemetry'],
   ['/events', 'events'],
+  ['/controllers', 'controllers'],
+  ['/controllers/:tab', 'controllers'],
   ['/configurations', 'configurations'],
   ['/configurations/:name', 'configuration'],
   ['/rollouts', 'rollouts'],
@@ -84,6 +86,7 @@ export const SECTIONS: { label: string; places: Place[] }[] = [
       { label: 'Cameras', href: '/cameras', icon: 'camera', key: 'v', areas: ['devices', 'events'] },
       { label: 'Telemetry', href: '/telemetry', icon: 'chart', key: 't', areas: ['devices'] },
       { label: 'Events', href: '/events', icon: 'user', key: 'e', areas: ['events'] },
+      { label: 'Controllers', href: '/controllers', icon: 'door', key: 'w', areas: ['devices'] },
     ],
   },
   {

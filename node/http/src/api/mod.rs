@@ -36,6 +36,7 @@ mod certificates;
 mod clients;
 mod cluster;
 mod configurations;
+mod controllers;
 mod device_certificates;
 mod device_events;
 mod devices;
@@ -122,6 +123,7 @@ struct Context {
         (name = "events", description = "What devices saw and heard, with pictures and recordings"),
         (name = "enrollments", description = "Lists that the devices of a site hold: faces, badges, number plates"),
         (name = "cameras", description = "The dashboard of hive-cam cameras: events, playback and control"),
+        (name = "controllers", description = "F2 controllers: which sensor is at which pin, and what its frames mean"),
         (name = "clients", description = "MQTT sessions"),
         (name = "certificates", description = "Certificates of devices, and who is refused"),
         (name = "catalog", description = "What people define: sites, groups, types, policies, roles, users, tokens and authorities"),
@@ -172,7 +174,7 @@ pub fn router(
                 Arc::clone(&backend),
             )
             .route_layer(middleware::map_response(enrolment::est::in_plain_text)),
-        Role::Api | Role::Camera | Role::Aws => Router::new(),
+        Role::Api | Role::Camera | Role::Aws | Role::F2Certificates => Router::new(),
     };
     let router = guard
         .before(router.merge(faces::undescribed()), audit, backend)
@@ -264,6 +266,7 @@ fn described() -> OpenApiRouter<Context> {
         .merge(of_the_fleet())
         .merge(catalog::routes())
         .merge(cameras::routes())
+        .merge(controllers::routes())
         .merge(sinks::routes())
         .merge(streams::routes())
         .merge(profiles::routes())

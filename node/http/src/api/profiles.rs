@@ -9,8 +9,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use umbel_core::{
     catalog::Name,
+    controller::SensorTopic,
     ids::ClientId,
+    message::{Message, Qos},
     profile::{CommandRule, Profile, Trial},
+    stream::F2_SENSORS,
 };
 use utoipa::ToSchema;
 use utoipa_axum::{router::OpenApiRouter, routes};
@@ -20,7 +23,7 @@ use super::{
     catalog::read,
     docs::{OnChange, OnDevice},
     input::{DevicePath, Segments},
-    streams::trial_payload,
+    streams::{decode_frame, trial_payload},
 };
 use crate::{audit::Change, problem::Problem};
 
@@ -102,12 +105,44 @@ async fn attempt(
     let tried = trial_payload(trial.payload, trial.payload_base64).and_then(|payload| {
         let client = trial.client.as_deref().map(ClientId::parse).transpose();
         let client = client.map_err(|error| error.to_string())?;
-        Ok(profile.trial(&trial.topic, payload.into(), client, context.backend.now()))
+        let (payload, now) = (Bytes::from(payload), context.backend.now());
+        let tried = profile.trial(&trial.topic, payload.clone(), client, now);
+        Ok((
+            tried,
+            Message::from_cluster(trial.topic, payload, Qos::AtMostOnce, now),
+        ))
     });
-    Ok((
-        Extension(Change::Nothing),
-        Json(tried.unwrap_or_else(Trial::failed)),
-    ))
+    let tried = match tried {
+        Ok((tried, message)) => with_sensor(&context, tried, &message).await?,
+        Err(why) => Trial::failed(why),
+    };
+    Ok((Extension(Change::Nothing), Json(tried)))
+}
+
+/// The frame of a controller's sensor is decoded by the metadata, and its values are the sensor's.
+async fn with_sensor(
+    context: &Context,
+    mut tried: Trial,
+    message: &Message,
+) -> Result<Trial, Problem> {
+    let is_frame = tried.error.is_none() && SensorTopic::parse(&message.topic).is_some();
+    let name = Name::parse(F2_SENSORS).ok().filter(|_| is_frame);
+    let Some(stream) = name.and_then(|name| read(context, |catalog| catalog.stream(&name))) else {
+        return Ok(tried);
+    };
+    let decoded = decode_frame(context, &stream, message)
+        .await?
+        .unwrap_or_default();
+    let readings = decoded
+        .reports
+        .iter()
+        .flat_map(|report| report.readings.iter());
+    tried
+        .metrics
+        .extend(readings.map(|(name, value)| (name.to_owned(), value)));
+    tried.device = decoded.device.or(tried.device);
+    tried.error = decoded.error.map(|error| error.to_string());
+    Ok(tried)
 }
 
 /// The profile of a device.

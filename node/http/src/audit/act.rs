@@ -100,6 +100,11 @@ const SPECIAL: &[(&str, &str, &str)] = &[
     ("POST /api/control/settings/{id}", "camera", "configure"),
     ("POST /api/control/reboot/{id}", "camera", "reboot"),
     ("POST /api/admin/cleanup", "event", "purge"),
+    (
+        "POST /api/v1/controller-metadata",
+        "controller-metadata",
+        "import",
+    ),
     ("POST /api/v1/messages", "message", "publish"),
     ("DELETE /api/v1/clients/{id}", "client", "disconnect"),
     ("DELETE /api/v1/quarantine/{id}", "device", "release"),
@@ -189,11 +194,15 @@ impl Act {
             .find(|(name, _)| *name == "id" && is_of_device);
         // A version is part of its policy or template.
         let named = segments.iter().find(|(name, _)| *name == "name");
+        let name = match segments {
+            [("table", table), ("row", row)] => Some(format!("{table}/{row}")),
+            _ => named.or_else(|| segments.last()).map(text),
+        };
         Some(Self {
             verb,
             kind,
             door: None,
-            name: named.or_else(|| segments.last()).map(text),
+            name,
             device: id.filter(|(_, id)| DeviceId::parse(id).is_ok()).map(text),
             is_trial: form_urlencoded::parse(query.as_bytes())
                 .any(|(name, value)| name == "dry_run" && value == "true"),

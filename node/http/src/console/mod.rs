@@ -28,6 +28,7 @@ const PAGES: &[&str] = &[
     "catalog",
     "cluster",
     "configurations",
+    "controllers",
     "devices",
     "events",
     "login",

@@ -13,6 +13,7 @@ const STREAMED: &[(&str, &str)] = &[
         "PUT",
         "/api/v1/devices/{id}/events/{event}/attachments/{name}",
     ),
+    ("POST", "/api/v1/controller-metadata"),
     ("POST", "/api/v1/events"),
     ("POST", "/api/v1/events/media"),
 ];

@@ -124,6 +124,29 @@ const MORE: &[Route] = &[
             ("post", Right(Clients, Write)),
         ],
     ),
+    (
+        "/api/v1/devices/{id}/wiring",
+        &[("get", Device(Devices, Read))],
+    ),
+    (
+        "/api/v1/controller-metadata",
+        &[
+            ("get", Right(Devices, Read)),
+            ("post", Right(Devices, Write)),
+        ],
+    ),
+    (
+        "/api/v1/controller-metadata/{table}",
+        &[("get", Right(Devices, Read))],
+    ),
+    (
+        "/api/v1/controller-metadata/{table}/{row}",
+        &[
+            ("get", Right(Devices, Read)),
+            ("put", Right(Devices, Write)),
+            ("delete", Right(Devices, Delete)),
+        ],
+    ),
     ("/api/v1/retained", &[("get", Right(Clients, Write))]),
     ("/api/v1/slow-consumers", &[("get", Right(Clients, Read))]),
     ("/api/v1/devices/count", &[("get", Right(Devices, Read))]),
