@@ -84,7 +84,7 @@ pub(crate) async fn kill(options: Options) -> Result<ExitCode> {
 pub(crate) async fn powercut(options: Options) -> Result<ExitCode> {
     let folder = folder(options.folder.as_ref())?;
     let seed = announce("powercut", &options, &folder);
-    let void = judge_controls(&options, &folder).await?;
+    let void = judge_controls(options.control_cycles, options.file_system, &folder).await?;
     let disk = Disk::create(&folder, options.file_system, DISK_BYTES)?;
     let config = alone(&disk.path().join("data"));
     let launcher = Launcher::new(&options.umbel, &folder, &config)?;
@@ -121,10 +121,13 @@ fn announce(fault: &str, options: &Options, folder: &Path) -> u64 {
 }
 
 /// Why the campaign is void, if a control misbehaved.
-async fn judge_controls(options: &Options, folder: &Path) -> Result<Option<String>> {
-    let cycles = options.control_cycles;
-    let good = control::losses(Kind::Good, cycles, folder, options.file_system).await?;
-    let bad = control::losses(Kind::Bad, cycles, folder, options.file_system).await?;
+pub(crate) async fn judge_controls(
+    cycles: u32,
+    file_system: FileSystem,
+    folder: &Path,
+) -> Result<Option<String>> {
+    let good = control::losses(Kind::Good, cycles, folder, file_system).await?;
+    let bad = control::losses(Kind::Bad, cycles, folder, file_system).await?;
     println!("controls: the good writer lost in {good} of {cycles} cuts, the bad one in {bad}");
     Ok(if cycles == 0 {
         Some("no control was run".to_owned())

@@ -64,10 +64,10 @@ impl Clock {
         Some(system()).filter(|now| *now >= begin)
     }
 
-    /// The server says what time it is.
+    /// The server says which second it is.
     pub(crate) fn hear(&self, server: i64) {
         if (SET_FROM..SET_FROM * 100).contains(&server) {
-            self.0.lock().heard = Some((server, uptime()));
+            self.0.lock().heard = Some((server + 500, uptime()));
         }
     }
 
@@ -77,11 +77,9 @@ impl Clock {
         heard.is_some_and(|(_, then)| uptime() - then < DAY)
     }
 
-    /// By how many seconds the system's clock is ahead of the server's, if that is known and matters.
-    pub(crate) fn offset_seconds(&self) -> Option<i64> {
-        let (server, then) = self.0.lock().heard?;
-        let offset = system() - (server + (uptime() - then));
-        (offset.abs() >= TOLERANCE).then_some(offset / 1000)
+    /// When the machine started by the server's clock, if that is known. With the uptime, any process can tell the time from it.
+    pub(crate) fn booted_at(&self) -> Option<i64> {
+        self.0.lock().heard.map(|(server, then)| server - then)
     }
 
     pub(crate) fn set_floor(&self, floor: i64) {

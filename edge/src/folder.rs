@@ -23,6 +23,8 @@ pub(crate) const CERTIFICATE: &str = "certs/device.pem";
 /// A renewed certificate that has not worked yet.
 pub(crate) const NEXT_CERTIFICATE: &str = "certs/device.next.pem";
 pub(crate) const AUTHORITIES: &str = "certs/ca_chain.pem";
+/// Certificates of fleet provisioning that wait for the device's name.
+pub(crate) const CLAIMS: &str = "certs/claims.json";
 /// Held by whoever provisions, `umbel device` included.
 pub(crate) const PROVISIONING_LOCK: &str = "certs/lock";
 pub(crate) const CONFIGURATION: &str = "config/device_config.json";

@@ -63,6 +63,8 @@ struct Line {
 struct State {
     /// The largest packet that the server takes, once it has let the device in.
     packet_bytes_max: Option<usize>,
+    /// The client id, if the server has chosen it.
+    assigned_id: Option<String>,
     end: Option<Failure>,
     acknowledgement: Option<Result<()>>,
     waiters: Vec<Waiter>,
@@ -129,6 +131,10 @@ impl Link {
         self.wait(Duration::MAX, |state| {
             state.packet_bytes_max.map(|_| Ok(()))
         })
+    }
+
+    pub(crate) fn assigned_id(&self) -> Option<String> {
+        self.line.state.with(|state| state.assigned_id.clone())
     }
 
     /// Waits until it has ended, and says why.
@@ -284,10 +290,14 @@ impl Line {
     fn take(&self, packet: Packet, inbox: &Inbox) {
         match packet {
             Packet::ConnAck(told) => {
-                let most = told.properties.and_then(|told| told.max_packet_size);
+                let (most, id) = told
+                    .properties
+                    .map(|told| (told.max_packet_size, told.assigned_client_identifier))
+                    .unwrap_or_default();
                 let most = most.and_then(|most| usize::try_from(most).ok());
                 let most = Some(most.unwrap_or(usize::MAX));
-                self.state.update(|state| state.packet_bytes_max = most);
+                self.state
+                    .update(|state| (state.packet_bytes_max, state.assigned_id) = (most, id));
             },
             Packet::PubAck(told) => {
                 let verdict = Some(verdict(&told));

@@ -89,7 +89,8 @@ pub(crate) struct Live {
     events_error: Option<String>,
     messages_error: Option<String>,
     pub(crate) renewal_error: Option<String>,
-    pub(crate) clock_offset_seconds: Option<i64>,
+    /// By the server's clock.
+    booted_at: Option<i64>,
 }
 
 impl Live {
@@ -99,6 +100,17 @@ impl Live {
         }
         self.is_connected = state.is_ok();
         self.connection_error = state.err();
+    }
+
+    /// Unless it only wavers: each change is a write.
+    pub(crate) fn set_booted_at(&mut self, at: Option<i64>) {
+        if self
+            .booted_at
+            .zip(at)
+            .is_none_or(|(was, is)| (was - is).abs() > 5000)
+        {
+            self.booted_at = at;
+        }
     }
 
     pub(crate) fn delivery_error(&mut self, lane: Lane) -> &mut Option<String> {
@@ -165,6 +177,10 @@ impl Status {
         let is_running = live.is_some();
         let live = live.unwrap_or_default();
         let since = live.since_uptime.map(|since| clock::uptime() - since);
+        let offset = live
+            .booted_at
+            .map(|at| clock::system() - (at + clock::uptime()));
+        let offset = offset.filter(|offset| offset.abs() >= clock::TOLERANCE);
         Ok(Self {
             device_id,
             is_running,
@@ -174,7 +190,7 @@ impl Status {
             connection_error: live.connection_error,
             delivery_error: live.events_error.or(live.messages_error),
             renewal_error: live.renewal_error,
-            clock_offset_seconds: live.clock_offset_seconds,
+            clock_offset_seconds: offset.map(|offset| offset / 1000),
             certificate,
             configuration: Trials::status(folder),
             queue: queue.map(Queue::stats).transpose()?.unwrap_or_default(),

@@ -153,7 +153,7 @@ pub(super) struct RunArgs {
     #[command(flatten)]
     pub(super) place: Place,
     /// Speak HTTPS only: events and renewal
-    #[arg(long, env = "UMBEL_EDGE_WITHOUT_MQTT")]
+    #[arg(long, env = "UMBEL_EDGE_WITHOUT_MQTT", value_parser = clap::builder::BoolishValueParser::new())]
     pub(super) without_mqtt: bool,
     /// The longest rest between two tries to connect or deliver
     #[arg(long, value_name = "TIME", env = "UMBEL_EDGE_BACKOFF_MAX", default_value = "2m", value_parser = duration)]

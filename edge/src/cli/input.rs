@@ -38,6 +38,10 @@ type Make<'a> = dyn Fn(Value) -> Result<Item> + 'a;
 /// What stands before a fault is queued, and its ids are printed.
 fn send_json(queue: &Queue, given: Option<&str>, make: &Make<'_>) -> Result<()> {
     let source = match given {
+        // A variable of a script that was never set.
+        Some(text) if text.trim().is_empty() => {
+            return Err(Error::invalid("the JSON", "it is empty"));
+        },
         Some(text) => Box::new(text.as_bytes()),
         None => standard_input()?,
     };

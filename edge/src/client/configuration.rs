@@ -197,7 +197,9 @@ impl Keeper<'_> {
     fn attempt(&mut self, desired: Object) -> Result<()> {
         let folder = &self.shared.folder;
         let good = self.trials.confirmed.clone();
-        let good = good.unwrap_or_else(|| folder.desired().unwrap_or_default());
+        // What came with the provisioning has not proved itself, and is no refuge from itself.
+        let good = good.or_else(|| folder.desired().ok().filter(|had| *had != desired));
+        let good = good.unwrap_or_default();
         // Going back is then a rename, which works on a full disk.
         self.write(folder::LAST_GOOD, &good)?;
         let before = self

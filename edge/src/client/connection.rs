@@ -104,10 +104,8 @@ fn open(shared: &Arc<Shared>, broker: &Broker, chain: Option<&Chain>) -> Result<
 
 /// Lets the others use a connection until it ends.
 fn serve(shared: &Shared, link: Arc<Link>) -> Error {
-    if !shared.access.clock.is_fresh() {
-        // For the time in the answer, before anything is sent with its own.
-        drop(shadow::get(shared, &link, Some(&shared.settings.shadow)));
-    }
+    // Before anything is sent with its own time.
+    jobs::ask_time(shared, &link);
     tracing::info!(device = shared.access.device, "connected");
     shared.state.update(|state| {
         state.link = Some(Arc::clone(&link));

@@ -33,8 +33,7 @@ pub(super) fn run(shared: &Shared) {
 fn work_through(shared: &Shared) -> bool {
     let (mut last, mut backoff) = (None, shared.settings.backoff);
     loop {
-        let ask = |link: &Link| link.request(&topic(shared, "$next/get"), &with_token(json!({})));
-        let record = match shared.persist(ask) {
+        let record = match shared.persist(|link| next(shared, link)) {
             None => return false,
             Some(Ok(answer)) => answer.get("execution").and_then(record),
             Some(Err(error)) => {
@@ -55,6 +54,17 @@ fn work_through(shared: &Shared) -> bool {
             return false;
         }
     }
+}
+
+/// Lets the clock hear the server's time, unless it knows it: each answer about jobs has it, also one that there are none.
+pub(super) fn ask_time(shared: &Shared, link: &Link) {
+    if !shared.access.clock.is_fresh() {
+        drop(next(shared, link));
+    }
+}
+
+fn next(shared: &Shared, link: &Link) -> Result<Value> {
+    link.request(&topic(shared, "$next/get"), &with_token(json!({})))
 }
 
 fn record(told: &Value) -> Option<Record> {

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::shared::Shared;
+use super::{jobs, shared::Shared};
 use crate::{
     Error, Identity, Result,
     backoff::Backoff,
@@ -15,7 +15,7 @@ use crate::{
     files,
     folder::{self, RenewalDoor},
     key::Key,
-    provision::{Grant, claim, est, register},
+    provision::{Grant, claim::Claim, est, register},
 };
 
 /// How often the certificate is looked at; also the shortest time between two renewals, should each be due at once.
@@ -53,13 +53,16 @@ fn look(shared: &Shared, noted: &mut i64) -> Result<Duration> {
     if access.own_key().is_none() {
         return Ok(Duration::MAX);
     }
-    if access.broker.is_none() {
-        if let Some(next) = next(shared).filter(|next| try_over_https(shared, Some(next)).is_ok()) {
-            adopt(shared, &next)?;
-        }
-        if !access.clock.is_fresh() {
-            try_over_https(shared, access.chain()?.as_ref())?;
-        }
+    if access.broker.is_none()
+        && let Some(next) = next(shared).filter(|next| try_over_https(shared, Some(next)).is_ok())
+    {
+        adopt(shared, &next)?;
+    }
+    if let Ok(link) = shared.link() {
+        jobs::ask_time(shared, &link);
+    }
+    if access.server.is_some() && !access.clock.is_fresh() {
+        try_over_https(shared, access.chain()?.as_ref())?;
     }
     let now = access.clock.now();
     if access.clock.is_fresh()
@@ -123,12 +126,17 @@ fn ask(shared: &Shared, key: &Key) -> Result<Grant> {
         Some(RenewalDoor::Claim {
             template,
             parameters,
-        }) if access.server.is_none() => claim::ask(
-            &*shared.link()?,
-            (template, parameters),
-            Some(&access.device),
-            key,
-        ),
+        }) if access.server.is_none() => {
+            let (link, device) = (&*shared.link()?, Some(access.device.as_str()));
+            Claim {
+                link,
+                template,
+                parameters,
+                device,
+                key,
+            }
+            .renew()
+        },
         Some(RenewalDoor::Claim { .. }) | None => register::ask(
             &access.http()?,
             &access.device,

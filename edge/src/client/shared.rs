@@ -153,7 +153,7 @@ impl Shared {
         let changed = self.state.update(|state| {
             let before = state.live.clone();
             change(&mut state.live);
-            state.live.clock_offset_seconds = self.offset(before.clock_offset_seconds);
+            state.live.set_booted_at(self.access.clock.booted_at());
             (state.live != before).then(|| state.live.clone())
         });
         if let (Some(file), Some(live)) = (&*lock, changed) {
@@ -174,13 +174,5 @@ impl Shared {
 
     pub(super) fn leave_folder(&self) {
         drop(self.lock.lock().take());
-    }
-
-    /// The error of the clock, unless it only wavers: each change is a write.
-    fn offset(&self, before: Option<i64>) -> Option<i64> {
-        let now = self.access.clock.offset_seconds()?;
-        before
-            .filter(|before| (now - before).abs() < 60)
-            .or(Some(now))
     }
 }

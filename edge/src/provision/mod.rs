@@ -3,20 +3,23 @@
 //! Whatever ends a run, the next one goes on with the same key, by which the server knows the device: there is one identity.
 
 pub(crate) mod claim;
+mod door;
 pub(crate) mod est;
 pub(crate) mod register;
 
 use std::{
-    collections::BTreeMap,
-    fmt,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
 use serde_json::Value;
-use zeroize::Zeroizing;
 
+pub use self::door::Door;
+use self::{
+    claim::Claim,
+    door::{Proof, Way},
+};
 use crate::{
     Error, Identity, Result, Secret,
     address::{Broker, Server, check_name},
@@ -37,106 +40,6 @@ const TIMEOUT: Duration = Duration::from_secs(35);
 /// How often a busy server is asked, and the longest rest that somebody beside a device is asked to sit through.
 const TRIES: u32 = 5;
 const REST_MAX: Duration = Duration::from_secs(20);
-
-/// What lets a new device in, and where. Certificates and keys are files in PEM.
-#[derive(Clone, Debug)]
-pub struct Door(Way);
-
-#[derive(Clone, Debug)]
-enum Way {
-    Register(Proof),
-    Est(Proof),
-    Claim(Pair, String, BTreeMap<String, String>),
-    Certificate(Pair),
-}
-
-#[derive(Clone)]
-enum Proof {
-    Certificate(Pair),
-    Token(Zeroizing<String>),
-}
-
-#[derive(Clone, Debug)]
-struct Pair {
-    certificate: PathBuf,
-    key: PathBuf,
-}
-
-impl Door {
-    /// `POST /api/v1/devices/register` with a certificate for bootstrap. Needs a device id and the server.
-    pub fn bootstrap(certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
-        Self(Way::Register(Proof::Certificate(Pair::new(
-            certificate,
-            key,
-        ))))
-    }
-
-    /// The same with the token of somebody who may change devices.
-    pub fn token(token: &str) -> Self {
-        Self(Way::Register(Proof::Token(token.to_owned().into())))
-    }
-
-    /// EST (RFC 7030) with a certificate for bootstrap. Needs a device id and the server.
-    pub fn est(certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
-        Self(Way::Est(Proof::Certificate(Pair::new(certificate, key))))
-    }
-
-    /// The same with a token.
-    pub fn est_token(token: &str) -> Self {
-        Self(Way::Est(Proof::Token(token.to_owned().into())))
-    }
-
-    /// Fleet provisioning by claim, as on AWS. The template gives the device its name.
-    pub fn claim(
-        certificate: impl AsRef<Path>,
-        key: impl AsRef<Path>,
-        template: &str,
-        parameters: impl IntoIterator<Item = (String, String)>,
-    ) -> Self {
-        let parameters = parameters.into_iter().collect();
-        Self(Way::Claim(
-            Pair::new(certificate, key),
-            template.to_owned(),
-            parameters,
-        ))
-    }
-
-    /// A certificate that is the device's own already: its maker's, or one of `umbel ca issue`. The files are copied, and no
-    /// network is needed: the server learns of the device when it first connects. Its id is the common name unless one is given.
-    pub fn certificate(certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
-        Self(Way::Certificate(Pair::new(certificate, key)))
-    }
-}
-
-impl Pair {
-    fn new(certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
-        Self {
-            certificate: certificate.as_ref().to_owned(),
-            key: key.as_ref().to_owned(),
-        }
-    }
-
-    fn read(&self, secret: Option<&Secret>) -> Result<(Chain, Key)> {
-        let (chain, key) = (
-            Chain::read(&self.certificate)?,
-            Key::read(&self.key, secret)?,
-        );
-        if !key.fits(&chain) {
-            let reason = format!("it is not the key of {}", self.certificate.display());
-            return Err(Error::invalid(self.key.display(), reason));
-        }
-        Ok((chain, key))
-    }
-}
-
-impl fmt::Debug for Proof {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Certificate(pair) => pair.fmt(to),
-            Self::Token(_) => to.write_str("Token(..)"),
-        }
-    }
-}
 
 /// What a door gives.
 pub(crate) struct Grant {
@@ -199,6 +102,20 @@ struct Route {
     broker: Broker,
     trust: Trust,
     clock: Arc<Clock>,
+}
+
+impl Route {
+    fn connect(&self, shown: (&Chain, &Key), client_id: &str) -> Result<Link> {
+        let tls = self.trust.config(&self.clock, Some(shown))?;
+        let link = Link::dial(
+            (&self.broker, tls),
+            &self.clock,
+            client_id,
+            TIMEOUT,
+            Box::new(|_, _| {}),
+        )?;
+        link.wait_open().map(|()| link)
+    }
 }
 
 impl Provisioning {
@@ -337,20 +254,19 @@ impl Provisioning {
             Way::Claim(pair, template, parameters) => {
                 check_name("the template", template)?;
                 let (chain, claim_key) = pair.read(secret)?;
-                let tls = route
-                    .trust
-                    .config(&route.clock, Some((&chain, &claim_key)))?;
-                let key = Key::own_or_new(&key_file, secret)?;
+                let key = &Key::own_or_new(&key_file, secret)?;
                 let client_id = format!("claim-{:016x}", rand::random::<u64>());
-                let link = Link::dial(
-                    (&route.broker, tls),
-                    &route.clock,
-                    &client_id,
-                    TIMEOUT,
-                    Box::new(|_, _| {}),
-                )?;
-                link.wait_open()?;
-                patiently(|| claim::ask(&link, (template, parameters), device, &key))
+                let link = &route.connect((&chain, &claim_key), &client_id)?;
+                let claim = Claim {
+                    link,
+                    template,
+                    parameters,
+                    device,
+                    key,
+                };
+                // A client without an id is given the name of its device.
+                let name_of = |chain: &Chain| route.connect((chain, key), "").ok()?.assigned_id();
+                patiently(|| claim.enrol(&self.folder.file(folder::CLAIMS), name_of))
             },
             Way::Certificate(pair) => {
                 let (chain, key) = pair.read(secret)?;
@@ -419,7 +335,8 @@ impl Provisioning {
         files::write_json(&file(folder::CONFIGURATION), &home.file_with(&desired))?;
         self.folder.keep_copy(&home)?;
         files::remove(&file(folder::NEXT_CERTIFICATE))?;
-        certificate::write(&file(folder::CERTIFICATE), &grant.chain.all)
+        certificate::write(&file(folder::CERTIFICATE), &grant.chain.all)?;
+        files::remove(&file(folder::CLAIMS))
     }
 }
 
