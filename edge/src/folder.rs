@@ -16,6 +16,7 @@ use crate::{
     Error, Result,
     address::{Broker, Server},
     files::{self, Reserve},
+    status::Live,
 };
 
 pub(crate) const KEY: &str = "certs/device.key";
@@ -134,6 +135,12 @@ impl Folder {
     pub(crate) fn lock(&self, name: &str) -> Result<File> {
         let dir = self.0.clone();
         files::lock(&self.file(name))?.ok_or(Error::InUse { dir })
+    }
+
+    /// Keeps other clients out, and wipes what the one before has said of itself.
+    pub(crate) fn lock_client(&self) -> Result<File> {
+        self.lock(CLIENT)
+            .inspect(|file| Live::default().write(file))
     }
 
     pub(crate) fn not_provisioned(&self, reason: &str) -> Error {

@@ -11,7 +11,8 @@ use serde_json::Value;
 use zeroize::Zeroizing;
 
 use super::{
-    Client, Configuration, Execution, Outcome, access::Access, handlers::Handlers, shared::Shared,
+    Client, Configuration, Execution, Outcome, Trials, access::Access, handlers::Handlers,
+    shared::Shared,
 };
 use crate::{
     Error, Limits, Queue, Result, Secret,
@@ -123,7 +124,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Speaks HTTPS only: events, requests and renewal work, and other items become dead letters.
+    /// Speaks HTTPS only: events, requests and renewal work, and other items wait for a client that speaks MQTT.
     pub fn without_mqtt(mut self) -> Self {
         self.wishes.is_without_mqtt = true;
         self
@@ -280,7 +281,8 @@ impl ClientBuilder {
         }
         let access = Access::new(&folder, self.wishes, settings.timeout)?;
         folder.create()?;
-        let lock = folder.lock(folder::CLIENT)?;
+        let lock = folder.lock_client()?;
+        Trials::restore(&folder)?;
         let queue = Queue::open(folder.file(folder::QUEUE))?;
         if let Some(limits) = &self.limits {
             queue.set_limits(limits)?;

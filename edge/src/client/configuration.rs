@@ -78,6 +78,15 @@ impl Trials {
         read.ok().flatten().unwrap_or_default()
     }
 
+    /// Brings the last good file back if a trial was cut off, before the application can start with the other.
+    pub(super) fn restore(folder: &Folder) -> Result<()> {
+        let candidate = Self::read(folder).candidate;
+        if candidate.is_some_and(|one| one.is_on_trial) {
+            restore_file(folder)?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn status(folder: &Folder) -> ConfigurationStatus {
         let Self {
             confirmed,
@@ -269,7 +278,6 @@ impl Keeper<'_> {
 
     fn go_back(&mut self, setback: Setback) -> Result<()> {
         let folder = &self.shared.folder;
-        let good = folder.file(folder::LAST_GOOD);
         if let Some(candidate) = &mut self.trials.candidate {
             let twice = || "the device stopped or lost power twice while trying it".to_owned();
             let failure = match setback {
@@ -290,9 +298,7 @@ impl Keeper<'_> {
         }
         // The reason first, if there is room: the handler may end this process. If it does so each time, it is given up.
         drop(self.save());
-        if files::exists(&good)? {
-            files::rename(&good, &folder.file(folder::CONFIGURATION))?;
-        }
+        restore_file(folder)?;
         let returns = self.trials.candidate.as_ref().map_or(0, |one| one.returns);
         let desired = folder.desired().unwrap_or_default();
         if returns <= RETURNS_MAX
@@ -356,6 +362,14 @@ fn reach(shared: &Shared, within: Duration) -> Result<()> {
             .ok_or_else(|| "no new connection comes about".to_owned())
     });
     reached.map_err(|reason| Error::Unreachable { server, reason })
+}
+
+fn restore_file(folder: &Folder) -> Result<()> {
+    let good = folder.file(folder::LAST_GOOD);
+    if files::exists(&good)? {
+        files::rename(&good, &folder.file(folder::CONFIGURATION))?;
+    }
+    Ok(())
 }
 
 fn version(desired: &Object) -> Option<&str> {

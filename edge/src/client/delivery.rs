@@ -16,6 +16,10 @@ const EVENT_BYTES: usize = 256 << 10;
 /// A message with telemetry: within what a broker takes by default.
 const TELEMETRY: (usize, usize) = (100, 64 << 10);
 
+/// After so many refusals in a row the fault is hardly the items'. The rest goes slowly, so that somebody can notice before the
+/// oldest dead letters are deleted.
+const REFUSALS_BRAKE: usize = 500;
+
 /// The answer of the store of events.
 #[derive(Deserialize)]
 struct Receipt {
@@ -35,6 +39,8 @@ struct Delivery<'a> {
     lane: Lane,
     /// Items that go one by one, because the server has refused a batch with them as a whole.
     suspects: usize,
+    /// Items that were refused since one was taken.
+    refusals: usize,
     /// Since when a batch waits to grow, and how often `flush` had been called before.
     lingering: Option<Instant>,
     flushes: u64,
@@ -46,6 +52,7 @@ pub(super) fn run(shared: &Shared, lane: Lane) {
         shared,
         lane,
         suspects: 0,
+        refusals: 0,
         lingering: None,
         flushes: 0,
         has_asked_time: false,
@@ -85,7 +92,8 @@ impl Delivery<'_> {
             },
             Lane::Mqtt => TELEMETRY,
         };
-        let count = if self.suspects > 0 { 1 } else { count };
+        let is_careful = self.suspects > 0 || self.refusals >= REFUSALS_BRAKE;
+        let count = if is_careful { 1 } else { count };
         let now = shared.access.clock.now();
         let mut entries = shared.queue.peek_lane(self.lane, (count, bytes), now)?;
         if entries.is_empty() {
@@ -101,12 +109,12 @@ impl Delivery<'_> {
             Lane::Mqtt => {
                 let telemetry = entries.iter().take_while(|one| one.kind == Kind::Telemetry);
                 entries.truncate(telemetry.count().max(1));
-                self.publish(&entries)
+                self.publish(&entries).inspect(|()| self.refusals = 0)
             },
         };
         match (sent, entries.as_slice()) {
             (Ok(()), _) => shared.queue.remove(&entries)?,
-            (Err(error), _) if !self.is_final(&error) => return Err(error),
+            (Err(error), [first, ..]) if !is_final(first.kind, &error) => return Err(error),
             (Err(error), [entry]) => self.reject(entry, &error.to_string())?,
             (Err(_), _) => {
                 self.suspects = entries.len();
@@ -115,6 +123,11 @@ impl Delivery<'_> {
         }
         self.suspects = self.suspects.saturating_sub(1);
         self.lingering = None;
+        if self.refusals >= REFUSALS_BRAKE {
+            return Err(Error::protocol(
+                "it refuses one item after the other; the dead letters say why",
+            ));
+        }
         Ok(true)
     }
 
@@ -137,7 +150,7 @@ impl Delivery<'_> {
         Ok(())
     }
 
-    fn post(&self, entries: &[Entry]) -> Result<()> {
+    fn post(&mut self, entries: &[Entry]) -> Result<()> {
         let access = &self.shared.access;
         let (http, device) = (access.http()?, format!("/api/v1/devices/{}", access.device));
         let body = list(br#"{"events":["#, entries, b"]}");
@@ -145,6 +158,14 @@ impl Delivery<'_> {
         if answer.status == 404 && access.broker.is_none() {
             // The registry learns of a device when it connects, and of one that never does by a heartbeat.
             http.send("POST", &format!("{device}/heartbeat"), Some((JSON, b"{}")))?;
+        }
+        // The store cannot name an event that is nested too deep to be read. Any other 400 is a proxy's, or the line's.
+        let problem = (answer.status == 400).then(|| answer.json().unwrap_or_default());
+        if problem.is_some_and(|told| {
+            told.pointer("/errors/0/code")
+                .is_none_or(|code| code != "syntax")
+        }) {
+            return answer.success().map(drop).map_err(Error::protocol);
         }
         // A login page of a hotel says 200, too.
         let receipt = serde_json::from_slice::<Receipt>(&answer.success()?.body).ok();
@@ -158,17 +179,14 @@ impl Delivery<'_> {
                 entry.ok_or_else(|| Error::protocol("it refuses an event that was not sent"))?;
             self.reject(entry, &refusal.error)?;
         }
+        if receipt.accepted > 0 {
+            self.refusals = 0;
+        }
         Ok(())
     }
 
     fn publish(&self, entries: &[Entry]) -> Result<()> {
         let shared = self.shared;
-        if shared.access.broker.is_none() {
-            return Err(Error::invalid(
-                "the item",
-                "it needs MQTT, and this client speaks none",
-            ));
-        }
         let (link, Some(first)) = (shared.link()?, entries.first()) else {
             return Ok(());
         };
@@ -190,23 +208,13 @@ impl Delivery<'_> {
         }
     }
 
-    /// Whether the fault is the item's. Over HTTPS 401, 403 and 404 are about the device, and somebody can mend that.
-    fn is_final(&self, error: &Error) -> bool {
-        match self.lane {
-            Lane::Https => matches!(error.status(), Some(400 | 413 | 422)),
-            Lane::Mqtt => {
-                matches!(error, Error::Refused { .. } | Error::Invalid { .. })
-                    && !error.is_transient()
-            },
-        }
-    }
-
-    fn reject(&self, entry: &Entry, reason: &str) -> Result<()> {
+    fn reject(&mut self, entry: &Entry, reason: &str) -> Result<()> {
         tracing::warn!(
             id = entry.id,
             reason,
             "an item is refused for good, and kept as a dead letter"
         );
+        self.refusals += 1;
         self.shared.queue.reject(entry, reason)
     }
 
@@ -226,6 +234,18 @@ impl Delivery<'_> {
                 }
             });
         }
+    }
+}
+
+/// Whether the fault is the item's own. What is said of the device, or by a proxy, somebody can mend: the items wait for that.
+fn is_final(kind: Kind, error: &Error) -> bool {
+    match (kind, error.status()) {
+        // Most events that it refuses, the store names in an answer that is a success.
+        (Kind::Event, status) => matches!(status, Some(400 | 413)),
+        // Only a message has a topic of its own choice.
+        (Kind::Telemetry | Kind::Report, Some(401 | 403)) => false,
+        (_, Some(_)) => !error.is_transient(),
+        (_, None) => matches!(error, Error::Invalid { .. }),
     }
 }
 

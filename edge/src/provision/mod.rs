@@ -187,7 +187,7 @@ impl Provisioning {
         if let Some(identity) = self.done()?.filter(|_| !self.is_again) {
             return Ok(identity);
         }
-        let _no_client = self.folder.lock(folder::CLIENT)?;
+        let _no_client = self.folder.lock_client()?;
         let grant = self.ask(&route)?;
         check_name("the device id", &grant.device)?;
         let identity = grant.chain.identity(&grant.device);

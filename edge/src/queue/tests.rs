@@ -193,7 +193,7 @@ fn a_damaged_file_loses_only_what_was_damaged() {
     let (left, lost) = after(|path, file| file.set_len(place(path, 800)).unwrap());
     assert!(left > 750 && left as u64 + lost == 1000, "{left} {lost}");
     assert_eq!(
-        after(|path, _| fs::write(path, [9; 50_000]).unwrap()),
+        after(|path, _| fs::write(path, vec![9; 50_000]).unwrap()),
         (0, 0)
     );
 }

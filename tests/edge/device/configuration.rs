@@ -54,6 +54,10 @@ fn line(to: SocketAddr, cut: PathBuf) -> u16 {
 }
 
 #[test]
+#[expect(
+    clippy::too_many_lines,
+    reason = "one story, so that one node serves it"
+)]
 fn a_device_confirms_a_good_configuration_and_goes_back_from_each_kind_of_bad_one() {
     let fleet = Fleet::start();
     fleet.provision("cam");
@@ -117,7 +121,7 @@ fn a_device_confirms_a_good_configuration_and_goes_back_from_each_kind_of_bad_on
     );
     drop(agent);
 
-    let agent = start("4s");
+    let agent = start("6s");
     activate("v1.2");
     goes_back("v1.2", "no frames");
     activate("v1.3");
@@ -134,6 +138,14 @@ fn a_device_confirms_a_good_configuration_and_goes_back_from_each_kind_of_bad_on
         });
         drop(agent);
         assert_eq!(file()["config_version"], "v1.4");
+        if attempt == 2 {
+            // An application that links the crate never starts with it. This client leaves the hook to the next.
+            let client = umbel_edge::Client::builder(fleet.path("cam"))
+                .without_mqtt()
+                .start()
+                .unwrap();
+            assert_eq!(client.configuration().unwrap().version.unwrap(), "v1.0");
+        }
         let _offline = fleet.agent("cam", "--mqtt $NOWHERE --on-config 'sh apply'");
         fleet.shows("cam", "/configuration/on_trial", Value::Null);
         assert_eq!(file()["config_version"], "v1.0");

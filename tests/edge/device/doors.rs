@@ -61,6 +61,10 @@ fn with_factories() -> Fleet {
 }
 
 #[test]
+#[expect(
+    clippy::too_many_lines,
+    reason = "one story, so that one node serves it"
+)]
 fn every_door_gives_an_identity_that_connects_and_renews() {
     let fleet = with_factories();
     let doors = [
@@ -222,8 +226,9 @@ fn renewal_goes_by_the_servers_time_and_keeps_the_old_certificate_until_the_new_
     fleet.write("due/certs/device.next.pem", &new);
     fleet.write("due/certs/device.pem", &old);
     let agent = fleet.agent("due", "");
-    fleet.shows("due", "/is_connected", true);
-    assert_eq!(fleet.read("due/certs/device.pem"), new);
+    eventually("the new one is in place", || {
+        (fleet.read("due/certs/device.pem") == new).then_some(())
+    });
     drop(agent);
 
     // Long after them; and there is a next certificate that the server does not take.

@@ -21,7 +21,7 @@ fn an_application_uses_shadows_and_survives_its_own_panics() {
     let (tell, deltas) = mpsc::sync_channel(8);
     let client = Client::builder(fleet.path("lamp"))
         .on_delta(Some("light"), move |delta| {
-            tell.send(delta.clone()).unwrap()
+            tell.send(delta.clone()).unwrap();
         })
         .on_command(|_| panic!("a bug of the application"))
         .start()
@@ -63,6 +63,17 @@ fn an_application_uses_shadows_and_survives_its_own_panics() {
     let id = client.send(&Item::event(json!({})).unwrap()).unwrap();
     client.flush(PATIENCE).unwrap();
     fleet.knows("devices/quiet/events", "/items/0/id", id);
+    client
+        .send(&Item::telemetry(json!({"volts": 5})).unwrap())
+        .unwrap();
+    umbel_tests::eventually("the telemetry waits", || {
+        client
+            .status()
+            .unwrap()
+            .delivery_error
+            .filter(|why| why.contains("no MQTT"))
+    });
+    assert_eq!(client.queue().stats().unwrap().items, 1);
 }
 
 #[test]
@@ -78,7 +89,7 @@ fn a_batch_stays_until_the_server_accounts_for_it_and_retry_after_is_honoured() 
         ("200 X", one),
         ("413 X", ""),
         ("403 X", ""),
-        ("403 X", ""),
+        ("400 X", "<html>No required SSL certificate was sent</html>"),
         ("200 X", one),
     ];
     let server = thread::spawn(move || {

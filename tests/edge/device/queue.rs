@@ -14,6 +14,10 @@ fn arrivals(fleet: &Fleet, device: &str) -> Vec<Value> {
 }
 
 #[test]
+#[expect(
+    clippy::too_many_lines,
+    reason = "one story, so that one node serves it"
+)]
 fn what_was_queued_offline_arrives_in_order_and_what_is_refused_blocks_nothing() {
     let fleet = Fleet::start();
     fleet.provision("box");
