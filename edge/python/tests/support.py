@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -76,8 +77,11 @@ class Node:
         self.data = folder / "data"
         ports = folder / "ports.json"
         command = [UMBEL, "dev", "--any-port", "--data", self.data, "--ports-file", ports, "--nodes", str(nodes)]
+        # Few shards, so that a busy machine starts them quickly.
+        settings = os.environ | {"UMBEL__CLUSTER__SHARDS": "6"}
+        self.at: dict[str, Any] = {}
         with (folder / "log").open("w") as log:
-            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=settings)
         try:
             eventually("the node listens", lambda: ports.exists() or self.process.poll() is not None)
             assert ports.exists(), (folder / "log").read_text()
@@ -93,7 +97,11 @@ class Node:
         self.key = (self.data / ("node-1" if nodes > 1 else "") / "state/local-admin-token").read_text().strip()
 
     def close(self) -> None:
-        self.process.terminate()
+        # Nothing of a test is worth a drain.
+        self.process.kill()
+        for node in self.at.get("nodes", []):
+            with suppress(ProcessLookupError):
+                os.kill(node["pid"], signal.SIGKILL)
         self.process.wait()
 
     def ask(self, method: str, path: str, body: object = None, url: str | None = None) -> tuple[int, Any]:

@@ -32,7 +32,7 @@ def test_events_pictures_and_heartbeats_reach_the_node_over_tls_with_a_key(node,
         smile = EmotionEvent(device_id=device, user_id="EMP-1", emotion_code="EV2.2", confidence=0.8)
         assert client.send_event_sync(smile)
         assert client.send_event_sync(smile)
-        assert client.send_heartbeat({"cpu_percent": np.float32(45.5)}, {"frames": np.int64(0), "mean_ms": np.nan})
+        assert client.send_heartbeat({"cpu_percent": np.float32(45.5)}, {"frames": np.int64(0), "ms": {"mean": np.nan}})
     stored = node.events(device)
     assert [(e["id"], e["person"]) for e in stored] == [("face", "EMP-1"), (smile.event_id, "EMP-1")]
     assert node.call("GET", stored[0]["attachments"][0]["url"].removeprefix("/api/v1")) == base64.b64decode(face.image)
@@ -127,11 +127,12 @@ def test_a_lonely_event_leaves_after_the_batch_timeout(broker):
 
 def test_no_answer_that_is_not_about_the_event_loses_it(broker):
     answers = [(503, {}, ("Retry-After", "0")), (401, {}), (400, b"plain HTTP"), (302, {}, ("Location", "/login"))]
-    broker.play(*answers, (200, b"<html>Welcome to our network</html>"), (204, b""))
+    portals = [(200, body) for body in (b"\xef\xbb\xbf<html>", b"Please log in", {"success": False})]
+    broker.play(*answers, *portals, (204, b""))
     with hasty("cam-1", broker.url) as client:
         client.send_event(event("e"))
         assert client.flush(PATIENCE)
-    assert broker.batches() == [["e"]] * 6
+    assert broker.batches() == [["e"]] * 8
 
 
 def test_a_line_too_slow_for_a_batch_gets_smaller_ones(broker):
@@ -174,3 +175,9 @@ def test_a_full_queue_refuses_new_events_or_lets_them_wait(broker):
         assert all(client.send_event(event(n), blocking=True) for n in range(3, 9))
         assert client.flush(PATIENCE)
     assert [event_id for batch in broker.batches() for event_id in batch] == list("01345678")
+
+
+def test_a_queue_that_cannot_be_made_says_which_setting_moves_it(broker, tmp_path):
+    (tmp_path / "state").touch()
+    with pytest.raises(OSError, match="queue_path"):
+        hasty("cam-1", broker.url).start()

@@ -40,7 +40,7 @@ class Transport:
         self._context: tuple[object, ssl.SSLContext] | None = None
 
     def request(self, path: str, body: bytes | None = None, timeout: float | None = None) -> dict[str, Any]:
-        """One GET, or one POST of JSON; the answer if it is an object."""
+        """One GET, or one POST of JSON; the answer, which has to be an object or nothing."""
         config = self.config
         headers = {
             "Content-Type": "application/json",
@@ -61,12 +61,14 @@ class Transport:
             raise BrokerError(f"{config.broker_url}: {_cause(error)}") from None
 
         answer = _object(content)
-        if not 200 <= response.status < 300:
+        if answer is None and 200 <= response.status < 300:
+            reason = f"{config.broker_url} answers with something else than JSON, as a captive portal does"
+            raise BrokerError(reason, response.status)
+        answer = answer or {}
+        if not 200 <= response.status < 300 or (answer.get("success") is False and not answer.get("errors")):
             said = answer.get("error") or answer.get("detail") or answer.get("message") or response.reason
             reason = f"{config.broker_url} answers {response.status}: {str(said)[:500]}"
             raise BrokerError(reason, response.status, answer.get("code"), _seconds(response.headers["Retry-After"]))
-        if content[:1024].lstrip().startswith(b"<"):
-            raise BrokerError(f"{config.broker_url} answers with a web page, as a captive portal does", response.status)
         return answer
 
     def request_with_retries(
@@ -127,12 +129,14 @@ def _cause(error: Exception) -> str:
     return str(cause) or type(cause).__name__
 
 
-def _object(content: bytearray) -> dict[str, Any]:
+def _object(content: bytearray) -> dict[str, Any] | None:
+    if not content:
+        return {}
     try:
         value = json.loads(content)
     except (ValueError, RecursionError):
-        return {}
-    return value if isinstance(value, dict) else {}
+        return None
+    return value if isinstance(value, dict) else None
 
 
 def _seconds(retry_after: str | None) -> float:

@@ -2,8 +2,6 @@
 
 import atexit
 import logging
-import math
-import numbers
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -11,7 +9,7 @@ from types import TracebackType
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from umbel_edge import EdgeError, Limits, Queue, QueueFullError
+from umbel_edge import EdgeError, FileError, Limits, Queue, QueueFullError
 from umbel_edge._json import dumps
 
 from ._callbacks import notify
@@ -76,7 +74,10 @@ class IoTClient:
                 limits = Limits(
                     max_bytes=config.max_queue_bytes, max_items=config.max_queue_size or None, overflow="refuse_new"
                 )
-                self._queue = Queue(config.queue_file(), limits)
+                try:
+                    self._queue = Queue(config.queue_file(), limits)
+                except FileError as error:
+                    raise type(error)(f"{error}; queue_path names another file for the queue of events") from None
             return self._queue
 
     def start(self) -> None:
@@ -170,14 +171,15 @@ class IoTClient:
         heartbeat = {
             "timestamp": wire_time(utc_now()),
             "status": "operational",
-            "metrics": _measured(metrics),
-            "cv_stats": _measured(cv_stats),
+            "metrics": metrics or {},
+            "cv_stats": cv_stats or {},
             "queue_depth": self.get_queue_size(),
         }
         path = f"/api/v1/devices/{quote(self.config.device_id, safe='')}/heartbeat"
         timeout = min(_HEARTBEAT_TIMEOUT_SECONDS, self.config.timeout_seconds)
         try:
-            answer = self._transport.request_with_retries(path, dumps(heartbeat).encode(), timeout)
+            # The mean of no frames is NaN; the device is alive all the same.
+            answer = self._transport.request_with_retries(path, dumps(heartbeat, nan_as_null=True).encode(), timeout)
         except BrokerError as error:
             logger.warning("the heartbeat was not delivered: %s", error)
             return False
@@ -247,9 +249,3 @@ class IoTClient:
             sender, self._sender = self._sender, None
         if sender is not None:
             sender.finish(timeout)
-
-
-def _measured(values: Mapping[str, object] | None) -> dict[str, object]:
-    # The mean of no frames is NaN, which JSON has no word for; the device is alive all the same.
-    items = (values or {}).items()
-    return {name: value for name, value in items if not isinstance(value, numbers.Real) or math.isfinite(value)}

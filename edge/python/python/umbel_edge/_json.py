@@ -8,9 +8,11 @@ from datetime import datetime, timezone
 from .errors import InvalidError
 
 
-def dumps(value: object) -> str:
+def dumps(value: object, *, nan_as_null: bool = False) -> str:
     """JSON, also of numpy's scalars and arrays, dataclasses and times. A time without a zone is local, as in Python."""
     try:
+        if nan_as_null:
+            value = json.loads(json.dumps(value, default=_plain), parse_constant=lambda _: None)
         return json.dumps(value, default=_plain, allow_nan=False, separators=(",", ":"))
     except (TypeError, ValueError, RecursionError) as error:
         raise InvalidError(f"this cannot be sent as JSON: {error}") from None
