@@ -8,6 +8,7 @@
 //! | `t` · `d` device · `i` id · `p` person · `k` kind, each with a position | lists, the latest first |
 //! | `l` · `s` · `o` device · `h` device, hour | the last number given · events of the shard · of a device · in an hour |
 //! | `x` device | it was deleted, and its events have to follow |
+//! | `z` hour, device, id | an event about a person was deleted in that hour |
 //! | media: `h` file · `g` place, file | the number of the event that holds it · garbage, until whoever has it deleted it |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,6 +44,7 @@ pub(crate) const OF_SHARD: u8 = b's';
 pub(crate) const OF_DEVICE: u8 = b'o';
 pub(crate) const OF_HOUR: u8 = b'h';
 pub(crate) const PURGE: u8 = b'x';
+pub(crate) const DELETED: u8 = b'z';
 pub(crate) const HELD: u8 = b'h';
 pub(crate) const GARBAGE: u8 = b'g';
 
@@ -196,6 +198,23 @@ impl<'a> Batch<'a> {
         self.has(Table::Event, key(PURGE, device, &[]))
     }
 
+    /// Notes that an event is deleted, for an hour at least.
+    pub(crate) fn note_deleted(&mut self, event: &Event, now: Timestamp) {
+        let key = deleted(now.millis() / HOUR_MILLIS, &event.device, &event.known.id);
+        self.set(Table::Event, key, Some(Vec::new()));
+    }
+
+    pub(crate) fn was_deleted(
+        &self,
+        device: &DeviceId,
+        id: &EventId,
+        now: Timestamp,
+    ) -> Result<bool, Refused> {
+        let hour = now.millis() / HOUR_MILLIS;
+        let within = |hour| self.has(Table::Event, deleted(hour, device, id));
+        Ok(within(hour)? || within(hour.saturating_sub(1))?)
+    }
+
     fn set(&mut self, table: Table, key: Vec<u8>, value: Option<Vec<u8>>) {
         self.bytes += key.len() + value.as_ref().map_or(0, Vec::len) + 16;
         self.changes.insert((table, key), value);
@@ -265,6 +284,14 @@ impl<'a> Batch<'a> {
         self.add(key(OF_DEVICE, &event.device, &[]), more)?;
         self.add(of_hour(&event.device, event.time()), more)
     }
+}
+
+fn deleted(hour: u64, device: &DeviceId, id: &EventId) -> Vec<u8> {
+    [
+        numbered(DELETED, hour),
+        key(NAMED, device, id.as_str().as_bytes()),
+    ]
+    .concat()
 }
 
 fn name_of(event: &Event) -> Vec<u8> {

@@ -1,11 +1,16 @@
 //! Face-recognition boxes with `curl`, from their registration to the deletion of a person.
 
-use std::{fs, process::Command};
+use std::{
+    fs,
+    io::{Read as _, Write as _},
+    net::TcpStream,
+    process::Command,
+};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde_json::{Value, json};
 use umbel_core::time::Timestamp;
-use umbel_tests::{Authority, Events, Receiver, Served, eventually, outcome, program};
+use umbel_tests::{Authority, Events, PATIENCE, Receiver, Served, eventually, outcome, program};
 
 use super::events::{JSON, alone, files};
 
@@ -337,6 +342,35 @@ fn is_refused_in_its_own_words(site: &Site) {
     assert_eq!(deleted["events"], 2, "only those of its device");
 }
 
+fn keeps_an_event_with_a_blemish_and_mixes_nobody_up(site: &Site) {
+    let events = json!({"device_id": "cam-008", "events": [
+        {"event_id": "same", "event_type": "facial_id", "user_id": "EMP-8", "confidence": 1.000_000_1,
+         "timestamp": "2026-12-05T08:00:00+00:00Z", "metadata": {"landmarks": "0".repeat(9_000)}},
+        {"event_id": "same", "event_type": "facial_id", "user_id": "EMP-9", "image": BASE64.encode(PICTURE)},
+        {"event_id": "..", "event_type": "facial_id"},
+    ]});
+    let answer = site.local("POST", "events", &events);
+    assert_eq!(answer["errors"][0]["event_id"], "..", "{answer}");
+    let kept = site.local("GET", "devices/cam-008/events/same", &Value::Null);
+    let gist = ["person", "confidence", "at", "attachments"].map(|name| &kept[name]);
+    assert_eq!(
+        json!(gist),
+        json!(["EMP-8", 1.0, "2026-12-05T08:00:00.000Z", []])
+    );
+    site.local("DELETE", "persons/EMP-8", &Value::Null);
+
+    let mut line = TcpStream::connect(site.0.at("http")).unwrap();
+    line.write_all(b"POST /events HTTP/1.0\r\nContent-Length: 99\r\n\r\n[")
+        .unwrap();
+    line.set_read_timeout(Some(PATIENCE * 2)).unwrap();
+    let mut answer = String::new();
+    line.read_to_string(&mut answer).unwrap();
+    assert!(
+        answer.contains(" 503 ") && answer.contains("retry-after"),
+        "a line that stalls: {answer}"
+    );
+}
+
 fn is_offline_after_three_missed_heartbeats(site: &Site) {
     let beat = site.local("POST", "devices/cam-008/heartbeat", &json!({}));
     let at = |value: &Value| Timestamp::parse(value.as_str().unwrap()).unwrap();
@@ -363,12 +397,13 @@ fn a_box_lives_its_life_and_a_person_is_deleted() {
     syncs_enrolments(&site);
     speaks_as_later_generations(&site);
     is_refused_in_its_own_words(&site);
+    keeps_an_event_with_a_blemish_and_mixes_nobody_up(&site);
     is_offline_after_three_missed_heartbeats(&site);
 
     let timeline = eventually("the timeline has the events", || {
         Some(site.items("devices/cam-007/timeline?kind=event")).filter(|all| all.len() == 5)
     });
-    let sunk = hook.wait_for("/", 7).into_iter().map(|one| one.body);
+    let sunk = hook.wait_for("/", 8).into_iter().map(|one| one.body);
     let elsewhere = [
         live.about("EV1-1").1,
         json!(timeline).to_string(),
@@ -386,6 +421,8 @@ fn a_box_lives_its_life_and_a_person_is_deleted() {
     );
     let deleted = site.shell("$UMBEL ctl events delete-person EMP-1");
     assert_eq!(deleted, "deleted: events 2, attachments 3, enrolments 1\n");
+    let jpeg = format!("{OWN} -H 'Content-Type: image/jpeg' -d late");
+    assert_eq!(site.ask(&jpeg, "/v1/images?event_id=EV1-1", None).0, 201);
     assert_eq!(site.items("device-events"), [] as [Value; 0]);
     eventually("no file is left", || {
         files(&site.0.folder().join("data/media"))

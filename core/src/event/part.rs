@@ -39,6 +39,9 @@ pub enum Invalid {
     /// Its shard has.
     #[error("the device's shard has {0} events, the most that `events.max_per_shard` allows")]
     ShardFull(u64),
+    /// Clients fold them out of a path, so nobody could ask for it.
+    #[error("neither an event nor an attachment can be called `.` or `..`")]
+    Dots,
 }
 
 impl Invalid {
@@ -147,7 +150,11 @@ impl Part {
             (1..=NAME_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control)
         };
         let mut attachments = self.attachments.iter();
-        if !self.kind.as_deref().is_none_or(is_name) {
+        let is_called =
+            |dots: &str| self.id.as_str() == dots || self.attachments.contains_key(dots);
+        if is_called(".") || is_called("..") {
+            Err(Invalid::Dots)
+        } else if !self.kind.as_deref().is_none_or(is_name) {
             Err(Invalid::Kind)
         } else if attachments.len() > ATTACHMENTS_MAX {
             Err(Invalid::Attachments)
@@ -170,8 +177,21 @@ impl Part {
         5 * NAME_BYTES_MAX + self.data.0.len() + attachments.sum::<usize>()
     }
 
+    /// Whether a later part is about somebody else, and only has the same id: nobody's face may come under another's name.
+    fn is_at_odds_with(&self, later: &Self) -> bool {
+        let kinds = self.kind.as_ref().zip(later.kind.as_ref());
+        match (&self.person, &later.person) {
+            (Some(one), Some(other)) => one != other,
+            (None, Some(_)) => kinds.is_some_and(|(one, other)| one != other),
+            (_, None) => false,
+        }
+    }
+
     /// With what a later part adds.
     pub(super) fn and(self, later: Self) -> Result<Self, Invalid> {
+        if self.is_at_odds_with(&later) {
+            return Ok(self);
+        }
         let mut attachments = later.attachments;
         attachments.extend(self.attachments);
         let both = Self {

@@ -157,7 +157,8 @@ impl Edge {
         let (lent, body) = bodies::Lent::new(body, self.limits.body_timeout);
         let request = Request::from_parts(parts, body);
         let answer = Self::run(request, next, id, bodies::STREAMED_WITHIN).await;
-        if !is_waiting {
+        let is_stalled = |answer: &Response| answer.status() == StatusCode::REQUEST_TIMEOUT;
+        if !is_waiting && !answer.as_ref().is_ok_and(is_stalled) {
             let rest = async { discard(lent.rest().await).await };
             drop(timeout(self.limits.body_timeout, rest).await);
         }
@@ -231,6 +232,13 @@ impl Edge {
         {
             let status = response.status();
             response = replace(response, status, dialect.render(failure, id));
+            // Boxes try again after no 408, and would lose their events.
+            if dialect == Dialect::Events && status == StatusCode::REQUEST_TIMEOUT {
+                *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+                response
+                    .headers_mut()
+                    .insert(header::RETRY_AFTER, HeaderValue::from(1));
+            }
         }
         if let Some(failure) = response.extensions_mut().remove::<Problem>() {
             let (status, body) = match self.role {

@@ -15,7 +15,7 @@ pub enum MediaError {
     #[error("there is no room for media on this node: {0}")]
     Full(&'static str),
     /// Its sender went away, or fell silent.
-    #[error("the file ended before its end")]
+    #[error("the body ended before its end, or paused for too long")]
     Incomplete,
     /// It lies on this node, which does not answer.
     #[error("the file lies on node {0}, which does not answer")]

@@ -161,8 +161,12 @@ async fn act(client: &Client, command: EventCommand, style: Style) -> Result<Pri
             )
         },
     };
+    Ok(counted(&deleted, is_dry_run, style))
+}
+
+fn counted(deleted: &Value, is_dry_run: bool, style: Style) -> Printed {
     if style.is_json {
-        return Ok(print(format!("{deleted:#}\n")));
+        return print(format!("{deleted:#}\n"));
     }
     let count = |name| {
         deleted
@@ -176,15 +180,15 @@ async fn act(client: &Client, command: EventCommand, style: Style) -> Result<Pri
     } else {
         "deleted"
     };
-    let pending = items(&deleted, "pending_nodes").map(|node| {
+    let pending = items(deleted, "pending_nodes").map(|node| {
         format!("node {node} could not delete its files now; it does as soon as it can\n")
     });
-    Ok(Printed {
+    Printed {
         note: pending.collect::<Vec<_>>().concat(),
         ..print(format!(
             "{done}: events {events}, attachments {files}, enrolments {entries}\n"
         ))
-    })
+    }
 }
 
 async fn download(client: &Client, path: &[&str]) -> Result<(), Failure> {

@@ -8,7 +8,10 @@ use umbel_storage::table::Table;
 
 use super::writer::{REMOVALS_MAX, Writer};
 use crate::{
-    event_rows::{Batch, EVENT, GARBAGE, HELD, LAST, PURGE, file_in, garbage_at},
+    event_rows::{
+        Batch, DELETED, EVENT, GARBAGE, HELD, HOUR_MILLIS, LAST, PURGE, file_in, garbage_at,
+        numbered,
+    },
     fleet::LocalFleet,
     model::Refused,
     shard::Shard,
@@ -70,6 +73,13 @@ async fn expire(shard: &Shard, keep: Retention) -> Result<bool, Refused> {
     })?;
     for key in unclaimed {
         writer.batch.delete(Table::Media, key);
+    }
+    let last_hour = numbered(DELETED, (now.millis() / HOUR_MILLIS).saturating_sub(1));
+    let notes = oldest(&writer.batch, Table::Event, DELETED, |_, key, _| {
+        Ok((key < last_hour.as_slice()).then(|| key.to_vec()))
+    })?;
+    for key in notes {
+        writer.batch.delete(Table::Event, key);
     }
     writer.commit().await?;
     Ok(has_purged || expired.max(files.len()) >= REMOVALS_MAX)

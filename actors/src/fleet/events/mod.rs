@@ -70,7 +70,7 @@ async fn of_shard(fleet: &LocalFleet, shard: &Shard, request: Request) -> Result
     Ok(match request {
         Request::Write(device, parts) => Told::Written(writer.await?.write(&device, parts).await?),
         Request::Delete(numbers) => {
-            writer.await?.delete(numbers).await?;
+            writer.await?.erase(numbers).await?;
             Told::Done
         },
         Request::Held(files) => Told::Held(writer.await?.held(files)?),

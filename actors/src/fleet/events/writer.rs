@@ -121,14 +121,18 @@ impl<'a> Writer<'a> {
     fn merge(&mut self, device: &DeviceId, part: Part) -> Result<Outcome, Refused> {
         let (common, batch) = (&self.shard.common, &mut self.batch);
         let before = batch.named(device, &part.id)?;
+        let now = common.clock.shared();
         if before.is_none() {
+            // A picture that comes after its person was deleted would be nobody's, and out of the reach of any deletion.
+            if part.kind.is_none() && batch.was_deleted(device, &part.id, now)? {
+                return Ok(Outcome::Unchanged);
+            }
             let of_device = batch.count(key(OF_DEVICE, device, &[]))?;
             let of_shard = batch.count(vec![OF_SHARD])?;
             if let Err(full) = common.config.events.admit(of_device, of_shard) {
                 return Ok(Outcome::Rejected(full));
             }
         }
-        let now = common.clock.shared();
         let number = event::next_number(batch.count(vec![LAST])?, now);
         let after = match event::merge(before.as_ref(), part, device, (number, now)) {
             Ok(Some(after)) => after,
@@ -141,6 +145,19 @@ impl<'a> Writer<'a> {
             .map_or(Outcome::Created, |_| Outcome::Merged);
         self.merged.push((before, after));
         Ok(outcome)
+    }
+
+    /// Deletes events because somebody asks for it.
+    pub(super) async fn erase(&mut self, numbers: Vec<u64>) -> Result<(), Refused> {
+        let now = self.shard.common.clock.shared();
+        for number in &numbers {
+            if let Some(event) = self.batch.event(*number)?
+                && event.known.person.is_some()
+            {
+                self.batch.note_deleted(&event, now);
+            }
+        }
+        self.delete(numbers).await
     }
 
     pub(super) async fn delete(&mut self, numbers: Vec<u64>) -> Result<(), Refused> {

@@ -120,7 +120,8 @@ impl From<MediaError> for Problem {
         let kind = match &error {
             MediaError::TooLarge(_) => Kind::TooLarge,
             MediaError::Full(_) => Kind::StorageFull,
-            MediaError::Incomplete => return Self::invalid("#", "incomplete", error.to_string()),
+            // Not 400, which senders take for a refusal for good.
+            MediaError::Incomplete => Kind::RequestTimeout,
             MediaError::Away(_) => Kind::NoQuorum,
             MediaError::Gone => Kind::NotFound,
             MediaError::Store(_) => Kind::Overloaded,

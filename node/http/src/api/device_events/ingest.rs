@@ -63,7 +63,10 @@ pub(in crate::api) fn time(member: &str, value: &Value) -> Result<Option<Timesta
     };
     let read = match value {
         Value::Null => return Ok(None),
-        Value::String(text) => Timestamp::parse_lenient(text.trim()).or_else(|| counted(text)),
+        Value::String(text) => Timestamp::parse_lenient(text.trim())
+            // Python's `isoformat() + "Z"` of a time that has a zone.
+            .or_else(|| Timestamp::parse(text.strip_suffix('Z')?))
+            .or_else(|| counted(text)),
         Value::Number(number) => counted(&number.to_string()),
         Value::Bool(_) | Value::Array(_) | Value::Object(_) => None,
     };
@@ -72,7 +75,11 @@ pub(in crate::api) fn time(member: &str, value: &Value) -> Result<Option<Timesta
 }
 
 pub(in crate::api) fn confidence(value: &Value) -> Result<Option<Confidence>, String> {
-    match value.as_f64().and_then(Confidence::new) {
+    // One less a distance may be a little outside.
+    let near = value
+        .as_f64()
+        .filter(|number| (-0.01..=1.01).contains(number));
+    match near.and_then(|number| Confidence::new(number.clamp(0.0, 1.0))) {
         None if !value.is_null() => Err("`confidence` must be a number from 0 to 1".to_owned()),
         read => Ok(read),
     }

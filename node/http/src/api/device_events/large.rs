@@ -16,6 +16,7 @@ use umbel_core::{
     json::{self, JsonLimits},
     text,
 };
+use umbel_media::MediaError;
 
 use crate::problem::{Kind, Problem};
 
@@ -65,9 +66,7 @@ impl Budget {
         let (mut chunks, mut whole, mut room) =
             (body.into_data_stream(), Vec::new(), self.take(0)?);
         while let Some(chunk) = chunks.next().await {
-            let chunk = chunk.map_err(|_broken| {
-                Problem::invalid("#", "incomplete", "the body ended before its end")
-            })?;
+            let chunk = chunk.map_err(|_broken| MediaError::Incomplete)?;
             if whole.len() + chunk.len() > max {
                 return Err(too_large(max as u64));
             }

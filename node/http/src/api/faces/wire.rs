@@ -18,6 +18,9 @@ pub(super) const IMAGE_BYTES_MAX: usize = 256 << 10;
 /// Most bytes of a clip.
 pub(super) const VIDEO_BYTES_MAX: usize = 16 << 20;
 
+/// Most members of an event that are left out for their size.
+const LEFT_OUT_MAX: usize = 4;
+
 /// Members that hold the name of a person, or may. Only a box in development mode has them kept.
 const NAMING: [&str; 7] = [
     "person_name",
@@ -139,12 +142,19 @@ impl Reader<'_> {
         if !self.keeps_names {
             drop_names(&mut rest);
         }
-        let data = Data::of(&rest).or_else(|_large| {
-            // The event matters more than what a developer wanted to see.
-            rest.remove("debug");
-            Data::of(&rest)
-        });
-        data.map_err(|why| why.to_string())
+        // A box sends no rejected event again, so the largest members go, and the event stays.
+        let mut by_size: Vec<_> = rest
+            .iter()
+            .map(|(name, value)| (value.to_string().len(), name.clone()))
+            .collect();
+        by_size.sort_unstable();
+        for (_, name) in by_size.into_iter().rev().take(LEFT_OUT_MAX) {
+            if Data::of(&rest).is_ok() {
+                break;
+            }
+            rest.insert(name, "(too large to keep)".into());
+        }
+        Data::of(&rest).map_err(|why| why.to_string())
     }
 }
 
