@@ -14,6 +14,7 @@
 //! | `device`, `shard` | the actor of a device, and the table of the shard that wakes it: they know each other |
 //! | `upkeep` | what the owner of shards does unasked: recovery, timers, clean-up |
 //! | `executions` | what becomes of rollouts and commands on each device: one writer for a shard |
+//! | `site_sync` | what a shard keeps for the link of a site: replicas, outbox, conflicts |
 //! | `fleet` | the devices of this node: commands, reads, answers to other nodes |
 //! | `router` | the devices of the cluster, and the connections of this node |
 //!
@@ -34,6 +35,7 @@ mod records;
 pub mod remote;
 mod router;
 mod shard;
+mod site_sync;
 mod upkeep;
 
 #[cfg(test)]
@@ -61,5 +63,6 @@ pub use router::{
     Rounds, StreamStatuses, Superseded, Tapped, Timing,
     events::{Deleted, EventStore},
     list_sync::Lists,
+    site_sync::SiteStore,
 };
 pub use upkeep::recover::Recovered;

@@ -74,6 +74,10 @@ pub const CONFIGURATIONS: &str = "umbel_configurations_devices";
 pub const HEARTBEATS: &str = "umbel_fleet_heartbeats_total";
 /// Changes of enrolment lists that met a bound.
 pub const LISTS_FULL: &str = "umbel_fleet_lists_full_total";
+/// Entries of the conflict logs of sites.
+pub const SITE_CONFLICTS: &str = "umbel_site_conflicts_total";
+/// Items that are too large for the link of a site.
+pub const SITE_SKIPPED: &str = "umbel_site_skipped_total";
 /// Parts of device events, by what became of them.
 pub const DEVICE_EVENTS: &str = "umbel_device_events_total";
 /// Executions of rollouts and commands that came into a status.
@@ -117,9 +121,21 @@ fn describe_streams() {
     );
 }
 
+fn describe_sites() {
+    describe_counter!(
+        SITE_CONFLICTS,
+        "Entries written to the conflict logs of sites"
+    );
+    describe_counter!(
+        SITE_SKIPPED,
+        "Items that were too large for the link of a site, and its events for which there was no room"
+    );
+}
+
 /// Gives every metric of this crate its text and unit.
 pub fn describe() {
     describe_streams();
+    describe_sites();
     describe_gauge!(AWAKE, "Device actors awake");
     describe_counter!(WAKES, "Device actors woken");
     describe_counter!(SLEEPS, "Device actors put to sleep");

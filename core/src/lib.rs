@@ -33,6 +33,7 @@ pub mod rollout;
 pub mod shadow;
 pub mod share;
 pub mod sink;
+pub mod site_sync;
 pub mod spelling;
 pub mod stream;
 pub mod text;

@@ -40,6 +40,7 @@ mod rollouts;
 pub mod run;
 mod secrets;
 mod sinks;
+mod sites;
 mod systemd;
 pub mod telemetry;
 mod terminal;

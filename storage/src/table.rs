@@ -48,11 +48,17 @@ pub enum Table {
     Kv = 25,
     /// Metadata and certificates of F2 controllers: key = kind of record, then its name (see `umbel_core::controller`). Since 0.2.
     Controller = 24,
+    /// Links of sites, and what is known of the other end's items: key = kind of row, site, item (see `actors`). Since 0.2.
+    Replica = 21,
+    /// What the other end of a site's link has not acknowledged: key = site, 0, rank, time, item (see `actors`). Since 0.2.
+    Outbox = 22,
+    /// The conflict log of sites: key = site, 0, time and name, the latest first (see `actors`). Since 0.2.
+    Conflict = 23,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 23] = [
         Self::Device,
         Self::Shadow,
         Self::Subscription,
@@ -71,6 +77,9 @@ impl Table {
         Self::Alert,
         Self::Event,
         Self::Media,
+        Self::Replica,
+        Self::Outbox,
+        Self::Conflict,
         Self::Controller,
         Self::Kv,
     ];

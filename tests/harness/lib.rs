@@ -12,6 +12,7 @@
 mod cluster;
 mod deploy;
 mod events;
+mod line;
 mod member;
 mod mqtt;
 mod node;
@@ -27,6 +28,7 @@ use std::{fmt::Display, time::Duration};
 pub use cluster::{Cluster, Plan};
 pub use deploy::{compare, deploy};
 pub use events::Events;
+pub use line::Line;
 pub use member::Member;
 pub use mqtt::{Wire, connect_packet, framed};
 pub use node::{Endpoints, Node};

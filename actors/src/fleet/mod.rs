@@ -10,7 +10,7 @@ mod edits;
 pub(crate) mod events;
 mod heartbeats;
 pub(crate) mod kv;
-mod list_sync;
+pub(crate) mod list_sync;
 mod lists;
 mod map;
 pub(crate) mod query;
@@ -18,6 +18,7 @@ mod reports;
 mod resync;
 pub(crate) mod running;
 mod serve;
+pub(crate) mod site_sync;
 mod tally;
 
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use umbel_core::{
 
 use super::{
     LocalFleet, alerts, certificates, controllers, events, heartbeats, list_sync, lists, query,
-    reports, resync, tally,
+    reports, resync, site_sync, tally,
 };
 use crate::{
     device::{Work, telling::Telling},
@@ -102,6 +102,7 @@ async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
         },
         Verb::Alerts(ask) => Answer::of(alerts::serve(fleet, *ask).await, Answer::Alerts),
         Verb::Events(ask) => Answer::of(events::serve(fleet, *ask).await, Answer::Events),
+        Verb::Sites(ask) => of_sites(fleet, *ask).await,
         Verb::Entries(look) => Answer::of(fleet.entries_of(*look).await, Answer::Entries),
         Verb::Certificates(ask) => of_certificates(fleet, *ask).await,
         Verb::Controllers(ask) => of_controllers(fleet, *ask).await,
@@ -127,6 +128,10 @@ fn named(fleet: &LocalFleet, device: DeviceId, after: Option<&ShadowName>, limit
         Ok(page) => Answer::Named(page),
         Err(why) => refuse(fleet.shard(&device.into()), why),
     }
+}
+
+async fn of_sites(fleet: &LocalFleet, ask: remote::site_sync::Ask) -> Answer {
+    Answer::of(Box::pin(site_sync::serve(fleet, ask)).await, Answer::Sites)
 }
 
 async fn of_executions(fleet: &LocalFleet, ask: remote::executions::Ask) -> Answer {
@@ -231,6 +236,7 @@ fn subject(fleet: &LocalFleet, verb: &Verb) -> Option<Arc<Shard>> {
         },
         Verb::Alerts(ask) => alerts::subject(fleet, ask),
         Verb::Events(ask) => events::subject(fleet, ask),
+        Verb::Sites(ask) => site_sync::subject(fleet, ask),
         Verb::Resync(part) => fleet.numbered(part.shard),
         Verb::Kv(ask) => Some(Arc::clone(fleet.shard_of_key(ask.key()))),
         Verb::Certificates(ask) => certificates::subject(fleet, ask),

@@ -14,6 +14,7 @@ pub mod kv;
 pub mod list_sync;
 pub mod map;
 pub mod reports;
+pub mod site_sync;
 mod view;
 
 use serde::{Deserialize, Serialize};
@@ -197,6 +198,8 @@ pub enum Verb {
     Kv(Box<kv::Ask>),
     /// Something about the metadata of controllers. Since 0.2.
     Controllers(Box<controllers::Ask>),
+    /// Something about the links of sites. Since 0.2.
+    Sites(Box<site_sync::Ask>),
 }
 
 /// What a gateway says of a connection that is recorded as its own.
@@ -278,6 +281,8 @@ pub enum Answer {
     Kv(Option<String>),
     /// What is known of controllers. Since 0.2.
     Controllers(Box<controllers::Told>),
+    /// What is known of the links of sites. Since 0.2.
+    Sites(Box<site_sync::Told>),
 }
 
 impl Verb {
@@ -315,6 +320,7 @@ impl Verb {
             | Self::Draw(_)
             | Self::Alerts(_)
             | Self::Events(_)
+            | Self::Sites(_)
             | Self::Configured { .. }
             | Self::Heartbeats(_) => {},
         }
@@ -356,6 +362,7 @@ impl Verb {
             | Self::Count(_)
             | Self::Draw(_)
             | Self::Configured { .. }
+            | Self::Sites(_)
             | Self::Heartbeats(_) => false,
         }
     }
@@ -397,6 +404,7 @@ impl Verb {
             Self::Lists(_) => "lists",
             Self::Alerts(_) => "alerts",
             Self::Events(_) => "events",
+            Self::Sites(_) => "sites",
         }
     }
 }

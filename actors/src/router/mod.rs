@@ -28,6 +28,7 @@ mod pulse;
 mod reconciliation;
 mod route;
 mod shadows;
+pub(crate) mod site_sync;
 mod streams;
 mod tally;
 mod wills;

@@ -51,6 +51,7 @@ use crate::{
     executions::inbox::Inbox,
     model::Refused,
     records::Rows,
+    site_sync::marks::Marks,
 };
 
 pub(crate) struct Shard {
@@ -89,6 +90,8 @@ pub(crate) struct Shard {
     pub(crate) controllers: tokio::sync::Mutex<()>,
     /// Likewise the lists of its sites.
     pub(crate) lists: tokio::sync::Mutex<Manifests>,
+    /// The linked sites whose changes it queues.
+    pub(crate) sites: Marks,
     /// Likewise alerts, which only the first shard has.
     pub(crate) alerts: tokio::sync::Mutex<HeldAlerts>,
     /// Likewise the events of its devices.
@@ -130,6 +133,7 @@ impl Shard {
             kv: tokio::sync::Mutex::default(),
             controllers: tokio::sync::Mutex::default(),
             lists: tokio::sync::Mutex::default(),
+            sites: Marks::default(),
             alerts: tokio::sync::Mutex::default(),
             events: EventGate::default(),
             supervisor: RwLock::new(None),

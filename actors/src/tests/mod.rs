@@ -14,6 +14,7 @@ mod recovery;
 mod router;
 mod sessions;
 mod shadows;
+mod site_sync;
 mod sleep;
 mod sweep;
 mod wire;

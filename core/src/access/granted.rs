@@ -22,7 +22,7 @@ impl Rights {
             Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => said(spec),
             Verb::Merge(patch) => merged(&before, &said(patch)),
             // Whoever takes somebody's keys away has to be able to give them.
-            Verb::Delete | Verb::Revise(_) | Verb::Steer(_) => Members::default(),
+            Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => Members::default(),
         };
         let given = |spec| given(catalog, change.kind, spec);
         given(&before).and(given(&after))

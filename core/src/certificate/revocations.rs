@@ -193,6 +193,12 @@ impl Revocations {
         self.bans
     }
 
+    /// If a device is refused with all that it had: those made before when, and until when.
+    pub fn ban(&self, device: &DeviceId) -> Option<(Timestamp, Timestamp)> {
+        let ban = self.devices.get(device)?;
+        Some((ban.made_before, ban.until))
+    }
+
     /// Whether a certificate is refused by its name.
     pub fn has(&self, id: &CertificateId) -> bool {
         self.certificates.contains_key(id)

@@ -63,11 +63,13 @@ impl Default for HeartbeatRule {
 impl DeviceRecord {
     /// Whether the device is online by its heartbeats alone.
     pub fn is_heard_only(&self) -> bool {
-        self.presence == Presence::Online && !self.may_be_connected()
+        self.presence == Presence::Online
+            && self.evidence != Evidence::Site
+            && !self.may_be_connected()
     }
 
     /// Whether a connection of it is open, or was lost with its gateway and may come back.
-    fn may_be_connected(&self) -> bool {
+    pub(super) fn may_be_connected(&self) -> bool {
         let link = self.session.as_ref().map(|session| session.link);
         matches!(link, Some(Link::Up | Link::Lost { .. }))
     }

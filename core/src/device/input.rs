@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Announcement, ShadowFields,
     heartbeat::{Heartbeat, HeartbeatRule},
+    mirror::Mirror,
     ownership::Proofs,
     record::{DeviceRecord, Kind, Will},
 };
@@ -97,6 +98,8 @@ pub enum Input {
         /// What.
         message: String,
     },
+    /// The other end of a site's link has it otherwise.
+    Mirror(Box<Mirror>),
 }
 
 /// What an owner that starts with a record knows of the node that holds the record's connection.

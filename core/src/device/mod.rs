@@ -17,6 +17,7 @@ mod facts;
 mod heartbeat;
 mod input;
 mod machine;
+mod mirror;
 mod ownership;
 mod presence;
 mod record;
@@ -46,6 +47,7 @@ pub use input::{
     Admission, Connect, Disconnect, DisconnectReason, FlappingRule, Gateway, Input, Rules, Timer,
 };
 pub use machine::handle;
+pub use mirror::{Mirror, Seen};
 pub use ownership::{Proof, Proofs, SHARED_MARK};
 pub use record::{
     DeviceRecord, Evidence, Flaps, Kind, LastError, Link, NEVER_EXPIRES, PendingWill, Presence,

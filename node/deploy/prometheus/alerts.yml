@@ -304,6 +304,25 @@ groups:
           summary: 'the server of the sink {{ $labels.sink }} refused {{ $value }} records'
           action: '`umbel ctl sink dead-letters {{ $labels.sink }}` says why; then `retry` or `purge`'
 
+  - name: umbel-sites
+    rules:
+      - alert: UmbelSiteSilent
+        expr: max by (site) (umbel_site_silent) > 0
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: 'the site {{ $labels.site }} and the cloud have missed three exchanges'
+          action: '`umbel ctl sites` at the site shows the last error; it goes on by itself meanwhile'
+      - alert: UmbelSiteBehind
+        expr: >-
+          max by (site) (umbel_site_lag_seconds) > 3600 + max by (site) (umbel_site_interval_seconds)
+          unless max by (site) (umbel_site_silent) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: 'changes have waited {{ $value | humanizeDuration }} for the link of the site {{ $labels.site }}'
+          action: '`umbel ctl sites` on both ends shows how many, and the last error'
+
   - name: umbel-history
     rules:
       - alert: UmbelHistoryDrops

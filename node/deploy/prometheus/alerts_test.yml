@@ -426,3 +426,28 @@ tests:
             exp_annotations:
               summary: 'a drops reports of devices: queue_full'
               action: '`umbel ctl stream status` names the stream, a device and the cause'
+
+  - name: a site that is silent is not also told of as behind
+    interval: 1m
+    input_series:
+      - { series: 'umbel_site_silent{job="umbel", instance="a", site="away"}', values: '1x10' }
+      - { series: 'umbel_site_silent{job="umbel", instance="a", site="slow"}', values: '0x10' }
+      - { series: 'umbel_site_lag_seconds{job="umbel", instance="a", site="away"}', values: '7200x10' }
+      - { series: 'umbel_site_lag_seconds{job="umbel", instance="a", site="slow"}', values: '7200x10' }
+      - { series: 'umbel_site_interval_seconds{job="umbel", instance="a", site="away"}', values: '300x10' }
+      - { series: 'umbel_site_interval_seconds{job="umbel", instance="a", site="slow"}', values: '300x10' }
+    alert_rule_test:
+      - alertname: UmbelSiteSilent
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: ticket, site: away }
+            exp_annotations:
+              summary: 'the site away and the cloud have missed three exchanges'
+              action: '`umbel ctl sites` at the site shows the last error; it goes on by itself meanwhile'
+      - alertname: UmbelSiteBehind
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: ticket, site: slow }
+            exp_annotations:
+              summary: 'changes have waited 2h 0m 0s for the link of the site slow'
+              action: '`umbel ctl sites` on both ends shows how many, and the last error'

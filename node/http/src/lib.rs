@@ -31,6 +31,7 @@ pub mod port;
 mod problem;
 pub mod serve;
 pub mod sinks;
+pub mod sites;
 pub mod time;
 
 pub use axum::Router;

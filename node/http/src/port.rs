@@ -42,6 +42,7 @@ use crate::{
     enrolment::Enrolment,
     model::{Client, Event},
     operator::Operator,
+    sites::SiteLinks,
 };
 
 /// Clients in id order.
@@ -275,6 +276,10 @@ pub trait Backend: Send + Sync + 'static {
     }
     /// Who sends notifications, if anybody does here.
     fn channels(&self) -> Option<&dyn Channels> {
+        None
+    }
+    /// Who links sites, if anybody does here.
+    fn site_links(&self) -> Option<&dyn SiteLinks> {
         None
     }
     /// Certificates of devices.

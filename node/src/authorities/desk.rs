@@ -333,7 +333,7 @@ impl Enrolment for Desk {
     }
 
     fn authorities(&self) -> Vec<CertificateDer<'static>> {
-        self.signers.trusted.of_devices()
+        self.signers.for_devices()
     }
 
     fn mqtt_port(&self) -> Option<u16> {

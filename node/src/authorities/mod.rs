@@ -8,6 +8,7 @@ mod desk;
 mod incoming;
 mod registrar;
 mod sealing;
+mod site;
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,7 +28,7 @@ use umbel_pki::{Signed, Signer, SignerError, SigningRequest, has_signed};
 
 use self::choice::{choose, for_bootstrap};
 pub(crate) use self::sealing::Sealer;
-pub(crate) use self::{choice::Known, desk::Desk, registrar::Registrar};
+pub(crate) use self::{choice::Known, desk::Desk, registrar::Registrar, site::OF_LINK};
 use crate::{identity::Authorities, people::Records};
 
 /// What authorities need of the cluster.

@@ -24,6 +24,7 @@ use umbel_core::{
     backoff::{Backoff, Jitter},
     camera::{self, Occasion, THUMBNAIL},
     catalog::{Catalog, Name},
+    device::Evidence,
     event::{Event, EventId},
     ids::DeviceId,
     time::Timestamp,
@@ -337,6 +338,8 @@ impl Telegram {
     /// What people call a device, if it is a camera.
     async fn name(&self, camera: &DeviceId) -> Result<Option<String>, Failure> {
         let device = self.backend.device(camera).await.map_err(transient)?;
+        // Its site tells of it.
+        let device = device.filter(|one| one.record.evidence != Evidence::Site);
         let attributes = device.as_ref().map(|device| &device.record.attributes);
         let attributes = attributes.filter(|attributes| camera::is_camera(attributes));
         Ok(attributes.map(|attributes| camera::name(camera.as_str(), attributes).to_owned()))

@@ -54,7 +54,7 @@ pub(crate) use self::{
 pub use self::{endpoints::Endpoints, error::StartError};
 use crate::{
     authorities::Desk, cautions, clock::SystemClock, config::Config, configurations, datadir,
-    identity::RevocationList, membership, provisioning, renewal, rollouts,
+    identity::RevocationList, membership, provisioning, renewal, rollouts, sites::Sites,
 };
 
 /// Share of the drain in which connections are sent away; the rest is for their sessions and the disk.
@@ -76,8 +76,8 @@ pub struct Node {
     services: Services,
     edges: Edges,
     health: Arc<Health>,
-    /// What follows people, policies, certificates, configurations, rollouts, alerts and the readiness of a start.
-    _followers: [AbortOnDropHandle<()>; 10],
+    /// What follows people, policies, certificates, configurations, rollouts, alerts, sites and the readiness of a start.
+    _followers: [AbortOnDropHandle<()>; 11],
     /// Ends last; none in a cluster of one.
     _raft_runtime: Option<RaftRuntime>,
 }
@@ -106,7 +106,8 @@ impl Node {
         let enrolment = Arc::new(Desk::new(config, &signers, &services.router, &access));
         let certificates = revocations::desk(config, &cluster, &services, &operations, &clock);
         let alerting = Alerting::new(config, &cluster, &services, &operations, &clock);
-        let desks = (certificates.clone(), &enrolment);
+        let sites = Sites::new(config, &certificates, &signers, disk.shards.shards());
+        let desks = (certificates.clone(), &enrolment, &sites);
         let instruments = health.instruments(operations, defined, desks, alerting.channels());
         let router = services.router.as_ref().clone();
         let api = Api::new(router, Arc::clone(&broker), Arc::clone(&clock), instruments);
@@ -140,6 +141,7 @@ impl Node {
             alerting.start(edges.endpoints()),
             telegram,
             people::found(config, &people, &signers, &cluster).await,
+            sites.start(),
             health.tell_when_it_serves(),
         ];
         tell_ready(cluster.nodes.me(), disk.shards.shards(), began);
@@ -250,6 +252,7 @@ fn describe_metrics() {
     revocations::describe();
     tls::describe();
     crate::alerts::describe();
+    crate::sites::describe();
     cautions::describe();
     provisioning::describe();
     umbel_storage::metrics::describe();

@@ -228,6 +228,8 @@ pub enum Command {
         #[command(subcommand)]
         command: ControllerCommand,
     },
+    /// Sites that run a cluster of their own: how their links are, tokens, joining, conflicts.
+    Sites(super::sites::SiteArgs),
     /// The zones of a site, and how many devices are in each.
     Zones {
         /// The site.
@@ -440,7 +442,7 @@ impl FromStr for ShadowText {
     }
 }
 
-fn span(text: &str) -> Result<Duration, String> {
+pub(super) fn span(text: &str) -> Result<Duration, String> {
     crate::config::span(text)
         .filter(|span| !span.is_zero())
         .ok_or_else(|| "write 10m, 1h or 1d".to_owned())

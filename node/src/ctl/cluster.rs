@@ -88,6 +88,7 @@ pub(super) async fn run(
         | Command::Profile { .. }
         | Command::Events(_)
         | Command::Stream { .. }
+        | Command::Sites(_)
         | Command::Zones { .. }
         | Command::Provisioning { .. }
         | Command::Fleet(_)

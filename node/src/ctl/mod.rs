@@ -34,6 +34,7 @@ mod settings;
 mod show;
 mod show_cluster;
 mod sinks;
+mod sites;
 mod streams;
 mod table;
 pub(crate) mod target;
@@ -192,6 +193,7 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
         Command::Events(args) => Box::pin(events::run(client, args, style)).await,
         Command::Stream { command } => streams::run(client, command, style).await,
         Command::Trace(args) => Box::pin(trace::run(client, args, style)).await,
+        Command::Sites(args) => Box::pin(sites::run(client, args, style)).await,
         Command::Zones { site } => counts::zones(client, &site, style).await,
         Command::Config(args) => config::run(client, args, style).await,
         Command::Fleet(command) => Box::pin(rollouts::run(client, command, style)).await,

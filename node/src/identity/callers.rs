@@ -34,7 +34,10 @@ impl AccessControl {
                 return Ok(None);
             },
         };
-        if let Some(why) = self.refusal(&device, &bearer, chain) {
+        let revoked = self
+            .refusal(&device, &bearer, chain)
+            .map(|why| why.to_string());
+        if let Some(why) = revoked.or(self.wrong_site(&device, chain).await?) {
             tracing::debug!(%device, %why, "a caller of the data plane is refused");
             return Ok(None);
         }

@@ -24,6 +24,7 @@ mod profiles;
 mod registry;
 mod revoked;
 mod rulebook;
+mod sites;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -230,7 +231,7 @@ impl AccessControl {
             );
             return Err(denied(client, Kind::App, &bearer.certificate_id, &why));
         }
-        self.check_revoked(&client, &device, &bearer, shown.certificates)?;
+        self.check_bearer(&client, &device, &bearer, shown).await?;
         self.device(device, row, bearer, until).await
     }
 
@@ -252,7 +253,7 @@ impl AccessControl {
             return Box::pin(self.by_shared_certificate(&profile, client, shown, valid)).await;
         }
         let device = client.as_device().ok_or(AuthError::ClientId)?;
-        self.check_revoked(&client, &device, &bearer, shown.certificates)?;
+        self.check_bearer(&client, &device, &bearer, shown).await?;
         self.device(device, None, bearer, until).await
     }
 
@@ -456,6 +457,9 @@ impl Authenticator for AccessControl {
                     Err((_, Invalid::Untrusted)) => return Standing::Over,
                     Err(_) => return Standing::AsBefore,
                 };
+                if self.sites_of(chain).is_err() {
+                    return Standing::Over;
+                }
                 let is_own = rule.identity == config::Identity::Certificate;
                 if let Some(standing) =
                     self.standing_by_profile(known.client, &bearer, chain, is_own)

@@ -104,7 +104,7 @@ impl AccessControl {
             .ok()
             .filter(|_| !shown.is_assigned);
         let device = claimed.ok_or(AuthError::ClientId)?;
-        self.check_revoked(&client, &device, &bearer, shown.certificates)?;
+        self.check_bearer(&client, &device, &bearer, shown).await?;
         let registry = self.registry.get().ok_or(AuthError::Busy)?;
         let is_foreign = registry.is_foreign(profile, &device).await;
         if is_foreign.map_err(|_unreachable| AuthError::Busy)? {
@@ -152,7 +152,7 @@ impl AccessControl {
                 )));
             },
         };
-        self.check_revoked(&client, &device, &bearer, shown.certificates)?;
+        self.check_bearer(&client, &device, &bearer, shown).await?;
         // The record of the device, which admits the device itself, does not hear of this one.
         if further.is_some()
             && !self

@@ -40,6 +40,10 @@ pub trait Registry: Send + Sync {
     ) -> BoxFuture<'a, Result<bool, Refused>> {
         Box::pin(std::future::ready(Ok(false)))
     }
+    /// The site that a device is known to be at.
+    fn site<'a>(&'a self, _device: &'a DeviceId) -> BoxFuture<'a, Result<Option<String>, Refused>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
     /// What is known of a certificate.
     fn certificate<'a>(
         &'a self,
@@ -49,6 +53,17 @@ pub trait Registry: Send + Sync {
 
 /// As long as the node is there.
 impl Registry for Weak<FleetRouter> {
+    fn site<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, Result<Option<String>, Refused>> {
+        Box::pin(async move {
+            let view = self
+                .upgrade()
+                .ok_or(Refused::Stopping)?
+                .device(device)
+                .await?;
+            Ok(view.and_then(|view| view.record.attributes.site.clone()))
+        })
+    }
+
     fn is_foreign<'a>(
         &'a self,
         profile: &'a Profile,

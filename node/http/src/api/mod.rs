@@ -64,6 +64,7 @@ mod security;
 mod sessions;
 mod shadows;
 mod sinks;
+mod site_links;
 mod streams;
 mod waiting;
 mod zones;
@@ -124,6 +125,7 @@ struct Context {
         (name = "enrollments", description = "Lists that the devices of a site hold: faces, badges, number plates"),
         (name = "cameras", description = "The dashboard of hive-cam cameras: events, playback and control"),
         (name = "controllers", description = "F2 controllers: which sensor is at which pin, and what its frames mean"),
+        (name = "sites", description = "Sites that run a cluster of their own, and sync with the cloud's"),
         (name = "clients", description = "MQTT sessions"),
         (name = "certificates", description = "Certificates of devices, and who is refused"),
         (name = "catalog", description = "What people define: sites, groups, types, policies, roles, users, tokens and authorities"),
@@ -166,14 +168,15 @@ pub fn router(
         operations::check,
     ));
     let role = guard.role();
-    let est = match role {
+    let with_tls = match role {
         Role::SecureApi => guard
             .recognising(
                 enrolment::est::routes(),
                 Arc::clone(&audit),
                 Arc::clone(&backend),
             )
-            .route_layer(middleware::map_response(enrolment::est::in_plain_text)),
+            .route_layer(middleware::map_response(enrolment::est::in_plain_text))
+            .merge(site_links::exchange()),
         Role::Api | Role::Camera | Role::Aws | Role::F2Certificates => Router::new(),
     };
     let router = guard
@@ -186,7 +189,7 @@ pub fn router(
             }),
         )
         .route("/api/problems/{slug}", get(docs::explain))
-        .merge(est)
+        .merge(with_tls)
         .merge(crate::console::routes(role))
         .with_state(context);
     let router = edge::around(router, role, limits);
@@ -312,6 +315,7 @@ fn of_the_fleet() -> OpenApiRouter<Context> {
 
 fn of_sites() -> OpenApiRouter<Context> {
     list_sync::routes()
+        .merge(site_links::routes())
         .routes(routes!(zones::list))
         .routes(routes!(devices::map::get))
 }

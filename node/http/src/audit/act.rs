@@ -120,6 +120,14 @@ const SPECIAL: &[(&str, &str, &str)] = &[
         "shard",
         "transfer",
     ),
+    (
+        "POST /api/v1/sites/{name}/link/token",
+        "site-token",
+        "create",
+    ),
+    ("POST /api/v1/sites/{name}/link/sync", "site-link", "sync"),
+    ("PATCH /api/v1/sites/{name}/link", "site-link", "change"),
+    ("DELETE /api/v1/sites/{name}/link", "site-link", "delete"),
     ("POST /api/v1/cluster/tokens", "join-token", "create"),
     (
         "POST /api/v1/cluster/gossip-key/rotate",

@@ -1,5 +1,7 @@
 //! What each route needs: one table. A route that is not in it opens to nobody, and a test finds it.
 
+mod site_links;
+
 use umbel_core::{
     access::{Area, Verb},
     catalog::Kind,
@@ -429,6 +431,7 @@ pub(crate) fn need(method: &str, path: &str) -> Option<Need> {
     let said = find(OPEN, method, path).or_else(|| find(MORE, method, path));
     let said = said.or_else(|| find(EVENTS, method, path));
     let said = said.or_else(|| find(CAMERAS, method, path));
+    let said = said.or_else(|| find(site_links::LINKS, method, path));
     said.or_else(|| of_catalog(method, path))
 }
 

@@ -137,6 +137,7 @@ impl World {
             certificates: Arc::new(Drawer::default()),
             enrolment: None,
             channels: None,
+            site_links: None,
             operator: Arc::new(Paper::default()),
             elsewhere: Arc::new(Nowhere),
         };
