@@ -91,7 +91,7 @@
                 </summary>
                 <p>
                   {capital(one.explanation)}.
-                  {#if one.device}<a href={link.device(one.device)}>Open {one.device}</a>{/if}
+                  {#if one.device}<a href={link.device(one.device)}>Show the device</a>{/if}
                 </p>
                 <dl class="facts">{@render write('Kept', one.kept)}{@render write('Lost', one.lost)}</dl>
               </details>
