@@ -9,3 +9,4 @@ mod cameras;
 mod controllers;
 mod events;
 mod faces;
+mod mapping;

@@ -3,7 +3,8 @@
 //! [`handle`] takes a record and one [`Input`] and returns a [`Change`]: the next record and an ordered list of
 //! [`Effect`]s. Nothing is mutated; the shell adopts the next record after its writes are committed. Laws, each with
 //! a test: *epochs never repeat*, *at most one will per epoch*, *an epoch that is over changes nothing*,
-//! *a timer that is late, early or doubled does no harm*, *an open connection alone says whether its client is there*.
+//! *a timer that is late, early or doubled does no harm*, *an open connection alone says whether its client is there*, unless
+//! the device says otherwise in so many words ([`Announcement`]).
 
 mod announcement;
 mod attributes;

@@ -109,7 +109,12 @@ impl FleetRouter {
         message: &Message,
         author: Author<'_>,
     ) -> Option<Committed> {
-        let speaker = match &message.publisher {
+        // A device that publishes over HTTPS has no connection that would tell whether it is there.
+        let over_mqtt = message
+            .publisher
+            .as_ref()
+            .filter(|_| message.came_through().is_some());
+        let speaker = match over_mqtt {
             Some(client) if client.as_str() == device.as_str() => Speaker::Itself,
             Some(client) if is_further_client(client, &device) => Speaker::Further,
             Some(_) | None => Speaker::Other,
