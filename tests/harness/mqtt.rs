@@ -10,7 +10,7 @@ use std::{
 
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore, Stream,
-    crypto::ring::default_provider,
+    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
 
@@ -111,13 +111,14 @@ impl Wire {
 }
 
 /// TLS of a client that trusts an authority and shows a certificate.
+#[expect(deprecated, reason = "devices offer no post-quantum key exchange")]
 pub(crate) fn tls_config(ca: &Path, certificate: &Path, key: &Path) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots
         .add(CertificateDer::from_pem_file(ca).unwrap())
         .unwrap();
     let chain = vec![CertificateDer::from_pem_file(certificate).unwrap()];
-    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)

@@ -258,7 +258,20 @@ fn cameras(cluster: &Cluster) {
         NOT_AUTHORIZED
     );
     let _own = open(member(cluster, "LAMP", "LAMP"), door(0));
-    for taken in ["+", "CAM1/x", "#", "LAMP", "lamp"] {
+    open(member(cluster, "DOOR", "DOOR"), door(0)).disconnect();
+    becomes(api, "devices/DOOR", "/state", &json!("offline"));
+    let json = [("content-type", "application/json")];
+    eventually("a lock is registered", || {
+        let answer = request(
+            api,
+            "PUT",
+            "/api/v1/devices/LOCK",
+            &json,
+            br#"{"type":"lock"}"#,
+        );
+        answer.ok().filter(|answer| answer.status < 300)
+    });
+    for taken in ["+", "CAM1/x", "#", "LAMP", "lamp", "DOOR", "LOCK"] {
         let code = member(cluster, "camera_client", taken).try_open(door(2));
         assert!(code > Some(0), "{taken}: {code:?}");
     }
@@ -290,7 +303,7 @@ fn cameras(cluster: &Cluster) {
     );
     assert_eq!(get(api, "devices/CAM1")["state"], "online");
 
-    let done = ctl(api, "certificate revoke --device CAM1");
+    let done = ctl(api, "certificate revoke --device CAM1 --until 1d");
     assert_eq!(done.code, Some(0), "{done:?}");
     assert_eq!(second.end(), Some(NOT_AUTHORIZED));
     let code = member(cluster, "camera_client", "cam1").try_open(door(2));
@@ -325,6 +338,34 @@ fn controller(cluster: &Cluster) {
     let answer = format!("stat/f2-{MAC}/access-control-mode/J2/strike-1");
     assert_eq!(device.publish(&answer, r#"{"status":false}"#), 0);
     assert_eq!(get(api, &execution)["status"], "succeeded");
+
+    // Under the spelling that it subscribed to last, and until it has the state that was ordered.
+    assert_eq!(device.subscribe("cmnd/f2-0a:1b:2c:3d:4e:5f/+/+/+", 1), 1);
+    let execution = command(api, MAC, "strike connector=J2 power-flag=1");
+    assert_eq!(
+        next(&mut device).0,
+        "cmnd/f2-0a:1b:2c:3d:4e:5f/access-control-mode/J2/strike-1"
+    );
+    for (state, status) in [(false, "sent"), (true, "succeeded")] {
+        assert_eq!(
+            device.publish(&answer, &json!({"status": state}).to_string()),
+            0
+        );
+        assert_eq!(get(api, &execution)["status"], status);
+    }
+
+    let reader = format!("tele/f2-{MAC}/access-control-mode/J2/reader-1");
+    for _ in 0..2 {
+        let reading = r#"{"timestamp":"2030-01-01 08:00:00.000001","data":"b'badge'"}"#;
+        assert_eq!(device.publish(&reader, reading), 0);
+    }
+    let events = &get(api, &format!("devices/{MAC}/events"))["items"];
+    assert_eq!(
+        (&events[0]["data"]["text"], &events[1]),
+        (&json!("badge"), &Value::Null)
+    );
+    let shadow = get(api, &format!("devices/{MAC}/shadows/$classic"));
+    assert!(!shadow.to_string().contains("badge"), "{shadow}");
 
     // A script on the controller, even under the id of another one.
     let mut script = open(member(cluster, MAC, "f2-0a1b2c3d4e50"), door(2));

@@ -223,9 +223,12 @@ fn messages_about_executions_keep_their_bytes() {
 #[test]
 fn an_answer_through_a_profile_keeps_its_bytes() {
     let answer = umbel_core::profile::Answer {
-        key: "k".to_owned(),
+        keys: vec!["k".to_owned()],
         failure: Some("f".to_owned()),
         payload: "p".to_owned(),
     };
-    assert_eq!(hex(&execution::Request::Answer(answer)), "0a016b0101660170");
+    assert_eq!(
+        hex(&execution::Request::Answer(answer)),
+        "0a01016b0101660170"
+    );
 }

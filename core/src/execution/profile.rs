@@ -74,18 +74,25 @@ impl Batch<'_> {
         command: &Command,
     ) -> Read<Result<Order<'p>, String>> {
         let client = &execution.key.device;
+        let record = self.context.store.record(client)?;
         let desired = Held::of(&self.context.store.shadow(client, &ShadowKind::Classic)?).desired;
         let order = profile
             .find_command(command.name.as_str())
             .and_then(|rule| {
-                let device = client.as_device().ok_or("it is no device")?;
+                let (device, record) = client.as_device().zip(record).ok_or("it is no device")?;
                 let given = rule.check(&parameters(command)?)?;
                 let all = rule.complete(&given, &desired)?;
                 let (id, now) = (request_id(execution), self.context.now);
                 Ok(Order {
                     rule,
                     patch: rule.patch(&given),
-                    published: profile.render(rule, &device, &all, &id, now)?,
+                    published: profile.render(
+                        rule,
+                        (&device, &record.attributes),
+                        &all,
+                        &id,
+                        now,
+                    )?,
                 })
             });
         Ok(order)
@@ -178,7 +185,11 @@ impl Batch<'_> {
         answer: Answer,
     ) -> Option<Execution> {
         let waiting = self.tracker.open_of(device);
-        let waiting = waiting.filter(|one| one.details.get(AWAITS) == Some(&answer.key));
+        let waiting = waiting.filter(|one| {
+            one.details
+                .get(AWAITS)
+                .is_some_and(|key| answer.keys.contains(key))
+        });
         let waiting = waiting.filter(|one| one.is_command());
         let mut execution = waiting.min_by_key(|one| one.queued_at)?.clone();
         execution.request = Some(id);

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use super::{Parameter, Profile, Template, TextTemplate, template::Scope};
 use crate::{
     catalog::merged,
+    device::Attributes,
     execution::Command,
     ids::DeviceId,
     json::{Json, Members, shown},
@@ -57,7 +58,7 @@ pub struct Published {
     pub topic: String,
     /// What.
     pub payload: String,
-    /// The [key](super::Answer::key) of its answer, if there will be one.
+    /// The [key](super::Answer::keys) of its answer, if there will be one.
     pub answer: Option<String>,
 }
 
@@ -155,7 +156,7 @@ impl Profile {
     pub fn render(
         &self,
         rule: &CommandRule,
-        device: &DeviceId,
+        (device, said): (&DeviceId, &Attributes),
         parameters: &Members,
         request_id: &str,
         now: Timestamp,
@@ -172,7 +173,12 @@ impl Profile {
             names: &names,
             payload: &Json::Null,
         };
-        let topic = rule.topic.topic(scope)?;
+        let mut in_topic = names.clone();
+        in_topic.insert("device", text(self.topic_name(device, said)));
+        let topic = rule.topic.topic(Scope {
+            names: &in_topic,
+            ..scope
+        })?;
         check_name(&topic, &Limits::default()).map_err(|error| error.to_string())?;
         let payload = rule.body.text(scope);
         if payload.len() > Command::BYTES_MAX {

@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use serde_json::json;
 
-use super::{CertificateRule, CommandRule, MessageRule, Naming};
+use super::{CertificateRule, CommandRule, MessageRule, Naming, TopicPattern};
 use crate::{
     catalog::Name,
-    device::{Attributes, MISSED_HEARTBEATS},
+    device::{Attributes, DeviceRecord, MISSED_HEARTBEATS, Presence},
     ids::DeviceId,
     json::Members,
     policy::Policy,
@@ -36,6 +36,8 @@ pub struct Profile {
     pub(crate) naming: Naming,
     pub(crate) certificate: Option<CertificateRule>,
     pub(crate) policy: Policy,
+    /// Where its devices may subscribe.
+    pub(crate) subscribe: Vec<TopicPattern>,
     /// By the name of a part of topics: other words for its values.
     pub(crate) aliases: Members,
     pub(crate) messages: Vec<MessageRule>,
@@ -72,9 +74,19 @@ impl Profile {
         }
     }
 
-    /// The merge patch that makes a device one of this profile; `None` if it has a profile.
+    /// Whether a certificate that all its devices share may stand for this one: it is said to be one of them, or nothing is known
+    /// of it.
+    pub fn may_claim(&self, record: &DeviceRecord) -> bool {
+        let said = &record.attributes;
+        let is_described = said.device_type.is_some() || said.free.contains_key(ATTRIBUTE);
+        !self.is_foreign(said) && (is_described || record.presence == Presence::Never)
+    }
+
+    /// The merge patch that makes a device one of this profile; `None` if it is, or is one of another.
     pub fn mark(&self, said: &Attributes) -> Option<Bytes> {
-        if said.free.contains_key(ATTRIBUTE) {
+        if said.free.contains_key(ATTRIBUTE)
+            && (said.device_type.is_some() || self.is_foreign(said))
+        {
             return None;
         }
         let device_type = said.device_type.as_ref().unwrap_or(&self.device_type);

@@ -57,6 +57,8 @@ pub(crate) struct EventRule {
     /// The first that has a value. With none at all each message is an event of its own.
     pub(crate) id: Vec<TextTemplate>,
     pub(crate) kind: Vec<TextTemplate>,
+    /// With a value here no two events have the same message, so the same message again is a repetition.
+    pub(crate) unique: Option<TextTemplate>,
     pub(crate) is_stop: bool,
     pub(crate) confidence: Option<TextTemplate>,
     pub(crate) data: Option<Template>,
@@ -77,7 +79,7 @@ pub(crate) struct MessageRule {
     pub(crate) metrics: Option<Decoder>,
     pub(crate) metric_prefix: Option<TextTemplate>,
     pub(crate) event: Option<EventRule>,
-    pub(crate) answers: Option<TextTemplate>,
+    pub(crate) answers: Vec<TextTemplate>,
     pub(crate) failure: Option<TextTemplate>,
     pub(crate) restore: Vec<Name>,
 }
@@ -85,8 +87,8 @@ pub(crate) struct MessageRule {
 /// What a device says to a command. It travels between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// Which command: the oldest that waits for this.
-    pub key: String,
+    /// Which command: the oldest that waits for one of these.
+    pub keys: Vec<String>,
     /// Why it failed, if it did.
     pub failure: Option<String>,
     /// The beginning of the payload.
@@ -336,11 +338,16 @@ impl Mapping<'_> {
     }
 
     fn answer(&self) -> Option<Answer> {
-        let key = self.text(self.rule.answers.as_ref())?;
         let cut = |text: &str| text.chars().take(ANSWER_MAX).collect::<String>();
         let failure = self.text(self.rule.failure.as_ref());
-        Some(Answer {
-            key: cut(&key),
+        let keys = self
+            .rule
+            .answers
+            .iter()
+            .filter_map(|key| key.text(self.scope()));
+        let keys: Vec<_> = keys.map(|key| cut(&key)).collect();
+        (!keys.is_empty()).then(|| Answer {
+            keys,
             failure: failure.filter(|said| said != "false").as_deref().map(cut),
             payload: cut(&String::from_utf8_lossy(&self.message.payload)),
         })
@@ -352,14 +359,7 @@ impl Mapping<'_> {
             return Err("the payload is no JSON object".to_owned());
         }
         let id = if rule.id.is_empty() {
-            // The same when the broker tries this message again.
-            let Message { topic, payload, .. } = self.message;
-            let hash = xxh3_64_with_seed(payload, xxh3_64(topic.as_bytes()));
-            format!(
-                "{:011x}-{:08x}",
-                self.message.received_at.millis(),
-                hash >> 32
-            )
+            self.own_id(rule)
         } else {
             first(&rule.id).ok_or("the message has no id for it")?
         };
@@ -384,6 +384,20 @@ impl Mapping<'_> {
         part.check()
             .map(|()| part)
             .map_err(|error| error.to_string())
+    }
+
+    /// For an event that its device does not name. It is the same when the broker tries this message again.
+    fn own_id(&self, rule: &EventRule) -> String {
+        let Message { topic, payload, .. } = self.message;
+        let hash = xxh3_64_with_seed(payload, xxh3_64(topic.as_bytes()));
+        match self.text(rule.unique.as_ref()) {
+            Some(_) => format!("{hash:016x}"),
+            None => format!(
+                "{:011x}-{:08x}",
+                self.message.received_at.millis(),
+                hash >> 32
+            ),
+        }
     }
 
     fn measure(&mut self, decoder: &Decoder, device: &DeviceId, at: Timestamp) {

@@ -12,6 +12,7 @@ mod naming;
 mod parameter;
 mod pattern;
 mod shipped;
+mod spelling;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ pub use command::{CommandRule, Published, RESTORE};
 pub use definition::{ATTRIBUTE, CONNECTED, Profile, Profiles, STREAM_PREFIX};
 pub use message::{Answer, Interpretation};
 pub use shipped::{SHIPPED, shipped};
+pub use spelling::Spelling;
 pub use trial::Trial;
 
 pub(crate) use admission::{CertificateRule, policy_of};

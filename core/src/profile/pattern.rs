@@ -105,6 +105,15 @@ impl TopicPattern {
         })
     }
 
+    /// What stands in the place of its first name in a filter that begins as it does.
+    pub(super) fn first_part<'a>(&self, filter: &'a str) -> Option<&'a str> {
+        let (at, affixes) = self
+            .named
+            .first()
+            .filter(|_| filter.starts_with(&self.prefix))?;
+        affixes.part(filter.split('/').nth(*at)?)
+    }
+
     /// Names and what stands in their places, if a topic matches.
     pub(super) fn parts<'a>(&'a self, topic: &'a str) -> Option<Vec<(&'a str, &'a str)>> {
         if !topic.starts_with(&self.prefix) || !matches(&self.filter, topic) {

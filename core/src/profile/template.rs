@@ -7,15 +7,17 @@ use std::sync::Arc;
 use crate::{
     json::{self, Json, JsonLimits, Members, shown},
     spelling::nearest,
+    stream::spelled,
 };
 
 /// The name of the whole payload.
 const PAYLOAD: &str = "payload";
 
-const FILTERS: [(&str, Filter); 5] = [
+const FILTERS: [(&str, Filter); 6] = [
     ("upper", Filter::Upper),
     ("lower", Filter::Lower),
     ("number", Filter::Number),
+    ("boolean", Filter::Boolean),
     ("text", Filter::Text),
     ("python_bytes", Filter::PythonBytes),
 ];
@@ -47,6 +49,7 @@ enum Filter {
     Upper,
     Lower,
     Number,
+    Boolean,
     Text,
     PythonBytes,
 }
@@ -213,6 +216,7 @@ impl Filter {
             Self::Text => text,
             Self::PythonBytes => python_bytes(&text).unwrap_or(text),
             Self::Number => return number(&text),
+            Self::Boolean => return spelled(&text).map(|number| Json::Bool(number != 0.0)),
         };
         Some(Json::Text(text.into()))
     }
@@ -233,7 +237,7 @@ pub(crate) fn scalar(value: &Json) -> Option<String> {
     }
 }
 
-/// The text of bytes that Python printed: `b'caf\xc3\xa9'`.
+/// The text of bytes that Python printed: `b'K\xc3\xb6ln'`.
 fn python_bytes(printed: &str) -> Option<String> {
     let quoted = printed.strip_prefix('b')?;
     let inner = |quote: char| quoted.strip_prefix(quote)?.strip_suffix(quote);

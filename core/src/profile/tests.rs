@@ -69,7 +69,13 @@ fn sent(
 ) -> Result<Published, String> {
     let rule = profile.find_command(name)?;
     let all = rule.complete(&rule.check(&object(given))?, &object(desired))?;
-    profile.render(rule, &device(MAC), &all, "r-1", NOW)
+    profile.render(
+        rule,
+        (&device(MAC), &crate::device::Attributes::default()),
+        &all,
+        "r-1",
+        NOW,
+    )
 }
 
 #[test]
@@ -198,7 +204,7 @@ fn a_controller_is_one_device_however_its_address_is_spelled() {
     );
     assert_eq!(
         (&meant["device"], &meant["answers"]),
-        (&json!(MAC), &json!("J2/strike-1"))
+        (&json!(MAC), &json!(["J2/strike-1 true", "J2/strike-1"]))
     );
     assert_eq!(
         meant["shadow"],
@@ -214,7 +220,7 @@ fn a_controller_is_one_device_however_its_address_is_spelled() {
     );
     let reader = format!("tele/f2-{MAC}/access-control-mode/J1/reader-2");
     for (printed, text) in [
-        (r"b'caf\xc3\xa9 \'1\''", "café '1'"),
+        (r"b'K\xc3\xb6ln \'1\''", "Köln '1'"),
         (r"b'\xff'", r"b'\xff'"),
         ("plain", "plain"),
     ] {
@@ -383,8 +389,8 @@ fn a_mistake_is_named_with_its_place() {
             "/spec/messages/0/topics/0",
         ),
         (
-            rule(json!({"shadow": {"a": {"b": "{devcie}"}}})),
-            "/spec/messages/0/shadow/a/b: `{devcie}` means nothing",
+            rule(json!({"shadow": {"a": {"b": "{devize}"}}})),
+            "/spec/messages/0/shadow/a/b: `{devize}` means nothing",
         ),
         (rule(json!({"shadow": {"on": {}}})), "needs quotes"),
         (rule(json!({"time": "{/t | date}"})), "no filter `date`"),

@@ -32,8 +32,8 @@ pub struct Trial {
     pub shadow: Option<Value>,
     /// What the registry learns.
     pub registration: Option<Value>,
-    /// The key of the command that it answers.
-    pub answers: Option<String>,
+    /// It answers a command that waits for one of these.
+    pub answers: Vec<String>,
     /// The commands whose desired state is sent again.
     pub restore: Vec<Name>,
     /// The first thing that was wrong. The rest may have been taken.
@@ -104,7 +104,7 @@ impl From<Interpretation> for Trial {
                 .map(|is_online| if is_online { "online" } else { "offline" }),
             shadow: object(meant.shadow).map(|reported| json!({ "reported": reported })),
             registration: object(meant.registration),
-            answers: meant.answer.map(|answer| answer.key),
+            answers: meant.answer.map(|answer| answer.keys).unwrap_or_default(),
             restore: meant.restore,
             error: meant.decoded.error.map(|error| error.to_string()),
         }

@@ -36,6 +36,6 @@ pub(crate) use definition::{named, sender};
 pub(crate) use frame::{ByteOrder, Encoding, FrameField, NumberType};
 pub(crate) use json::{Capture, EventKind, Selection};
 pub(crate) use pattern::Pattern;
-pub(crate) use scale::Scale;
+pub(crate) use scale::{Scale, spelled};
 pub(crate) use senml::BaseName;
 pub(crate) use time::plausible;

@@ -188,12 +188,17 @@ fn chosen(file: &Path, name: Option<&str>) -> Result<Profile, Failure> {
 
 fn outcome(tried: &Value) -> Result<Printed, Failure> {
     let shown = pretty(tried);
-    let has_metrics = tried["metrics"]
-        .as_object()
-        .is_some_and(|all| !all.is_empty());
-    let said = ["event", "presence", "shadow", "registration", "answers"];
+    let said = [
+        "metrics",
+        "event",
+        "presence",
+        "shadow",
+        "registration",
+        "answers",
+    ];
+    let is_empty = |member: &&str| [Value::Null, json!({}), json!([])].contains(&tried[member]);
     match tried["error"].as_str() {
-        Some(why) if !has_metrics && said.iter().all(|member| tried[member].is_null()) => {
+        Some(why) if said.iter().all(is_empty) => {
             let why = why.to_owned();
             Err(Failure::Unsuccessful { shown, why })
         },

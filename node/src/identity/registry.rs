@@ -7,7 +7,6 @@ use umbel_actors::{FleetRouter, Refused, ports::BoxFuture};
 use umbel_core::{
     catalog::Name,
     certificate::{Certificate, CertificateId, Status},
-    device::Presence,
     ids::DeviceId,
     profile::Profile,
 };
@@ -23,7 +22,7 @@ pub trait Registry: Send + Sync {
     fn groups<'a>(&'a self, _device: &'a DeviceId) -> BoxFuture<'a, Result<Vec<Name>, Refused>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
-    /// Whether a device was there before as something else than one of this profile.
+    /// Whether a device is known as something else than one of this profile.
     fn is_foreign<'a>(
         &'a self,
         _profile: &'a Profile,
@@ -75,8 +74,7 @@ impl Registry for Weak<FleetRouter> {
                 .ok_or(Refused::Stopping)?
                 .device(device)
                 .await?;
-            let seen = view.filter(|view| view.record.presence != Presence::Never);
-            Ok(seen.is_some_and(|view| profile.is_foreign(&view.record.attributes)))
+            Ok(view.is_some_and(|view| !profile.may_claim(&view.record)))
         })
     }
 

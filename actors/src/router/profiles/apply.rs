@@ -50,6 +50,8 @@ pub(super) struct Job {
 pub(super) enum Stop {
     /// It may work later.
     Refused(Refused),
+    /// It will when there is room, which takes longer than anybody waits.
+    Full(String),
     /// It never will: the message is acknowledged, and counted as a failure.
     Rejected(String),
 }
@@ -95,6 +97,10 @@ impl FleetRouter {
             let refused = match Box::pin(self.attempt(job)).await {
                 Ok(()) => return Ok(()),
                 Err(Stop::Refused(refused)) => refused,
+                Err(Stop::Full(why)) => {
+                    self.give_up(job, &why);
+                    return Err(Refused::StorageFull);
+                },
                 Err(Stop::Rejected(why)) => {
                     self.give_up(job, &why);
                     return Ok(());
@@ -241,6 +247,7 @@ impl FleetRouter {
             .await?;
         match written.and_then(|mut written| written.outcomes.pop()) {
             Some(Outcome::Created | Outcome::Merged | Outcome::Unchanged) => Ok(()),
+            Some(Outcome::Rejected(why)) if why.is_full() => Err(Stop::Full(why.to_string())),
             Some(Outcome::Rejected(why)) => Err(Stop::Rejected(why.to_string())),
             None => Err(Stop::Rejected(
                 "only registered devices have events".to_owned(),

@@ -14,11 +14,12 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 use tokio::task::AbortHandle;
 use umbel_core::{
-    ids::{DeviceId, SessionEpoch},
+    ids::{ClientId, DeviceId, SessionEpoch},
     message::Message,
     profile::{Interpretation, Profile, Profiles, is_further_client},
     stream::Author,
     time::Tick,
+    topic::Filter,
 };
 
 use self::{
@@ -150,6 +151,24 @@ impl FleetRouter {
             marked.clear();
         }
         marked.insert(job.device.clone(), (job.through(), now));
+    }
+
+    /// A client has subscribed. If that is for the commands of a profile, they go to its spelling when this is done.
+    pub fn subscribed(&self, client: &ClientId, filters: &[Filter]) -> Option<Committed> {
+        let profiles = self.0.fleet.common.profiles.load();
+        profiles.iter().next()?;
+        let device = client.as_device()?;
+        let (spelling, router) = (profiles.spelling(&device, filters)?, self.clone());
+        Some(Box::pin(async move {
+            let view = router.device(&device).await?;
+            let Some(patch) = view.and_then(|view| spelling.patch(&view.record.attributes)) else {
+                return Ok(());
+            };
+            match router.set_attributes(&device, patch, None).await {
+                Err(EditError::Refused(why)) => Err(why),
+                Ok(_) | Err(_) => Ok(()),
+            }
+        }))
     }
 
     /// Has the record of a device name its profile, unless it names one. A device of another type is marked only if it `is_sure`

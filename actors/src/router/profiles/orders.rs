@@ -125,7 +125,7 @@ impl FleetRouter {
                 .filter(|_| is_stored)?;
             let topic = job
                 .profile
-                .render(rule, &job.device, &all, "", now)
+                .render(rule, (&job.device, &record.attributes), &all, "", now)
                 .ok()?
                 .topic;
             let id = Name::parse(&format!("{RESTORE}{stay:x}_{name}")).ok()?;

@@ -91,7 +91,7 @@ fn rule(spec: &Spec<'_>, commands: &BTreeMap<Name, CommandRule>) -> Result<Messa
         metrics: metrics(spec, is_metrics)?,
         metric_prefix: text_template(spec, "metric_prefix", known)?,
         event: event.transpose()?,
-        answers: text_template(spec, "answers", known)?,
+        answers: each(spec, "answers", |text| TextTemplate::parse(text, known))?,
         failure: text_template(spec, "failure", known)?,
         restore: restore(spec, commands)?,
         topics,
@@ -162,12 +162,13 @@ fn metrics(spec: &Spec<'_>, is_metrics: bool) -> Result<Option<Decoder>, Fault> 
 }
 
 fn event(spec: &Spec<'_>, known: &Vocabulary) -> Result<EventRule, Fault> {
-    spec.only(&["id", "kind", "phase", "confidence", "data"])?;
+    spec.only(&["id", "unique", "kind", "phase", "confidence", "data"])?;
     let texts = |member| each(spec, member, |text| TextTemplate::parse(text, known));
     let is_stop = spec.choice("phase", &[("start", false), ("stop", true)])?;
     let rule = EventRule {
         id: texts("id")?,
         kind: texts("kind")?,
+        unique: text_template(spec, "unique", known)?,
         is_stop: is_stop.unwrap_or(false),
         confidence: text_template(spec, "confidence", known)?,
         data: object_template(spec, "data", known)?,

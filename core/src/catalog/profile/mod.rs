@@ -106,6 +106,7 @@ impl Profile {
             heartbeat,
             stream: stream(name, &spec)?,
             policy: policy_of(&naming, &publish, &subscribe),
+            subscribe,
             naming,
             certificate,
             aliases: aliases(&spec)?,

@@ -39,7 +39,7 @@ impl World {
 
     fn answer(&mut self, key: &str) {
         let answer = Answer {
-            key: key.to_owned(),
+            keys: vec![key.to_owned()],
             failure: None,
             payload: String::new(),
         };

@@ -33,6 +33,7 @@ spec:
         - { name: door-sensor-2, pointer: /door-sensor-2 }
       event:
         kind: door
+        unique: "{/timestamp}"
         data: { connector: "{connector}", door-sensor-1: "{/door-sensor-1}", door-sensor-2: "{/door-sensor-2}" }
 
     - topics: ["stat/f2-{device}/access-control-mode/{connector}/exit-buttons"]
@@ -44,13 +45,16 @@ spec:
         - { name: exit-button-2, pointer: /exit-button-2 }
       event:
         kind: exit_button
+        unique: "{/timestamp}"
         data: { connector: "{connector}", exit-button-1: "{/exit-button-1}", exit-button-2: "{/exit-button-2}" }
 
+    # What was read may open a door. It stands in the event, which needs a right of its own; the shadow only says when.
     - topics: ["tele/f2-{device}/{mode}/{connector}/reader-{number}"]
       shadow:
-        "{connector}": { "reader-{number}": "{/data | python_bytes}" }
+        "{connector}": { "reader-{number}": "{time}" }
       event:
         kind: reader
+        unique: "{/timestamp}"
         data: { connector: "{connector}", component: "reader-{number}", text: "{/data | python_bytes}", raw: "{/data}" }
 
     - topics: ["stat/f2-{device}/{mode}/{connector}/motion-sensor-{number}"]
@@ -60,6 +64,7 @@ spec:
       metrics: [{ pointer: /status, name: status }]
       event:
         kind: motion
+        unique: "{/timestamp}"
         data: { connector: "{connector}", component: "motion-sensor-{number}", status: "{/status}" }
 
     # Sensor frames are decoded by the wiring of each controller, which no profile can know.
@@ -68,13 +73,13 @@ spec:
         - stat/f2-{device}/{mode}/{connector}/sensor-{number}
       format: text
 
-    # Strikes and sirens.
+    # Strikes and sirens. A command that switches waits for the state that it ordered, one that asks for any.
     - topics: ["stat/f2-{device}/{mode}/{connector}/{component}"]
       shadow:
         "{connector}": { "{component}": "{/status}" }
       metric_prefix: "{connector}.{component}"
       metrics: [{ pointer: /status, name: status }]
-      answers: "{connector}/{component}"
+      answers: ["{connector}/{component} {/status | boolean}", "{connector}/{component}"]
 
     - topics: ["stat/f2-{device}/network"]
       shadow:
@@ -94,7 +99,7 @@ spec:
         power-flag: { type: integer, min: 0, max: 2 }
         period: { type: integer, min: 1, max: 255, needed_if: { power-flag: 2 } }
       payload: { power-flag: "{power-flag}", period: "{period}" }
-      answer: "{connector}/strike-{number}"
+      answer: "{connector}/strike-{number} {power-flag | boolean}"
 
     strike-state:
       description: Ask whether a door strike is on.
@@ -110,7 +115,7 @@ spec:
         number: &any { type: integer, min: 1, max: 9, default: 1 }
         state: { type: integer, min: 0, max: 1, aliases: { "on": 1, "off": 0, "true": 1, "false": 0 } }
       text: "{state}"
-      answer: "{connector}/siren-{number}"
+      answer: "{connector}/siren-{number} {state | boolean}"
 
     siren-state:
       description: Ask whether a siren is on.

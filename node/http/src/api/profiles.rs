@@ -74,8 +74,8 @@ struct ProfileTried {
     shadow: Option<Value>,
     /// What the registry learns.
     registration: Option<Value>,
-    /// Which command it answers.
-    answers: Option<String>,
+    /// It answers a command that waits for one of these.
+    answers: Vec<String>,
     /// The commands whose desired state is sent again.
     restore: Vec<String>,
     /// The first thing that was wrong. The rest may have been taken.

@@ -138,12 +138,12 @@ pub(crate) struct ProfileMessage {
     /// As in a stream.
     #[schema(required = false)]
     frame_pointer: String,
-    /// Templates for `id`, `kind`, `confidence` and `data` of an event, and its `phase`: `start` or `stop`.
+    /// Templates for `id`, `unique`, `kind`, `confidence` and `data` of an event, and its `phase`: `start` or `stop`.
     #[schema(required = false)]
     event: BTreeMap<String, Value>,
-    /// A template that gives the `answer` of the command that this answers.
+    /// Templates that give the `answer` of the command that this answers.
     #[schema(required = false)]
-    answers: String,
+    answers: Vec<String>,
     /// A template that has a value if that command failed.
     #[schema(required = false)]
     failure: String,

@@ -10,6 +10,7 @@ use umbel_core::{
     shadow,
     stream::Author,
     time::Tick,
+    topic::Filter,
 };
 
 /// What came of opening a session.
@@ -130,6 +131,11 @@ pub trait FleetPort: Send + Sync + 'static {
         None
     }
 
+    /// Has a profile note under which name a device listens for its commands.
+    fn subscribed(&self, _client: &ClientId, _filters: &[Filter]) -> Option<Committed> {
+        None
+    }
+
     /// Jobs and commands, if the cluster has them.
     fn executions(&self) -> Option<Executions> {
         None
@@ -226,6 +232,10 @@ impl<T: FleetPort> FleetPort for Weak<T> {
 
     fn interpret_again(&self, message: &Message, author: Author<'_>) -> Option<Committed> {
         self.upgrade()?.interpret_again(message, author)
+    }
+
+    fn subscribed(&self, client: &ClientId, filters: &[Filter]) -> Option<Committed> {
+        self.upgrade()?.subscribed(client, filters)
     }
 
     fn executions(&self) -> Option<Executions> {

@@ -7,6 +7,7 @@ use umbel_core::{
     message::Message,
     shadow,
     stream::Author,
+    topic::Filter,
 };
 
 use super::fleet::{End, FleetError, FleetPort, Known, Opened, Pulse, answered};
@@ -81,6 +82,10 @@ impl FleetPort for FleetRouter {
 
     fn interpret_again(&self, message: &Message, author: Author<'_>) -> Option<Committed> {
         Self::interpret_again(self, message, author)
+    }
+
+    fn subscribed(&self, client: &ClientId, filters: &[Filter]) -> Option<Committed> {
+        Self::subscribed(self, client, filters)
     }
 
     fn executions(&self) -> Option<Executions> {
