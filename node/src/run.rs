@@ -247,7 +247,7 @@ async fn dev_cluster(args: &DevArgs) -> Result<()> {
             _ = interrupt.recv() => {},
         }
     };
-    dev::cluster(args, &files, ended, |line| drop(say(line))).await
+    Box::pin(dev::cluster(args, &files, ended, |line| drop(say(line)))).await
 }
 
 async fn dev_node(args: DevArgs) -> ExitCode {

@@ -113,14 +113,14 @@ fn connect(shared: &Arc<Mutex<State>>, caller: TcpStream) {
         return;
     }
     state.targets.rotate_left(1);
-    let Some(called) = state
+    let Some(server) = state
         .targets
         .iter()
         .find_map(|target| TcpStream::connect(target).ok())
     else {
         return;
     };
-    for (from, to) in [(&caller, &called), (&called, &caller)] {
+    for (from, to) in [(&caller, &server), (&server, &caller)] {
         let (from, to, shared) = (
             from.try_clone().unwrap(),
             to.try_clone().unwrap(),
@@ -129,7 +129,7 @@ fn connect(shared: &Arc<Mutex<State>>, caller: TcpStream) {
         drop(to.set_nodelay(true));
         thread::spawn(move || carry(&shared, from, to));
     }
-    state.open.extend([caller, called]);
+    state.open.extend([caller, server]);
 }
 
 fn carry(shared: &Mutex<State>, mut from: TcpStream, mut to: TcpStream) {

@@ -41,6 +41,7 @@ pub(crate) async fn serve(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answe
 
 #[expect(
     clippy::cognitive_complexity,
+    clippy::too_many_lines,
     reason = "a table: one arm for each verb"
 )]
 async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {

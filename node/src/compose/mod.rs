@@ -85,9 +85,8 @@ pub struct Node {
 impl Node {
     /// Starts everything; when it returns, every port answers.
     pub async fn start(config: &Config, metrics: PrometheusHandle) -> Result<Self, StartError> {
-        let began = Instant::now();
         describe_metrics();
-        let system = Arc::new(SystemClock::start());
+        let (began, system) = (Instant::now(), Arc::new(SystemClock::start()));
         let clock = Arc::clone(&system) as Arc<dyn Clock>;
         let (access, checks) = people::access(config, &clock)?;
         let (disk, mut cluster, raft_runtime) =
@@ -99,8 +98,8 @@ impl Node {
         let readiness = cluster.readiness(disk.shards.shards());
         let health = Health::new(&disk, readiness, &services.broker, metrics, config.http);
         sys_topics::start(&health, &services.broker, config.mqtt.sys_interval);
-        let (broker, judging) = (Arc::clone(&services.broker), (&clock, &access));
-        let operations = cluster.operations(&disk, &services, judging);
+        let broker = Arc::clone(&services.broker);
+        let operations = cluster.operations(&disk, &services, (&clock, &access));
         let signers = people::signers(&cluster.catalog, &clock, &access);
         let (people, defined) = people::start(config, &cluster, checks, &clock, &signers);
         let enrolment = Arc::new(Desk::new(config, &signers, &services.router, &access));

@@ -112,13 +112,8 @@ pub(super) async fn run(client: &Client, args: SiteArgs, style: Style) -> Result
         }) => {
             let body =
                 json!({"urls": urls, "ttl_seconds": ttl.as_secs(), "system_roots": system_roots});
-            let made = send(
-                client,
-                Method::POST,
-                &["api", "v1", "sites", &name, "link", "token"],
-                &body,
-            )
-            .await?;
+            let path = ["api", "v1", "sites", &name, "link", "token"];
+            let made = send(client, Method::POST, &path, &body).await?;
             let until = made.get("expires_at").map(text).unwrap_or_default();
             Ok(Printed {
                 out: style.value(&made, |made, _| text(&made["token"]) + "\n"),
@@ -131,17 +126,10 @@ pub(super) async fn run(client: &Client, args: SiteArgs, style: Style) -> Result
         },
         Some(SiteCommand::Sync) => sync(client, style).await,
         Some(SiteCommand::Set(pace)) => {
-            let (site, body) = (
-                only(client).await?,
-                json!({"every_seconds": pace.seconds(), "live": pace.live}),
-            );
-            let link = send(
-                client,
-                Method::PATCH,
-                &["api", "v1", "sites", &site, "link"],
-                &body,
-            )
-            .await?;
+            let site = only(client).await?;
+            let body = json!({"every_seconds": pace.seconds(), "live": pace.live});
+            let path = ["api", "v1", "sites", &site, "link"];
+            let link = send(client, Method::PATCH, &path, &body).await?;
             Ok(print(style.value(&link, one)))
         },
         Some(SiteCommand::Conflicts {
@@ -168,15 +156,8 @@ pub(super) async fn run(client: &Client, args: SiteArgs, style: Style) -> Result
             Ok(page.print(style, conflicts))
         },
         Some(SiteCommand::Unlink { name }) => {
-            client
-                .send(
-                    Method::DELETE,
-                    &["api", "v1", "sites", &name, "link"],
-                    &[],
-                    None,
-                    None,
-                )
-                .await?;
+            let path = ["api", "v1", "sites", &name, "link"];
+            client.send(Method::DELETE, &path, &[], None, None).await?;
             Ok(noted(format!(
                 "{name} is unlinked at this end; its devices stay\n"
             )))
@@ -248,7 +229,9 @@ fn outcome(link: &Value, style: Style) -> Result<Printed, Failure> {
     }
     let why = format!(
         "the exchange failed, and is tried again: {}",
-        text(&link["last_error"]["message"])
+        link.pointer("/last_error/message")
+            .map(text)
+            .unwrap_or_default()
     );
     Err(Failure::Unsuccessful { shown, why })
 }

@@ -128,7 +128,7 @@ impl Sites {
         metrics::counter!(SITE_SKIPPED).increment(parts.len() as u64);
         let named = parts.iter().map(|one| json!({"id": one.id.as_str(), "kind": one.kind, "at": one.at.map(Timestamp::rfc3339)}));
         let (lost, now) = (named.collect::<Value>().to_string(), self.now());
-        let side = |end, value| Side {
+        let version = |end, value| Side {
             end,
             at: now,
             value,
@@ -136,15 +136,15 @@ impl Sites {
         let clash = Clash {
             member: "/events".to_owned(),
             why: Why::Refused,
-            kept: side(End::Cloud, None),
-            lost: side(End::Site, Some(lost)),
+            kept: version(End::Cloud, None),
+            lost: version(End::Site, Some(lost)),
         };
-        let party = Party {
+        let cloud = Party {
             site: site.to_owned(),
             end: End::Cloud,
         };
         let conflict = Conflict::new(&Item::Device(device), clash, now);
-        self.rows()?.log(&party, conflict, true).await
+        self.rows()?.log(&cloud, conflict, true).await
     }
 }
 

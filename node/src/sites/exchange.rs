@@ -345,6 +345,6 @@ impl Exchanges {
             }
             return;
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 }

@@ -44,7 +44,7 @@ impl Sites {
         }
         if rows.walk(party, &Task::Forget).await? {
             rows.change(&party.site, |link| {
-                drop(link.take_if(|link| link.left_at.is_some()))
+                drop(link.take_if(|link| link.left_at.is_some()));
             })
             .await?;
             tracing::info!(site = party.site, "the link of a site is ended");
@@ -59,7 +59,9 @@ impl Sites {
             if rows.walk(party, &Task::Fill(generation)).await? {
                 Box::pin(self.desk.share_loose(site)).await?;
                 rows.change(site, |link| {
-                    link.iter_mut().for_each(|link| link.filled = generation)
+                    if let Some(link) = link {
+                        link.filled = generation;
+                    }
                 })
                 .await?;
             }
@@ -71,7 +73,9 @@ impl Sites {
         }
         let shown = |shown| {
             move |link: &mut Option<Link>| {
-                link.iter_mut().for_each(|link| link.shown_silent = shown)
+                if let Some(link) = link {
+                    link.shown_silent = shown;
+                }
             }
         };
         rows.change(site, shown(None)).await?;
