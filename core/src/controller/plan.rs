@@ -368,19 +368,11 @@ impl Draft<'_> {
                 let [stays, goes] = indexes.entry(*key).or_default();
                 if has.contains(key) { stays } else { goes }.insert(id);
             }
-            let after = Some(group).filter(|group| !group.rows.is_empty());
-            if before != after.as_ref() {
-                if had.is_subset(&has) {
-                    &mut gain
-                } else {
-                    &mut lose
-                }
-                .push(Change {
-                    key: Key::Row(table, id),
-                    before: before.cloned().map(Record::Group),
-                    after: after.map(Record::Group),
-                });
-            }
+            // A group may gain some rows and lose others, which their new group must have first.
+            let mut wide = before.cloned().unwrap_or_else(|| group.clone());
+            wide.rows.extend(group.rows.clone());
+            gain.extend(group_change(Key::Row(table, id), before, &wide));
+            lose.extend(group_change(Key::Row(table, id), Some(&wide), &group));
         }
         for (key, [stays, goes]) in indexes {
             if let (Key::Mac(mac), true) = (key, stays.is_empty()) {
@@ -397,6 +389,16 @@ impl Draft<'_> {
         }
         self.plan.stages = [widen, gain, lose, narrow];
     }
+}
+
+fn group_change(key: Key, before: Option<&Group>, after: &Group) -> Option<Change> {
+    let has_rows = |group: &&Group| !group.rows.is_empty();
+    let (before, after) = (before.filter(has_rows), Some(after).filter(has_rows));
+    (before != after).then(|| Change {
+        key,
+        before: before.cloned().map(Record::Group),
+        after: after.cloned().map(Record::Group),
+    })
 }
 
 fn index_change(key: Key, before: &BTreeSet<Id>, after: &BTreeSet<Id>) -> Option<Change> {
