@@ -116,6 +116,7 @@ mod tests {
             site: None,
             is_bootstrap: false,
             signs_only: false,
+            only_site: false,
             device_keys: KeyKind::default(),
             first_connect: FirstConnect::default(),
         };
