@@ -8,16 +8,12 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::watch;
-use umbel_core::{
-    certificate::CertificateId,
-    ids::{ClientId, EventId},
-    time::Timestamp,
-};
+use umbel_core::{certificate::CertificateId, ids::ClientId, time::Timestamp};
 
-use crate::ports::{EventObserver, Observer};
+use crate::ports::Observer;
 
 /// Something that happened to a device or client, after it was made durable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -81,13 +77,6 @@ pub enum FleetEventKind {
         /// Why.
         reason: Option<String>,
     },
-    /// The device reported an event. Whom it is about, and what else it says, needs other rights than the feed.
-    Event {
-        /// As the device calls it.
-        id: EventId,
-        /// Its kind.
-        name: String,
-    },
     /// The device was removed from the fleet.
     Deleted,
     /// The device's actor failed too often.
@@ -125,7 +114,6 @@ pub(crate) struct Feed {
     capacity: usize,
     latest: watch::Sender<u64>,
     pub(crate) observer: OnceLock<Arc<dyn Observer>>,
-    pub(crate) event_observers: RwLock<Vec<Arc<dyn EventObserver>>>,
 }
 
 impl std::fmt::Debug for Feed {
@@ -149,7 +137,6 @@ impl Feed {
             capacity: capacity.max(1),
             latest: watch::Sender::new(next),
             observer: OnceLock::new(),
-            event_observers: RwLock::default(),
         }
     }
 

@@ -98,7 +98,6 @@ impl Definitions for Defined {
                 | Kind::User
                 | Kind::Session
                 | Kind::Setting
-                | Kind::Profile
                 | Kind::Stream
                 | Kind::Template
                 | Kind::Type

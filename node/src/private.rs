@@ -24,7 +24,6 @@ const OURS: &[&str] = &[
     "local-admin-token",
     "lock",
     "log",
-    "media",
     "restore.part",
     "restore.unfinished",
     "spool",

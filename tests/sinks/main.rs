@@ -7,8 +7,6 @@
 )]
 
 mod bridge;
-#[path = "../harness/consumer.rs"]
-mod consumer;
 mod kafka;
 mod postgres;
 mod support;

@@ -2,7 +2,10 @@
 
 use umbel_core::device::{Heartbeat, Input};
 
-use super::{Answer, decide::Turn, hot::Hot};
+use super::{
+    Answer,
+    decide::{Hot, Turn},
+};
 use crate::{fleet::query, upkeep::silence};
 
 impl Turn<'_> {

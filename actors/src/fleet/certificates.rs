@@ -70,12 +70,7 @@ pub(super) async fn serve(fleet: &LocalFleet, ask: Ask) -> Result<Told, Refused>
         },
         Ask::Assign { device, id } => {
             fleet.assign(&device, &id).await?;
-            let is_alone = fleet.shard_of_key(device.as_str()).sites.is_empty();
-            Ok(if is_alone {
-                Told::Assigned
-            } else {
-                Told::Followed
-            })
+            Ok(Told::Assigned)
         },
         Ask::Of(device) => fleet.certificates_of(&device).map(Told::Ids),
         Ask::Find {

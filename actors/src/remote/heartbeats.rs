@@ -1,10 +1,7 @@
 //! What nodes say to each other about heartbeats.
 
 use serde::{Deserialize, Serialize};
-use umbel_core::{
-    device::{Announcement, Heartbeat},
-    ids::DeviceId,
-};
+use umbel_core::{device::Heartbeat, ids::DeviceId};
 
 use crate::heartbeat::{LastWords, Noted};
 
@@ -22,8 +19,6 @@ pub enum Ask {
     },
     /// What a device said last.
     Last(DeviceId),
-    /// A message says whether a device is there.
-    Announce(DeviceId, Announcement),
 }
 
 /// An answer. The order is part of the format.
@@ -33,6 +28,4 @@ pub enum Told {
     Noted(Option<Noted>),
     /// This, if it said anything.
     Last(Option<LastWords>),
-    /// Its record follows, if it has one.
-    Announced,
 }

@@ -46,13 +46,12 @@ impl FleetRouter {
         expect: Expect,
     ) -> Result<Certificate, CertificateError> {
         self.check()?;
-        let (id, mut is_followed) = (certificate.id, false);
+        let id = certificate.id;
         if let Some(device) = certificate.device.clone() {
             // First, so that whoever revokes what a device has misses none.
             let shard = Arc::clone(self.0.fleet.shard(&device.clone().into()));
             let told = self.ask_about(&shard, Ask::Assign { device, id }).await?;
-            is_followed = told == Told::Followed;
-            if told != Told::Assigned && !is_followed {
+            if told != Told::Assigned {
                 return Err(strange().into());
             }
         }
@@ -64,9 +63,7 @@ impl FleetRouter {
         let Told::Kept(kept) = self.ask_about(&shard, ask).await? else {
             return Err(strange().into());
         };
-        let kept = kept?;
-        Box::pin(self.sites()?.certificate_changed(&kept, is_followed)).await?;
-        Ok(kept)
+        Ok(kept?)
     }
 
     /// Forgets a certificate that is not active. It stays refused until its end.

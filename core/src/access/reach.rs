@@ -48,7 +48,6 @@ impl Reach {
             | Area::Clients
             | Area::Certificates
             | Area::Enrollments
-            | Area::Events
             | Area::Alerts
             | Area::Catalog(Kind::Site) => Self::Devices(devices.clone()),
             Area::Cluster | Area::Catalog(_) if verb == Verb::Read => Self::Everything,

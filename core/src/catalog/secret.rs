@@ -33,7 +33,6 @@ impl Kind {
             | Self::Policy
             | Self::Role
             | Self::Setting
-            | Self::Profile
             | Self::Stream
             | Self::Template
             | Self::Type

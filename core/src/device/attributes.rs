@@ -129,11 +129,6 @@ pub enum AttributesError {
         "a node of the cluster runs release 0.1, which knows no groups, locations or maintenance of devices: update it first; `umbel ctl nodes` shows which"
     )]
     GroupsTooEarly,
-    /// A site gives no device away.
-    #[error(
-        "site: this cluster is the site `{0}`, and its devices are there: move them in the cloud"
-    )]
-    OtherSite(String),
     /// There would be too many entries.
     #[error("{field} may have at most {max} entries")]
     TooMany {
@@ -192,12 +187,11 @@ impl Attributes {
             || self.maintenance != before.maintenance
     }
 
-    /// Whether people have said nothing. The cluster of a site says by itself where a device is.
+    /// Whether people have said nothing.
     pub(super) fn is_blank(&self) -> bool {
         *self
             == Self {
                 derived: self.derived.clone(),
-                site: self.site.clone(),
                 ..Self::default()
             }
     }

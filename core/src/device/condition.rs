@@ -62,7 +62,6 @@ impl Facts for Condition {
                 | Reason::Connected
                 | Reason::HeardAgain
                 | Reason::GatewayLost
-                | Reason::SiteAway
                 | Reason::HeartbeatLate => return Some(false),
             },
             Field::Any

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use super::{
     Change, DeviceRecord, Disconnect, Effect, Input, Kind, RecordChange, RecordWrite, Reply, Rules,
-    Timer, announcement, expiry, heartbeat, mirror, registry,
+    Timer, expiry, heartbeat, registry,
 };
 use crate::{
     configuration::failure,
     ids::{ClientId, SessionEpoch},
     message::Message,
-    shadow::{self, Origin, Shadow, ShadowError, ShadowKind, Verb},
+    shadow::{self, Origin, Shadow, ShadowError, Verb},
     time::Timestamp,
 };
 
@@ -39,7 +39,6 @@ pub fn handle(
         Input::Timer(timer) => scene.timer(timer),
         Input::WillPublished { epoch } => scene.known(|turn| turn.will_published(epoch)),
         Input::Heartbeat(heartbeat) => heartbeat::heard(scene, &heartbeat),
-        Input::Announced(said) => announcement::heard(scene, said),
         Input::HeartbeatLate { seen } => scene.known(|turn| turn.fall_silent(seen)),
         Input::Heard { epoch } => scene.known(|turn| turn.heard(epoch)),
         Input::Shadow { current, request } => scene.derive(scene.shadow(&current, &request)),
@@ -51,7 +50,6 @@ pub fn handle(
         Input::Expire { has_shadows } => expiry::expire(scene, has_shadows),
         Input::ExpireShadow { kind, current } => expiry::expire_shadow(scene, kind, &current),
         Input::Failed { message } => scene.known(|turn| turn.failed(&message)),
-        Input::Mirror(wanted) => mirror::mirror(scene, *wanted),
     }
 }
 
@@ -142,7 +140,7 @@ impl<'a> Scene<'a> {
     }
 
     /// Some of what a shadow says stands in the record, too: there it can be asked for.
-    pub(super) fn derive(self, mut change: Change) -> Change {
+    fn derive(self, mut change: Change) -> Change {
         if let (Some((kind, next)), Some(record)) = (&change.shadow, self.record)
             && let Some(record) = record.following(kind, next, self.rules)
             && let Some(Effect::Persist(writes)) = change.effects.first_mut()
@@ -175,17 +173,8 @@ impl<'a> Scene<'a> {
                 ..Change::default()
             };
         }
-        let outcome = shadow::handle(&device, current, request, self.now, limits);
-        self.stored(request.shadow.clone(), current, outcome)
-    }
-
-    /// Stores what became of a shadow, then tells of it.
-    pub(super) fn stored(
-        self,
-        kind: ShadowKind,
-        current: &Shadow,
-        mut outcome: shadow::Outcome,
-    ) -> Change {
+        let mut outcome = shadow::handle(&device, current, request, self.now, limits);
+        let kind = request.shadow.clone();
         let mut effects = Vec::with_capacity(2 + outcome.messages.len());
         let mut adopt = None;
         if let Some(next) = outcome.next {

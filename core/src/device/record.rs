@@ -72,8 +72,6 @@ pub enum Reason {
     HeartbeatLate,
     /// Its connection ended.
     Disconnected(DisconnectReason),
-    /// Its site called it online, and is silent or speaks for it no more. Since 0.2.
-    SiteAway,
 }
 
 impl Reason {
@@ -86,7 +84,6 @@ impl Reason {
             Self::GatewayLost => "GATEWAY_LOST",
             Self::HeartbeatLate => "HEARTBEAT_LATE",
             Self::Disconnected(reason) => reason.as_str(),
-            Self::SiteAway => "SITE_AWAY",
         }
     }
 }
@@ -113,8 +110,6 @@ pub enum Evidence {
     GatewayGone,
     /// Its owner started anew and does not find its connection.
     OwnerRestarted,
-    /// The word of its site, which has a cluster of its own. Since 0.2.
-    Site,
 }
 
 impl Evidence {
@@ -129,7 +124,6 @@ impl Evidence {
             Self::Silence => "silence",
             Self::GatewayGone => "gateway_gone",
             Self::OwnerRestarted => "owner_restarted",
-            Self::Site => "site",
         }
     }
 }

@@ -35,7 +35,6 @@ impl Turn<'_> {
         if connect.kind == Kind::Device {
             self.record.kind = Kind::Device;
         }
-        self.note_profile(&connect.listener);
         let session = Session {
             epoch,
             kind: connect.kind,

@@ -11,7 +11,6 @@ use crate::{
     device::DeviceRecord,
     ids::ClientId,
     message::Message,
-    profile::Profile,
     query::Query,
     rollout::{Action, Rollout, Rollouts},
     shadow::{Shadow, ShadowKind},
@@ -43,10 +42,6 @@ pub trait Store {
     fn record(&self, device: &ClientId) -> Result<Option<Arc<DeviceRecord>>, Unreadable>;
     /// One of its shadows.
     fn shadow(&self, device: &ClientId, kind: &ShadowKind) -> Result<Shadow, Unreadable>;
-    /// The profile of a device.
-    fn profile(&self, _record: &DeviceRecord) -> Option<Arc<Profile>> {
-        None
-    }
     /// The ids of its certificates.
     fn certificates(&self, device: &ClientId) -> Result<Vec<String>, Unreadable>;
 }

@@ -190,10 +190,6 @@ impl Batch<'_> {
             return self.review(key);
         };
         match outcome {
-            Applied::Done if execution.is_command() => {
-                execution.is_restored = true;
-                self.set(&mut execution, Status::Queued);
-            },
             Applied::Done if execution.status == Status::Queued => {
                 self.set(&mut execution, Status::Sent);
             },
@@ -328,7 +324,7 @@ fn holds(section: &Members, patch: &Members) -> bool {
         })
 }
 
-pub(super) fn desire(shadow: &ShadowKind, patch: &Members) -> Effect {
+fn desire(shadow: &ShadowKind, patch: &Members) -> Effect {
     let desired = Json::Object(patch.clone()).to_text();
     Effect::Shadow(
         shadow.clone(),

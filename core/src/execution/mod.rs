@@ -9,7 +9,6 @@ mod batch;
 pub mod commands;
 mod goal;
 pub mod jobs;
-mod profile;
 mod record;
 mod request;
 mod review;

@@ -1,8 +1,7 @@
-//! One POST. No failure holds the address or the body of the answer: either may hold a secret.
+//! One POST of JSON. No failure holds the address or the body of the answer: either may hold a secret.
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{
     Request,
@@ -12,40 +11,26 @@ use tokio::task::spawn_blocking;
 use umbel_core::alert::{Endpoint, Failure};
 use umbel_web::{Answer, Bounds, Web};
 
-pub(crate) const JSON: &str = "application/json";
-const ANSWER_BYTES_MAX: usize = 16 << 10;
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const BOUNDS: Bounds = Bounds {
+    bytes: 16 << 10,
+    time: Duration::from_secs(10),
+};
 
-/// Posts JSON to the endpoint's address, with `path` behind it.
+/// Posts to the endpoint's address, with `path` behind it.
 pub(crate) async fn post(
     endpoint: &Endpoint,
     path: &str,
     headers: &[(&str, String)],
     body: String,
 ) -> Result<Answer, Failure> {
-    let url = format!("{}{path}", endpoint.url);
-    let request = request(&url, JSON, headers, body.into())?;
-    send(&client(endpoint).await?, request, ANSWER_WITHIN).await
-}
-
-pub(crate) fn request(
-    url: &str,
-    content_type: &str,
-    headers: &[(&str, String)],
-    body: Bytes,
-) -> Result<Request<Full<Bytes>>, Failure> {
-    let mut request = Request::post(url)
-        .header(CONTENT_TYPE, content_type)
+    let mut request = Request::post(format!("{}{path}", endpoint.url))
+        .header(CONTENT_TYPE, "application/json")
         .header(USER_AGENT, concat!("umbel/", env!("CARGO_PKG_VERSION")));
     for (name, value) in headers {
         request = request.header(*name, value);
     }
     let request = request.body(Full::from(body));
-    request.map_err(|error| Failure::permanent(error.to_string()))
-}
-
-/// A client that trusts whom the endpoint names.
-pub(crate) async fn client(endpoint: &Endpoint) -> Result<Web, Failure> {
+    let request = request.map_err(|error| Failure::permanent(error.to_string()))?;
     let ca = endpoint.ca.clone();
     // It reads the system's authorities from the disk.
     let web = spawn_blocking(move || Web::trusting(ca.as_deref())).await;
@@ -54,16 +39,7 @@ pub(crate) async fn client(endpoint: &Endpoint) -> Result<Web, Failure> {
     if endpoint.allows_http {
         web = web.allowing_http();
     }
-    Ok(web)
-}
-
-pub(crate) async fn send(
-    web: &Web,
-    request: Request<Full<Bytes>>,
-    time: Duration,
-) -> Result<Answer, Failure> {
-    let bytes = ANSWER_BYTES_MAX;
-    let answer = web.call(request, Bounds { bytes, time }).await;
+    let answer = web.call(request, BOUNDS).await;
     answer.map_err(|unanswered| Failure::transient(unanswered.to_string()))
 }
 

@@ -2,20 +2,14 @@
 
 use std::ops::Bound;
 
-use umbel_core::{
-    controller::Mac,
-    message::Message,
-    sink::NumericIds,
-    stream::{Report, RowIds},
-    time::Timestamp,
-};
+use umbel_core::{message::Message, sink::NumericIds, stream::Report, time::Timestamp};
 
 use crate::format::Object;
 
 /// The levels of `tele/f2-{mac}/{mode}/{connector}/{component}`.
 struct Topic<'a> {
     kind: &'a str,
-    /// In small letters, and without the colons of older controllers.
+    /// Without the colons of older controllers.
     controller: String,
     mode: &'a str,
     /// `J1`, also where older controllers say `1`.
@@ -29,17 +23,16 @@ impl<'a> Topic<'a> {
         let [kind, controller, mode, connector, component] = *levels else {
             return None;
         };
-        let number = connector
-            .strip_prefix('j')
-            .unwrap_or(connector)
-            .parse::<u8>();
-        let mac = controller.strip_prefix("f2-").and_then(Mac::parse);
+        let letter = if connector.parse::<u8>().is_ok() {
+            "J"
+        } else {
+            ""
+        };
         Some(Self {
             kind,
-            controller: mac.map_or_else(|| controller.replace(':', ""), |mac| format!("f2-{mac}")),
+            controller: controller.replace(':', ""),
             mode,
-            connector: number
-                .map_or_else(|_word| connector.to_owned(), |number| format!("J{number}")),
+            connector: format!("{letter}{connector}"),
             component,
         })
     }
@@ -68,12 +61,7 @@ pub(crate) fn raw(message: &Message) -> Option<(String, String)> {
 
 /// Keys and values for `processed-iot-data`: one for each reading that has numbers. Two generations of consumers spell the
 /// ids differently, and both find theirs.
-pub(crate) fn processed(
-    report: &Report,
-    topic: &str,
-    own: Option<&RowIds>,
-    ids: &NumericIds,
-) -> Vec<(String, String)> {
+pub(crate) fn processed(report: &Report, topic: &str, ids: &NumericIds) -> Vec<(String, String)> {
     let levels = Topic::parse(topic);
     let record = |(device, datapoint, value)| {
         let mut out = Object::new();
@@ -84,8 +72,7 @@ pub(crate) fn processed(
             .value("datapointid", datapoint)
             .number("value", value);
         if let Some(levels) = &levels {
-            let listed = || ids.devices.get(&levels.controller).copied();
-            if let Some(controller) = own.map(|own| own.controller).or_else(listed) {
+            if let Some(controller) = ids.devices.get(&levels.controller) {
                 out.value("controller_device_id", controller);
             }
             out.text("connector", &levels.connector)
@@ -93,26 +80,11 @@ pub(crate) fn processed(
         }
         (format!("{device}:{datapoint}"), out.end())
     };
-    points(report, topic, own, ids)
-        .into_iter()
-        .map(record)
-        .collect()
+    points(report, topic, ids).into_iter().map(record).collect()
 }
 
-/// Device, data point and value of each reading that has numbers: its own, from the metadata of controllers, or else those of
-/// the sink.
-pub(crate) fn points(
-    report: &Report,
-    topic: &str,
-    own: Option<&RowIds>,
-    ids: &NumericIds,
-) -> Vec<(i32, i32, f64)> {
-    if let Some(own) = own {
-        let values = own.datapoints.iter().zip(report.readings.values());
-        return values
-            .map(|(datapoint, value)| (own.device, *datapoint, *value))
-            .collect();
-    }
+/// Device, data point and value of each reading that has numbers.
+pub(crate) fn points(report: &Report, topic: &str, ids: &NumericIds) -> Vec<(i32, i32, f64)> {
     let Some(device) = device_id(report, topic, ids) else {
         return Vec::new();
     };
@@ -199,7 +171,7 @@ mod tests {
             datapoints: map(&[("heat", 9), ("s/heat", 2)]),
         };
         let values = [("heat", 24.5), ("unknown", 1.0), ("3", 680.0)];
-        let of = |device, topic| processed(&report(device, &values), topic, None, &ids);
+        let of = |device, topic| processed(&report(device, &values), topic, &ids);
         let records = of("f2-0a", "tele/f2-0a/sensor-mode/J1/sensor-1");
         let keys: Vec<_> = records.iter().map(|(key, _)| key).collect();
         assert_eq!(keys, ["5:2", "5:3"]);

@@ -144,12 +144,7 @@ mod tests {
 
     fn record(body: Body) -> Record {
         let (id, is_late) = (ID, true);
-        Record {
-            id,
-            is_late,
-            body,
-            ids: None,
-        }
+        Record { id, is_late, body }
     }
 
     #[test]

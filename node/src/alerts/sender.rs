@@ -59,19 +59,13 @@ impl Sender {
     }
 
     pub(super) async fn send(&self, notification: &Notification) -> Result<(), Failure> {
-        let channel = self.linked(&notification.delivery.channel)?;
-        self.notifier
-            .send(&channel, notification, self.clock.shared())
-            .await
-    }
-
-    /// A channel with its secrets plain, and with where its links lead.
-    pub(crate) fn linked(&self, name: &Name) -> Result<Channel, Failure> {
-        let mut channel = self.opened(name)?;
+        let mut channel = self.opened(&notification.delivery.channel)?;
         channel.console_url = channel
             .console_url
             .or_else(|| self.console_url.get().cloned());
-        Ok(channel)
+        self.notifier
+            .send(&channel, notification, self.clock.shared())
+            .await
     }
 
     fn opened(&self, name: &Name) -> Result<Channel, Failure> {

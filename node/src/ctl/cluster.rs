@@ -83,12 +83,8 @@ pub(super) async fn run(
         | Command::Shadow { .. }
         | Command::Clients { .. }
         | Command::Config(_)
-        | Command::Controllers { .. }
         | Command::Enrollments(_)
-        | Command::Profile { .. }
-        | Command::Events(_)
         | Command::Stream { .. }
-        | Command::Sites(_)
         | Command::Zones { .. }
         | Command::Provisioning { .. }
         | Command::Fleet(_)

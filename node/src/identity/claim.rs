@@ -70,7 +70,6 @@ impl AccessControl {
             policy: Policy::claim().compile(&Context::new(client.clone())),
             client,
             until: Some(until),
-            profile: None,
         })
     }
 

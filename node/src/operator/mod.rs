@@ -8,7 +8,6 @@ mod elsewhere;
 mod feed;
 mod gather;
 mod history;
-mod media;
 mod report;
 mod service;
 mod sinks;

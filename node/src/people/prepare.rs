@@ -58,7 +58,6 @@ pub(crate) fn check(
         | Kind::Role
         | Kind::Session
         | Kind::Setting
-        | Kind::Profile
         | Kind::Stream
         | Kind::Template
         | Kind::Type
@@ -113,7 +112,6 @@ pub(crate) async fn prepared(
             | Kind::Session
             | Kind::Setting
             | Kind::Authority
-            | Kind::Profile
             | Kind::Stream
             | Kind::Template
             | Kind::Type

@@ -2,7 +2,6 @@
 //! at a time in each shard.
 
 mod rows;
-pub(crate) mod sync;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,7 +10,7 @@ use umbel_core::{
     ids::Term,
     list_sync::{Content, ListId},
 };
-use umbel_storage::{ledger::Refusal, table::Write};
+use umbel_storage::ledger::Refusal;
 
 use super::LocalFleet;
 use crate::{
@@ -111,15 +110,10 @@ impl Turn<'_> {
         let manifest = self.cached.manifest();
         let told = match request {
             Request::Change { entries, again } => return self.change(&entries, again).await,
-            Request::Sync(theirs) => return self.sync(theirs).await,
             Request::Touch(id) => {
                 let same = manifest.get(&id).cloned();
                 return self
-                    .commit(
-                        [(id, same)].into(),
-                        (&Entries::new(), Vec::new()),
-                        Changed::default(),
-                    )
+                    .commit([(id, same)].into(), &Entries::new(), Changed::default())
                     .await;
             },
             Request::Diff { since, model } => Told::Diff(
@@ -167,15 +161,13 @@ impl Turn<'_> {
                 (Some(_), Some(_)) => changed.replaced.push(id.clone()),
             }
         }
-        let tracked = self.tracked(entries)?;
-        self.commit(contents, (entries, tracked), changed).await
+        self.commit(contents, entries, changed).await
     }
 
-    /// `tracked` are the rows for the link of the site.
     async fn commit(
         &mut self,
         contents: BTreeMap<String, Option<Content>>,
-        (entries, tracked): (&Entries, Vec<Write>),
+        entries: &Entries,
         changed: Changed,
     ) -> Result<Told, Refused> {
         let (shard, manifest) = (self.shard, self.cached.manifest());
@@ -188,24 +180,17 @@ impl Turn<'_> {
             Err(why) => return full(why.to_string()),
         };
         let version = edit.head.version;
-        if edit.revisions.is_empty() && tracked.is_empty() {
+        if edit.revisions.is_empty() {
             shard.still(self.term)?;
-        } else if edit.revisions.is_empty() {
-            shard
-                .common
-                .ledger
-                .propose(shard.id, self.term, tracked)
-                .await?;
         } else if manifest.rows() == 0 && rows::lists(shard.rows())?.len() >= rows::LISTS_MAX {
             return full(format!(
                 "the sites of a shard have at most {} lists together",
                 rows::LISTS_MAX
             ));
         } else {
-            let mut writes = rows::writes(&self.list, &edit, |id| {
+            let writes = rows::writes(&self.list, &edit, |id| {
                 Some(&entries.get(id)?.as_ref()?.body)
             })?;
-            writes.extend(tracked);
             shard
                 .common
                 .ledger

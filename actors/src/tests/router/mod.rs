@@ -5,7 +5,6 @@ mod certificates;
 mod configurations;
 mod heartbeats;
 mod index;
-mod kv;
 mod large_shards;
 mod net;
 mod presence;

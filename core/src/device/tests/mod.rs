@@ -10,7 +10,6 @@ mod names;
 mod online;
 mod shadows;
 mod wills;
-mod words;
 
 use std::{sync::Arc, time::Duration};
 

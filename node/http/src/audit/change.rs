@@ -7,7 +7,7 @@ use umbel_core::{
     json::{Json, Members},
 };
 
-/// The device that an answer is about, where the request does not name it in its path, or spells it otherwise.
+/// The device that an answer is about, where the request does not name it in its path.
 #[derive(Clone, Debug)]
 pub(crate) struct About(pub(crate) DeviceId);
 

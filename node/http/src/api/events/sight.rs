@@ -69,7 +69,6 @@ async fn judge(next: Feed, reader: Reader, backend: Arc<dyn Backend>) -> (Feed, 
         Change::Presence { .. }
         | Change::Attributes { .. }
         | Change::Execution { .. }
-        | Change::Event { .. }
         | Change::Deleted
         | Change::Quarantined
         | Change::Released => Area::Devices,

@@ -70,7 +70,7 @@ pub(super) struct Cursor {
     cursor: String,
 }
 
-pub(in crate::api) fn time(
+pub(super) fn time(
     parameters: &Parameters,
     name: &str,
     now: Timestamp,

@@ -2,7 +2,7 @@
 
 mod export;
 mod heartbeats;
-pub(super) mod input;
+mod input;
 mod presence;
 mod series;
 mod targets;

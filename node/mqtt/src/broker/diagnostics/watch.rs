@@ -55,7 +55,6 @@ impl Broker {
             policy: Policy::open().compile(&Context::new(client.clone())),
             client,
             until: None,
-            profile: None,
         };
         let peer = Peer {
             address: SocketAddr::from(([0, 0, 0, 0], 0)),

@@ -1,7 +1,0 @@
-//! The program `umbel-edge`.
-
-use std::process::ExitCode;
-
-fn main() -> ExitCode {
-    ExitCode::from(umbel_edge::cli::run(std::env::args_os()))
-}
