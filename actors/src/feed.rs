@@ -8,12 +8,16 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use serde::Serialize;
 use tokio::sync::watch;
-use umbel_core::{certificate::CertificateId, ids::ClientId, time::Timestamp};
+use umbel_core::{
+    certificate::CertificateId,
+    ids::{ClientId, EventId},
+    time::Timestamp,
+};
 
-use crate::ports::Observer;
+use crate::ports::{EventObserver, Observer};
 
 /// Something that happened to a device or client, after it was made durable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -77,6 +81,13 @@ pub enum FleetEventKind {
         /// Why.
         reason: Option<String>,
     },
+    /// The device reported an event. Whom it is about, and what else it says, needs other rights than the feed.
+    Event {
+        /// As the device calls it.
+        id: EventId,
+        /// Its kind.
+        name: String,
+    },
     /// The device was removed from the fleet.
     Deleted,
     /// The device's actor failed too often.
@@ -114,6 +125,7 @@ pub(crate) struct Feed {
     capacity: usize,
     latest: watch::Sender<u64>,
     pub(crate) observer: OnceLock<Arc<dyn Observer>>,
+    pub(crate) event_observers: RwLock<Vec<Arc<dyn EventObserver>>>,
 }
 
 impl std::fmt::Debug for Feed {
@@ -137,6 +149,7 @@ impl Feed {
             capacity: capacity.max(1),
             latest: watch::Sender::new(next),
             observer: OnceLock::new(),
+            event_observers: RwLock::default(),
         }
     }
 

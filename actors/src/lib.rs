@@ -14,6 +14,7 @@
 //! | `device`, `shard` | the actor of a device, and the table of the shard that wakes it: they know each other |
 //! | `upkeep` | what the owner of shards does unasked: recovery, timers, clean-up |
 //! | `executions` | what becomes of rollouts and commands on each device: one writer for a shard |
+//! | `site_sync` | what a shard keeps for the link of a site: replicas, outbox, conflicts |
 //! | `fleet` | the devices of this node: commands, reads, answers to other nodes |
 //! | `router` | the devices of the cluster, and the connections of this node |
 //!
@@ -22,6 +23,7 @@
 mod bookkeeping;
 mod config;
 mod device;
+mod event_rows;
 mod executions;
 mod feed;
 mod fleet;
@@ -33,6 +35,7 @@ mod records;
 pub mod remote;
 mod router;
 mod shard;
+mod site_sync;
 mod upkeep;
 
 #[cfg(test)]
@@ -53,8 +56,13 @@ pub use model::{
     Counts, DeviceView, EditError, EntryPage, Filter, NamedPage, Page, Quarantined, Refused,
     visible,
 };
+pub use remote::events::{EventPage, Written};
+pub use router::controllers::{ControllerStore, GroupScan};
 pub use router::{
-    AlertStore, Executions, FleetRouter, Opened, Pulse, RolloutProgress, Rounds, StreamStatuses,
-    Superseded, Tapped, Timing, list_sync::Lists,
+    AlertStore, Committed, Executions, FleetRouter, KvStore, Opened, Pulse, RolloutProgress,
+    Rounds, StreamStatuses, Superseded, Tapped, Timing,
+    events::{Deleted, EventStore},
+    list_sync::Lists,
+    site_sync::SiteStore,
 };
 pub use upkeep::recover::Recovered;

@@ -74,6 +74,12 @@ pub const CONFIGURATIONS: &str = "umbel_configurations_devices";
 pub const HEARTBEATS: &str = "umbel_fleet_heartbeats_total";
 /// Changes of enrolment lists that met a bound.
 pub const LISTS_FULL: &str = "umbel_fleet_lists_full_total";
+/// Entries of the conflict logs of sites.
+pub const SITE_CONFLICTS: &str = "umbel_site_conflicts_total";
+/// Items that are too large for the link of a site.
+pub const SITE_SKIPPED: &str = "umbel_site_skipped_total";
+/// Parts of device events, by what became of them.
+pub const DEVICE_EVENTS: &str = "umbel_device_events_total";
 /// Executions of rollouts and commands that came into a status.
 pub const EXECUTIONS: &str = "umbel_executions_total";
 /// Rollouts by state; the same on every node.
@@ -92,6 +98,8 @@ pub const STREAM_DROPPED: &str = "umbel_stream_reports_dropped_total";
 pub const STREAM_EVICTED: &str = "umbel_stream_latest_evicted_total";
 /// Messages to `$aws/rules/…` that no stream took.
 pub const STREAM_UNKNOWN_RULE: &str = "umbel_stream_unknown_rule_total";
+/// Frames of controllers that the metadata does not explain, by `what` is unknown.
+pub const CONTROLLER_UNKNOWN: &str = "umbel_controller_unknown_total";
 /// Reports that wait for the owners of their devices.
 pub const STREAM_QUEUE_BYTES: &str = "umbel_stream_queue_bytes";
 
@@ -101,6 +109,10 @@ fn describe_streams() {
     describe_counter!(STREAM_FAILURES, "Messages that did not decode wholly");
     describe_counter!(STREAM_DROPPED, "Reports that no owner took, by reason");
     describe_counter!(STREAM_EVICTED, "Latest values that made room for others");
+    describe_counter!(
+        CONTROLLER_UNKNOWN,
+        "Frames whose MAC, pin or data points are unknown"
+    );
     describe_counter!(STREAM_UNKNOWN_RULE, "Basic ingest that no stream took");
     describe_gauge!(
         STREAM_QUEUE_BYTES,
@@ -109,9 +121,21 @@ fn describe_streams() {
     );
 }
 
+fn describe_sites() {
+    describe_counter!(
+        SITE_CONFLICTS,
+        "Entries written to the conflict logs of sites"
+    );
+    describe_counter!(
+        SITE_SKIPPED,
+        "Items that were too large for the link of a site, and its events for which there was no room"
+    );
+}
+
 /// Gives every metric of this crate its text and unit.
 pub fn describe() {
     describe_streams();
+    describe_sites();
     describe_gauge!(AWAKE, "Device actors awake");
     describe_counter!(WAKES, "Device actors woken");
     describe_counter!(SLEEPS, "Device actors put to sleep");
@@ -178,7 +202,13 @@ pub fn describe() {
         "Heartbeats of devices without a connection, noted by their owner"
     );
     describe_counter!(LISTS_FULL, "Changes of enrolment lists that met a bound");
+    describe_events();
     describe_gauge!(SHARDS_SERVED, "Shards whose devices live here");
+}
+
+fn describe_events() {
+    describe_counter!(DEVICE_EVENTS, "Parts of device events, by outcome");
+    counter!(DEVICE_EVENTS, "outcome" => "full").increment(0);
 }
 
 /// Which command, as a label.

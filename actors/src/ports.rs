@@ -4,7 +4,8 @@ use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use umbel_core::{
     device::DeviceRecord,
-    ids::{ClientId, NodeId, SessionEpoch},
+    event::Event,
+    ids::{ClientId, DeviceId, NodeId, SessionEpoch},
     message::Message,
     time::{Tick, Timestamp},
 };
@@ -44,6 +45,19 @@ pub trait Observer: Send + Sync + 'static {
     );
     /// The feed tells something.
     fn event(&self, client: &ClientId, event: &FleetEventKind, at: Timestamp);
+}
+
+/// Hears of the events of the devices that this node owns, in the order of their commits. It must not block.
+pub trait EventObserver: Send + Sync + 'static {
+    /// An event is new, or a part added something to it. Not told is a commit whose outcome this node never learnt.
+    fn merged(&self, before: Option<&Event>, after: &Event);
+}
+
+/// Hears when a device of a profile has said that it is there or gone, or has gone without a word: once for each change, on one node.
+/// Must not block.
+pub trait PresenceObserver: Send + Sync + 'static {
+    /// Its shadow says so now.
+    fn presence_changed(&self, profile: &str, device: &DeviceId, is_online: bool, at: Timestamp);
 }
 
 /// Why the cluster ends a connection.
@@ -112,6 +126,11 @@ pub trait Outbox: Send + Sync + 'static {
     fn catch_up<'a>(&'a self, client: &'a ClientId, epoch: SessionEpoch) -> BoxFuture<'a, ()> {
         let _ = (client, epoch);
         Box::pin(std::future::ready(()))
+    }
+
+    /// Whether this node knows that a client which is connected to it would not get a message of this topic.
+    fn is_deaf_to(&self, _client: &ClientId, _topic: &str) -> bool {
+        false
     }
 
     /// The session is over: the client's subscriptions and queued messages are gone from storage and have to go

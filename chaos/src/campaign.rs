@@ -10,7 +10,12 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use rand::Rng;
-use tokio::{runtime::Handle, sync::watch, task::JoinSet, time::sleep};
+use tokio::{
+    runtime::Handle,
+    sync::watch,
+    task::JoinSet,
+    time::{Instant, sleep},
+};
 use umbel_testbed::{Disk, Endpoints, FileSystem, Launcher, Process, SETTLE, alone};
 
 use crate::{
@@ -26,6 +31,10 @@ use crate::{
 
 /// Load between two faults, in milliseconds.
 const BETWEEN_FAULTS: std::ops::Range<u64> = 50..600;
+/// Operations for each fault so far, at least: where the machine is slow, the next fault waits for them …
+const OPERATIONS_PER_FAULT: usize = 80;
+/// … but no longer than this.
+const CATCH_UP: Duration = Duration::from_secs(10);
 /// Load after the last fault.
 const HEALED: Duration = Duration::from_secs(2);
 
@@ -75,7 +84,7 @@ pub(crate) async fn kill(options: Options) -> Result<ExitCode> {
 pub(crate) async fn powercut(options: Options) -> Result<ExitCode> {
     let folder = folder(options.folder.as_ref())?;
     let seed = announce("powercut", &options, &folder);
-    let void = judge_controls(&options, &folder).await?;
+    let void = judge_controls(options.control_cycles, options.file_system, &folder).await?;
     let disk = Disk::create(&folder, options.file_system, DISK_BYTES)?;
     let config = alone(&disk.path().join("data"));
     let launcher = Launcher::new(&options.umbel, &folder, &config)?;
@@ -112,10 +121,13 @@ fn announce(fault: &str, options: &Options, folder: &Path) -> u64 {
 }
 
 /// Why the campaign is void, if a control misbehaved.
-async fn judge_controls(options: &Options, folder: &Path) -> Result<Option<String>> {
-    let cycles = options.control_cycles;
-    let good = control::losses(Kind::Good, cycles, folder, options.file_system).await?;
-    let bad = control::losses(Kind::Bad, cycles, folder, options.file_system).await?;
+pub(crate) async fn judge_controls(
+    cycles: u32,
+    file_system: FileSystem,
+    folder: &Path,
+) -> Result<Option<String>> {
+    let good = control::losses(Kind::Good, cycles, folder, file_system).await?;
+    let bad = control::losses(Kind::Bad, cycles, folder, file_system).await?;
     println!("controls: the good writer lost in {good} of {cycles} cuts, the bad one in {bad}");
     Ok(if cycles == 0 {
         Some("no control was run".to_owned())
@@ -201,7 +213,8 @@ impl Run {
         disk: Option<&Disk>,
     ) -> Result<Arc<History>> {
         let mut rng = stream(seed, Concern::Faults);
-        for _ in 0..options.cycles {
+        for cycle in 0..options.cycles as usize {
+            self.catch_up(cycle * OPERATIONS_PER_FAULT).await;
             sleep(Duration::from_millis(rng.random_range(BETWEEN_FAULTS))).await;
             if let Some(ended) = self.node.ended()? {
                 bail!("the node ended by itself: {ended}");
@@ -216,6 +229,13 @@ impl Run {
         self.readers.end().await?;
         self.node.kill()?;
         Ok(self.history)
+    }
+
+    async fn catch_up(&self, operations: usize) {
+        let until = Instant::now() + CATCH_UP;
+        while self.history.operations() < operations && Instant::now() < until {
+            sleep(Duration::from_millis(20)).await;
+        }
     }
 
     async fn break_once(&mut self, disk: Option<&Disk>) -> Result<()> {

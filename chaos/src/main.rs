@@ -17,6 +17,7 @@
 mod campaign;
 mod cluster;
 mod control;
+mod edge;
 mod history;
 mod oracle;
 mod queue;
@@ -48,6 +49,10 @@ enum Command {
     Cluster(cluster::Options),
     /// Send malformed packets over many connections, beside a neighbour that must not notice.
     Rubbish(rubbish::Options),
+    /// Kill a device (`umbel-edge`) and cut its power while it queues events, and check what the node has.
+    Edge(edge::queue::Options),
+    /// Measure memory and processor time of a device that reports once a second.
+    EdgeCost(edge::cost::Options),
     /// A writer whose behaviour is known: proves that the cut cuts and the check checks.
     #[command(hide = true)]
     Control(control::Options),
@@ -60,6 +65,8 @@ async fn main() -> Result<ExitCode> {
         Command::Powercut(options) => campaign::powercut(options).await,
         Command::Cluster(options) => cluster::run(options).await,
         Command::Rubbish(options) => rubbish::run(options).await,
+        Command::Edge(options) => edge::queue::run(options).await,
+        Command::EdgeCost(options) => edge::cost::run(options).await,
         Command::Control(options) => control::write(&options).map(|()| ExitCode::SUCCESS),
     }
 }

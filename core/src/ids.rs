@@ -134,6 +134,16 @@ text_id!(
     ShadowName, "shadow name", 64, |c| thing_character(c) || c == '$'
 );
 
+text_id!(
+    /// An event, as its device calls it: 1–128 bytes of UTF-8 without control characters. Nothing is read into it.
+    EventId, "event id", 128, |c| !c.is_control()
+);
+
+text_id!(
+    /// The person whom an event is about, by a pseudonym such as an employee number: 1–128 bytes without control characters.
+    PersonId, "person id", 128, |c| !c.is_control()
+);
+
 impl ClientId {
     /// The device of the same name, if the id is one.
     pub fn as_device(&self) -> Option<DeviceId> {

@@ -138,7 +138,7 @@ fn describe(text: &str, error: &serde_json::Error) -> String {
 }
 
 /// The beginning of a text that may be long.
-pub(crate) fn shown(text: &str) -> String {
+pub fn shown(text: &str) -> String {
     const CHARACTERS_MAX: usize = 64;
     match text.char_indices().nth(CHARACTERS_MAX) {
         Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),

@@ -20,11 +20,14 @@
 
 mod assignment;
 mod backoff;
+mod cameras;
 mod client;
 mod cluster;
 mod compare;
+mod controllers;
 mod crowd;
 mod enrol;
+mod faces;
 mod interrupt;
 mod limits;
 mod measure;
@@ -69,8 +72,14 @@ enum Command {
     Million(Box<million::MillionArgs>),
     /// Start a node, and have it give certificates to new devices as fast as it can.
     Enrol(enrol::EnrolArgs),
+    /// Play face-recognition boxes against `umbel dev`: heartbeats, enrolment sync, and events with pictures.
+    Faces(faces::FacesArgs),
+    /// Play cameras of the profile hive-cam, or measure a node with a thousand of them.
+    Cameras(Box<cameras::CamerasArgs>),
     /// Measure what a report costs from MQTT to history, beside mosquitto and a bare insert.
     Ingest(compare::ingest::IngestArgs),
+    /// Play F2 door and sensor controllers against `umbel dev --profile f2`.
+    Controllers(controllers::ControllersArgs),
     /// Start a cluster of three nodes and measure it.
     #[command(subcommand)]
     Cluster(cluster::Verb),
@@ -92,8 +101,11 @@ fn main() -> Result<ExitCode> {
             Command::Run(args) => return run::run(*args).await,
             Command::Million(args) => return until_interrupted(million::run(*args)).await,
             Command::Compare(args) => return until_interrupted(compare::run(*args)).await,
+            Command::Cameras(args) => until_interrupted(cameras::run(*args)).await?,
             Command::Enrol(args) => until_interrupted(enrol::run(args)).await?,
             Command::Ingest(args) => until_interrupted(compare::ingest::run(args)).await?,
+            Command::Faces(args) => faces::run(args).await?,
+            Command::Controllers(args) => until_interrupted(controllers::run(args)).await?,
             Command::Shapes { name } => shape::show(name.as_deref())?,
             Command::Cluster(verb) => until_interrupted(cluster::run(verb)).await?,
             Command::Worker => {},

@@ -39,27 +39,50 @@ pub(crate) fn client_config(
     ca: &Path,
     identity: Option<(&Path, &Path)>,
 ) -> Result<Arc<ClientConfig>> {
+    let read = |(certificate, key): (&Path, &Path)| {
+        let read = PrivateKeyDer::from_pem_file(key).with_context(|| key.display().to_string())?;
+        anyhow::Ok((certificates(certificate)?, read))
+    };
+    config(certificates(ca)?, identity.map(read).transpose()?)
+}
+
+/// The same of texts in PEM.
+pub(crate) fn client_config_of_pem(
+    ca: &str,
+    certificate: &str,
+    key: &str,
+) -> Result<Arc<ClientConfig>> {
+    let all =
+        |text: &str| CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes())?;
+    config(all(ca)?, Some((all(certificate)?, key)))
+}
+
+fn config(
+    authorities: Vec<CertificateDer<'static>>,
+    identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(ca)? {
+    for certificate in authorities {
         roots.add(certificate)?;
     }
-    // What devices offer, whatever the library's defaults are: figures of two builds must be comparable.
-    let provider = CryptoProvider {
-        kx_groups: vec![ring::kx_group::X25519, ring::kx_group::SECP256R1],
-        ..ring::default_provider()
-    };
-    let builder = ClientConfig::builder_with_provider(Arc::new(provider))
+    let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots);
     let config = match identity {
-        Some((certificate, key)) => {
-            let key =
-                PrivateKeyDer::from_pem_file(key).with_context(|| key.display().to_string())?;
-            builder.with_client_auth_cert(certificates(certificate)?, key)?
-        },
+        Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
         None => builder.with_no_client_auth(),
     };
     Ok(Arc::new(config))
+}
+
+/// What devices offer, whatever the library's defaults are: figures of two builds must be comparable.
+#[expect(deprecated, reason = "devices offer no post-quantum key exchange")]
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(CryptoProvider {
+        kx_groups: vec![ring::kx_group::X25519, ring::kx_group::SECP256R1],
+        ..ring::default_provider()
+    })
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {

@@ -98,6 +98,7 @@ impl Definitions for Defined {
                 | Kind::User
                 | Kind::Session
                 | Kind::Setting
+                | Kind::Profile
                 | Kind::Stream
                 | Kind::Template
                 | Kind::Type

@@ -145,6 +145,15 @@ fn doors(config: &Config) -> Vec<String> {
             http.bind
         ));
     }
+    if let Some(service) = config
+        .f2_certificates
+        .filter(|service| !service.bind.ip().is_loopback())
+    {
+        found.push(format!(
+            "f2_certificates.open_to_network: whoever reaches {} gets the private key of any controller, and it travels in clear",
+            service.bind
+        ));
+    }
     for listener in &config.listeners {
         let name = &listener.name;
         let is_clear = matches!(listener.kind, ListenerKind::Tcp | ListenerKind::Ws);

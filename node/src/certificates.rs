@@ -3,6 +3,7 @@
 //! Whoever is refused is on the list before a row says so, and whoever is let in has a row before the list forgets them: if this
 //! node dies between the two, nobody comes in who should not, and the same request again brings it to its end.
 
+mod mirror;
 mod on_record;
 mod retire;
 mod uses;
@@ -180,6 +181,9 @@ impl CertificateDesk {
         }
         // All at once: everything it has ends in the same moment.
         self.order(&orders).await?;
+        if until.is_some() {
+            self.share_ban(&of).await?;
+        }
         let mut certificates = Vec::with_capacity(known.len());
         for one in known {
             certificates.push(self.say(one, Status::Revoked).await?);
@@ -231,6 +235,7 @@ impl CertificateDesk {
         let own = session.filter(|session| {
             let proof = self.proofs.get(&session.listener);
             proof.is_none_or(|proof| *proof == Proof::Own)
+                && !session.listener.contains(umbel_core::device::SHARED_MARK)
         });
         Ok(own.and_then(|session| session.principal.parse().ok()))
     }
@@ -276,7 +281,7 @@ impl CertificateDesk {
     }
 
     /// The authorities that are trusted, or stand in the catalog.
-    fn authorities(&self) -> Vec<CertificateDer<'static>> {
+    pub(crate) fn authorities(&self) -> Vec<CertificateDer<'static>> {
         let files = self.authorities.iter();
         let files = files.filter_map(|file| load_certificates(file).ok());
         let mut trusted: Vec<_> = files.flatten().collect();
@@ -436,10 +441,7 @@ impl Certificates for CertificateDesk {
     }
 
     fn readmit_device(&self, device: DeviceId) -> BoxFuture<'_, Result<(), Refused>> {
-        Box::pin(async move {
-            let until = Timestamp::default();
-            self.order(&[Order::AdmitDevice { device, until }]).await
-        })
+        Box::pin(self.readmit(device))
     }
 
     fn assign(

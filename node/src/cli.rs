@@ -74,6 +74,9 @@ pub struct DevArgs {
     /// Additional names or addresses for the server certificate.
     #[arg(long = "name", value_name = "NAME")]
     pub names: Vec<String>,
+    /// Apply a profile, and open the ports that belong to it: hive-cam, f2, faces, or a file. May be repeated.
+    #[arg(long = "profile", value_name = "NAME|FILE")]
+    pub profiles: Vec<String>,
 }
 
 /// `umbel node`

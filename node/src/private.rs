@@ -24,6 +24,7 @@ const OURS: &[&str] = &[
     "local-admin-token",
     "lock",
     "log",
+    "media",
     "restore.part",
     "restore.unfinished",
     "spool",

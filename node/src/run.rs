@@ -2,16 +2,14 @@
 //! configuration cannot be used.
 
 use std::{
-    fs, io,
+    io,
     mem::ManuallyDrop,
-    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::ExitCode,
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use anyhow::{Context as _, Result};
-use serde_json::json;
+use anyhow::Result;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use umbel_actors::ports::Clock as _;
 
@@ -26,6 +24,7 @@ use crate::{
     ctl, dev, device, membership,
     output::{complain, complain_in_json, say},
     password,
+    ports_file::{ports_json, write_json},
     preflight::{self, Unfit},
     private, recover,
     systemd::{self, notify},
@@ -41,12 +40,12 @@ pub(crate) const REMOVED: u8 = 3;
 pub async fn run(cli: Cli) -> ExitCode {
     let done = match cli.command {
         Command::Ctl(args) => return ctl::run(args).await,
-        Command::Dev(args) if args.nodes > 1 => dev_cluster(&args).await,
+        Command::Dev(args) if args.nodes > 1 => Box::pin(dev_cluster(&args)).await,
         Command::Dev(args) => return Box::pin(dev_node(args)).await,
         Command::Node(args) => return Box::pin(node(args)).await,
-        Command::Cluster(args) => return cluster_command(args.command).await,
+        Command::Cluster(args) => return Box::pin(cluster_command(args.command)).await,
         Command::Backup(args) => backup::save(&args).await.and_then(say),
-        Command::Restore(args) => return restore(&args).await,
+        Command::Restore(args) => return Box::pin(restore(&args)).await,
         Command::Config(args) => return config_command(&args.command).await,
         Command::Ca(args) => return ca::run(args).await,
         Command::Device(args) => return device::run(args).await,
@@ -248,7 +247,7 @@ async fn dev_cluster(args: &DevArgs) -> Result<()> {
             _ = interrupt.recv() => {},
         }
     };
-    dev::cluster(args, &files, ended, |line| drop(say(line))).await
+    Box::pin(dev::cluster(args, &files, ended, |line| drop(say(line)))).await
 }
 
 async fn dev_node(args: DevArgs) -> ExitCode {
@@ -262,6 +261,11 @@ async fn dev_node(args: DevArgs) -> ExitCode {
             let fleet = dev::Fleet::of(&args);
             let greet = |at: &Endpoints| {
                 drop(say(dev::welcome(&files, at, args.devices)));
+                let ports = ports_json(at, Some(&files.ca));
+                files
+                    .profiles
+                    .welcome(&ports)
+                    .for_each(|line| drop(say(line)));
                 if let Some(http) = at.http {
                     drop(say(dev::console::invitation(&files, &files.config, http)));
                 }
@@ -269,13 +273,12 @@ async fn dev_node(args: DevArgs) -> ExitCode {
                     .get("mqtt")
                     .map(|broker| fleet.start(at.http, vec![*broker], |line| drop(say(line))))
             };
-            let ca = Some(files.ca.clone());
             concluded(
                 serve(
                     &loaded.config,
                     Some(&files.config),
                     args.ports_file,
-                    ca,
+                    Some(&files),
                     Parent::default(),
                     greet,
                 )
@@ -349,7 +352,7 @@ async fn serve<T>(
     config: &Config,
     path: Option<&Path>,
     ports_file: Option<PathBuf>,
-    ca: Option<PathBuf>,
+    dev: Option<&dev::Files>,
     parent: Parent,
     ready: impl FnOnce(&Endpoints) -> T,
 ) -> Result<End> {
@@ -372,9 +375,7 @@ async fn serve<T>(
             return Ok(End::Asked);
         },
     };
-    if let Some(path) = ports_file {
-        write_ports(&path, node.endpoints(), ca.as_deref())?;
-    }
+    announce(node.endpoints(), ports_file, dev).await?;
     notify(sd_notify::NotifyState::Status("serves"));
     notify(sd_notify::NotifyState::Ready);
     let company = ready(node.endpoints());
@@ -461,31 +462,15 @@ async fn reload_when_asked(mut hangup: Signal, path: Option<PathBuf>, listeners:
     }
 }
 
-fn write_ports(path: &Path, at: &Endpoints, ca: Option<&Path>) -> Result<()> {
-    let mut ports = json!({
-        "http": at.http,
-        "api": at.api,
-        "aws": at.aws,
-        "ca": ca,
-        "cluster": at.link,
-        "gossip": at.gossip,
-    });
-    if let Some(ports) = ports.as_object_mut() {
-        ports.extend(
-            at.listeners
-                .iter()
-                .map(|(name, address)| (name.clone(), json!(address))),
-        );
+/// Whoever waits for the ports file finds the profiles of `umbel dev` applied.
+async fn announce(
+    at: &Endpoints,
+    ports_file: Option<PathBuf>,
+    dev: Option<&dev::Files>,
+) -> Result<()> {
+    if let Some(files) = dev {
+        Box::pin(files.profiles.apply(at.http.as_slice())).await?;
     }
-    write_json(path, &ports)
-}
-
-/// Written beside and renamed: whoever waits for the file finds it whole. Everybody may read where a node listens, also if
-/// this process makes private files only.
-pub(crate) fn write_json(path: &Path, value: &serde_json::Value) -> Result<()> {
-    let draft = path.with_extension("draft");
-    let shown = || path.display().to_string();
-    fs::write(&draft, serde_json::to_vec_pretty(value)?).with_context(shown)?;
-    fs::set_permissions(&draft, fs::Permissions::from_mode(0o644)).with_context(shown)?;
-    fs::rename(&draft, path).with_context(shown)
+    let ports = ports_json(at, dev.map(|files| files.ca.as_path()));
+    ports_file.map_or(Ok(()), |path| write_json(&path, &ports))
 }

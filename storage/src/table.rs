@@ -40,11 +40,25 @@ pub enum Table {
     Execution = 15,
     /// Alerts and the log of deliveries, in the first shard: key = kind of row, then its number (see `actors`). Since 0.2.
     Alert = 18,
+    /// Events of devices, their indexes and counts: key = kind of row, then its name (see `actors`). Since 0.2.
+    Event = 19,
+    /// Media files that events hold, and those to be deleted: key = kind of row, then the file (see `actors`). Since 0.2.
+    Media = 20,
+    /// Values that expire, in the shard of their key: key = kind of row, then its key or its end (see `actors`). Since 0.2.
+    Kv = 25,
+    /// Metadata and certificates of F2 controllers: key = kind of record, then its name (see `umbel_core::controller`). Since 0.2.
+    Controller = 24,
+    /// Links of sites, and what is known of the other end's items: key = kind of row, site, item (see `actors`). Since 0.2.
+    Replica = 21,
+    /// What the other end of a site's link has not acknowledged: key = site, 0, rank, time, item (see `actors`). Since 0.2.
+    Outbox = 22,
+    /// The conflict log of sites: key = site, 0, time and name, the latest first (see `actors`). Since 0.2.
+    Conflict = 23,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 23] = [
         Self::Device,
         Self::Shadow,
         Self::Subscription,
@@ -61,6 +75,13 @@ impl Table {
         Self::List,
         Self::Execution,
         Self::Alert,
+        Self::Event,
+        Self::Media,
+        Self::Replica,
+        Self::Outbox,
+        Self::Conflict,
+        Self::Controller,
+        Self::Kv,
     ];
 
     /// The table of a number on disk.

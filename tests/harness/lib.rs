@@ -12,12 +12,15 @@
 mod cluster;
 mod deploy;
 mod events;
+mod line;
 mod member;
 mod mqtt;
 mod node;
+mod postgres;
 mod programs;
 mod receiver;
 mod served;
+mod servers;
 mod session;
 
 use std::{fmt::Display, time::Duration};
@@ -25,15 +28,18 @@ use std::{fmt::Display, time::Duration};
 pub use cluster::{Cluster, Plan};
 pub use deploy::{compare, deploy};
 pub use events::Events;
+pub use line::Line;
 pub use member::Member;
 pub use mqtt::{Wire, connect_packet, framed};
 pub use node::{Endpoints, Node};
+pub use postgres::{Postgres, psql};
 pub use programs::{
     Output, Running, campaign, mosquitto, mosquitto_pub, mosquitto_sub, outcome, program, python,
     python_beside, schemathesis, umbel,
 };
 pub use receiver::{Received, Receiver, Reply};
 pub use served::{Authority, Served};
+pub use servers::{Server, tansu, venv};
 pub use session::{Message, Session, Will};
 pub use umbel_testbed::{
     Outcome, SlowDisk,

@@ -3,7 +3,15 @@
 use std::{
     io::{self, Read, Write},
     net::{SocketAddr, TcpStream},
+    path::Path,
+    sync::Arc,
     time::Duration,
+};
+
+use rustls::{
+    ClientConfig, ClientConnection, RootCertStore, Stream,
+    crypto::ring,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
 
 use crate::PATIENCE;
@@ -11,6 +19,7 @@ use crate::PATIENCE;
 /// A socket and the packets on it.
 pub struct Wire {
     stream: TcpStream,
+    tls: Option<ClientConnection>,
 }
 
 impl Wire {
@@ -19,7 +28,23 @@ impl Wire {
         let stream = TcpStream::connect(server).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream.set_nodelay(true).unwrap();
-        Self { stream }
+        Self { stream, tls: None }
+    }
+
+    /// The same with TLS, to a server for `localhost`.
+    pub(crate) fn open_tls(server: SocketAddr, config: Arc<ClientConfig>) -> Self {
+        let tls = ClientConnection::new(config, "localhost".try_into().unwrap()).unwrap();
+        Self {
+            tls: Some(tls),
+            ..Self::open(server)
+        }
+    }
+
+    fn read_exact(&mut self, bytes: &mut [u8]) -> io::Result<()> {
+        match &mut self.tls {
+            Some(tls) => Stream::new(tls, &mut self.stream).read_exact(bytes),
+            None => self.stream.read_exact(bytes),
+        }
     }
 
     /// Connects and completes an MQTT 3.1.1 CONNECT with a clean session.
@@ -37,17 +62,20 @@ impl Wire {
     /// Sends bytes as they are.
     pub fn send(&mut self, bytes: &[u8]) {
         // The other side may have closed already; what it answered is what a test looks at.
-        drop(self.stream.write_all(bytes));
+        drop(match &mut self.tls {
+            Some(tls) => Stream::new(tls, &mut self.stream).write_all(bytes),
+            None => self.stream.write_all(bytes),
+        });
     }
 
     /// The next whole packet, fixed header included; `None` when the server closed.
     pub fn packet(&mut self) -> Option<Vec<u8>> {
         let mut packet = vec![0; 1];
-        self.stream.read_exact(&mut packet).ok()?;
+        self.read_exact(&mut packet).ok()?;
         let (mut length, mut shift) = (0_usize, 0);
         loop {
             let mut byte = [0; 1];
-            self.stream.read_exact(&mut byte).ok()?;
+            self.read_exact(&mut byte).ok()?;
             packet.extend(byte);
             length |= usize::from(byte[0] & 0x7f) << shift;
             shift += 7;
@@ -56,7 +84,7 @@ impl Wire {
             }
         }
         let mut body = vec![0; length];
-        self.stream.read_exact(&mut body).ok()?;
+        self.read_exact(&mut body).ok()?;
         packet.extend(body);
         Some(packet)
     }
@@ -80,6 +108,22 @@ impl Wire {
         rustix::net::sockopt::set_socket_linger(&self.stream, Some(Duration::ZERO)).unwrap();
         drop(self.stream);
     }
+}
+
+/// TLS of a client that trusts an authority and shows a certificate.
+#[expect(deprecated, reason = "devices offer no post-quantum key exchange")]
+pub(crate) fn tls_config(ca: &Path, certificate: &Path, key: &Path) -> Arc<ClientConfig> {
+    let mut roots = RootCertStore::empty();
+    roots
+        .add(CertificateDer::from_pem_file(ca).unwrap())
+        .unwrap();
+    let chain = vec![CertificateDer::from_pem_file(certificate).unwrap()];
+    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(key).unwrap());
+    Arc::new(config.unwrap())
 }
 
 /// A CONNECT packet without will, user or properties. Level 3, 4 or 5.

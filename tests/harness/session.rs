@@ -1,9 +1,9 @@
 //! An MQTT client of a few lines, for what command line clients cannot show: what was said in which order on one
 //! connection, wills, and where a connection ended.
 
-use std::{collections::VecDeque, net::SocketAddr, time::Duration};
+use std::{collections::VecDeque, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
-use crate::{Wire, framed};
+use crate::{Wire, framed, mqtt::tls_config};
 
 /// A success with a remark.
 const NO_SUBSCRIBERS: u8 = 0x10;
@@ -37,6 +37,7 @@ pub struct Session {
     expiry: u32,
     keep_alive: u16,
     will: Option<Will>,
+    tls: Option<Arc<rustls::ClientConfig>>,
     wire: Option<Wire>,
     early: VecDeque<Message>,
     next_id: u16,
@@ -55,6 +56,7 @@ impl Session {
             expiry: 0,
             keep_alive: 60,
             will: None,
+            tls: None,
             wire: None,
             early: VecDeque::new(),
             next_id: 0,
@@ -87,6 +89,13 @@ impl Session {
         self
     }
 
+    /// Over TLS: it trusts an authority, and shows a certificate.
+    #[must_use]
+    pub fn with_certificate(mut self, ca: &Path, certificate: &Path, key: &Path) -> Self {
+        self.tls = Some(tls_config(ca, certificate, key));
+        self
+    }
+
     /// Connects; panics with the reason when refused.
     pub(crate) fn open(&mut self, server: SocketAddr) {
         let code = self.try_open(server);
@@ -95,7 +104,10 @@ impl Session {
 
     /// Connects; the reason code of the CONNACK, if one came.
     pub fn try_open(&mut self, server: SocketAddr) -> Option<u8> {
-        let mut wire = Wire::open(server);
+        let mut wire = match &self.tls {
+            Some(tls) => Wire::open_tls(server, Arc::clone(tls)),
+            None => Wire::open(server),
+        };
         wire.send(&self.connect());
         let answer = wire.packet()?;
         let [0x20, _, present, code, ..] = answer[..] else {

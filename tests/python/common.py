@@ -16,9 +16,9 @@ def arguments():
     return parser.parse_args()
 
 
-def eventually(what: str, look: Callable[[], Any]) -> Any:
+def eventually(what: str, look: Callable[[], Any], patience: float = PATIENCE) -> Any:
     """Looks until something is found."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + patience
     while not (found := look()):
         assert time.monotonic() < deadline, f"did not happen: {what}"
         time.sleep(0.05)

@@ -5,9 +5,9 @@ use std::{fs, net::SocketAddr, path::Path, process::Command};
 use rustix::process::Signal;
 use serde_json::json;
 use umbel_testbed::{free_addresses, good};
-use umbel_tests::{Authority, Cluster, PATIENCE, Session};
+use umbel_tests::{Authority, Cluster, PATIENCE, Server, Session};
 
-use crate::support::{Api, Server, client, pem, publish};
+use crate::support::{Api, client, pem, publish};
 
 /// The bridge comes in at `secure`, where it may not publish below `site/forbidden`; the test at `open`.
 fn mosquitto(folder: &Path, open: SocketAddr, secure: SocketAddr) -> Server {

@@ -7,6 +7,8 @@
 )]
 
 mod bridge;
+#[path = "../harness/consumer.rs"]
+mod consumer;
 mod kafka;
 mod postgres;
 mod support;

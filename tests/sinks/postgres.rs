@@ -1,141 +1,14 @@
 //! Against the Postgres of the machine, with TLS and a password.
 
-use std::{
-    fs,
-    os::unix::process::CommandExt as _,
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{fs, process::Command};
 
-use rustix::process::{Signal, geteuid};
-use serde_json::{Value, json};
-use tempfile::TempDir;
+use serde_json::json;
 use umbel_core::time::Timestamp;
-use umbel_testbed::{free_addresses, good};
-use umbel_tests::{Authority, Node, Running, eventually, outcome};
+use umbel_tests::{Node, Postgres, Running, eventually, psql};
 
-use crate::support::{Api, F2_FRAME, F2_TOPIC, Server, client, pem, publish, telemetry};
+use crate::support::{Api, F2_FRAME, F2_TOPIC, client, publish, telemetry};
 
 const DAY: u64 = 86_400_000;
-
-struct Postgres {
-    server: Server,
-    port: u16,
-    folder: TempDir,
-}
-
-/// A program of the newest Postgres there is, for a user who is not root.
-fn program(name: &str, folder: &Path) -> Command {
-    let versions = fs::read_dir("/usr/lib/postgresql").expect("run `bash .ci/setup`");
-    let newest: Option<PathBuf> = versions.map(|version| version.unwrap().path()).max();
-    let mut command = Command::new(newest.unwrap().join("bin").join(name));
-    if geteuid().is_root() {
-        let id = |of| {
-            outcome(Command::new("id").args([of, "postgres"]), "")
-                .out
-                .trim()
-                .parse()
-                .unwrap()
-        };
-        good(Command::new("chown").args(["-R", "postgres:"]).arg(folder)).unwrap();
-        command.uid(id("-u")).gid(id("-g"));
-    }
-    command.current_dir(folder);
-    command
-}
-
-/// The rows of a query, one on each line.
-fn psql(database: &str, sql: &str) -> Result<String, String> {
-    let mut command = Command::new("psql");
-    let done = outcome(
-        command.args(["-XqAt", "-v", "ON_ERROR_STOP=1", database, "-c", sql]),
-        "",
-    );
-    if done.code == Some(0) {
-        Ok(done.out.trim().to_owned())
-    } else {
-        Err(done.error)
-    }
-}
-
-impl Postgres {
-    /// With a database `fleet` of the user `umbel`, who has no other right and must use TLS.
-    fn start() -> Self {
-        let (folder, [at]) = (tempfile::tempdir().unwrap(), free_addresses().unwrap());
-        let home = folder.path();
-        Authority::create(home);
-        good(program("initdb", home).args([
-            "-D",
-            "data",
-            "-U",
-            "postgres",
-            "-E",
-            "UTF8",
-            "--no-sync",
-            "--no-locale",
-        ]))
-        .unwrap();
-        let doors =
-            "host all postgres 127.0.0.1/32 trust\nhostssl all umbel 127.0.0.1/32 scram-sha-256\n";
-        fs::write(home.join("data/pg_hba.conf"), doors).unwrap();
-        let mut command = program("postgres", home);
-        command.args([
-            "-D",
-            "data",
-            "-F",
-            "-h",
-            "127.0.0.1",
-            "-k",
-            "",
-            "-p",
-            &at.port().to_string(),
-        ]);
-        command.args([
-            "--ssl=on",
-            "--ssl_cert_file=../ca/server.pem",
-            "--ssl_key_file=../ca/server.key",
-        ]);
-        // At this signal all its processes end where they are, and the next start recovers from a crash.
-        let server = Server::start(command, at, home.join("log"), Signal::QUIT);
-        let port = at.port();
-        let first = format!("postgres://postgres@127.0.0.1:{port}/postgres");
-        eventually("Postgres answers", || {
-            psql(&first, "CREATE USER umbel PASSWORD 'open sesame'").ok()
-        });
-        psql(&first, "CREATE DATABASE fleet OWNER umbel").unwrap();
-        Self {
-            server,
-            port,
-            folder,
-        }
-    }
-
-    #[track_caller]
-    fn sql(&self, sql: &str) -> String {
-        psql(
-            &format!("postgres://postgres@127.0.0.1:{}/fleet", self.port),
-            sql,
-        )
-        .unwrap()
-    }
-
-    fn sink(&self, more: &Value) -> Value {
-        let mut spec = json!({
-            "type": "postgres", "url": format!("postgres://umbel@127.0.0.1:{}/fleet", self.port),
-            "password": "open sesame", "ca": pem(self.folder.path(), "ca.pem"), "streams": ["*"],
-        });
-        spec.as_object_mut()
-            .unwrap()
-            .extend(more.as_object().unwrap().clone());
-        spec
-    }
-
-    fn now(&self) -> u64 {
-        self.sql("SELECT (extract(epoch FROM now()) * 1000)::bigint")
-            .parse()
-            .unwrap()
-    }
-}
 
 const SUM: &str = "SELECT count(*), sum(value) FROM umbel.telemetry WHERE device = 'd'";
 

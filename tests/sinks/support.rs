@@ -1,16 +1,10 @@
 //! What the tests of this binary share.
 
-use std::{
-    fs::{self, File},
-    net::{SocketAddr, TcpStream},
-    path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-};
+use std::{fs, net::SocketAddr, path::Path};
 
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use umbel_testbed::until;
-use umbel_tests::{Answer, PATIENCE, Session, eventually, request, umbel};
+use umbel_tests::{Answer, PATIENCE, Session, request, umbel};
 
 /// The frame of a climate sensor: 24.5 °C, 45.1 %, 680 ppm.
 pub(crate) const F2_FRAME: &str = "01 03 06 09 92 11 9E 02 A8 FC 3D";
@@ -138,78 +132,4 @@ pub(crate) fn telemetry(device: &str) -> String {
 /// The PEM text of a file of the authority in this folder.
 pub(crate) fn pem(folder: &Path, file: &str) -> String {
     fs::read_to_string(folder.join("ca").join(file)).unwrap()
-}
-
-/// The Python of `.ci/requirements.txt`.
-pub(crate) fn venv() -> PathBuf {
-    let usual = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/venv");
-    option_env!("UMBEL_VENV").map_or_else(usual, PathBuf::from)
-}
-
-/// Somebody else's server as a process, ended without warning when dropped.
-pub(crate) struct Server {
-    command: Command,
-    at: SocketAddr,
-    log: PathBuf,
-    signal: Signal,
-    child: Option<Child>,
-}
-
-impl Server {
-    /// Starts it and waits until it listens. `signal` is what ends it at once.
-    pub(crate) fn start(command: Command, at: SocketAddr, log: PathBuf, signal: Signal) -> Self {
-        let child = None;
-        let mut server = Self {
-            command,
-            at,
-            log,
-            signal,
-            child,
-        };
-        server.start_again();
-        server
-    }
-
-    pub(crate) fn start_again(&mut self) {
-        eventually(
-            format!("{:?} listens; run `bash .ci/setup`", self.command),
-            || {
-                // The port of one that was killed may be taken for a while.
-                if self
-                    .child
-                    .as_mut()
-                    .is_none_or(|child| child.try_wait().unwrap().is_some())
-                {
-                    let log = File::options()
-                        .create(true)
-                        .append(true)
-                        .open(&self.log)
-                        .unwrap();
-                    let command = self
-                        .command
-                        .stdin(Stdio::null())
-                        .stdout(log.try_clone().unwrap());
-                    self.child = command.stderr(log).spawn().ok();
-                }
-                TcpStream::connect(self.at).ok()
-            },
-        );
-    }
-
-    pub(crate) fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            kill_process(Pid::from_child(&child), self.signal).unwrap();
-            child.wait().unwrap();
-        }
-    }
-
-    pub(crate) fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap()
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.kill();
-    }
 }

@@ -63,6 +63,9 @@ fn every_arrow_is_drawn_in_the_floor_plan() {
         ("umbel-history", &["umbel-core"]),
         ("umbel-web", &["umbel-pki"]),
         ("umbel-sinks", &["umbel-core", "umbel-web"]),
+        ("umbel-media", &["umbel-core", "umbel-web"]),
+        ("umbel-edge", &[]),
+        ("umbel-edge-python", &["umbel-edge"]),
         ("umbel-notify", &["umbel-core", "umbel-web"]),
         (
             "umbel-mqtt",
@@ -76,6 +79,7 @@ fn every_arrow_is_drawn_in_the_floor_plan() {
                 "umbel-mqtt",
                 "umbel-pki",
                 "umbel-history",
+                "umbel-media",
             ],
         ),
         (
@@ -89,6 +93,7 @@ fn every_arrow_is_drawn_in_the_floor_plan() {
                 "umbel-http",
                 "umbel-pki",
                 "umbel-history",
+                "umbel-media",
                 "umbel-sinks",
                 "umbel-notify",
                 "umbel-web",
@@ -120,13 +125,22 @@ fn each_library_stays_in_its_room() {
         ("ractor", &["umbel-actors"]),
         ("rmqtt-codec", &["umbel-mqtt"]),
         ("axum", &["umbel-http"]),
-        ("rusqlite", &["umbel-history", "umbel-loadtest"]),
+        (
+            "rusqlite",
+            &["umbel-history", "umbel-edge", "umbel-loadtest"],
+        ),
         ("rdkafka", &["umbel-sinks"]),
         ("tokio-postgres", &["umbel-sinks"]),
         ("lettre", &["umbel-notify"]),
         (
             "rumqttc",
-            &["umbel-node", "umbel-sinks", "umbel-loadtest", "umbel-chaos"],
+            &[
+                "umbel-node",
+                "umbel-sinks",
+                "umbel-edge",
+                "umbel-loadtest",
+                "umbel-chaos",
+            ],
         ),
     ];
     let arrows = arrows();

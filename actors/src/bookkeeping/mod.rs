@@ -8,6 +8,7 @@ pub(crate) mod configurations;
 pub(crate) mod congestion;
 pub(crate) mod deduplication;
 pub(crate) mod departures;
+pub(crate) mod event_gate;
 pub(crate) mod gateway_sweep;
 pub(crate) mod incarnations;
 pub(crate) mod last_words;

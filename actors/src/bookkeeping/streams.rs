@@ -29,14 +29,16 @@ pub(crate) enum Dropped {
     OlderRelease,
     NotListed,
     TooManyUnregistered,
+    NoMetadata,
 }
 
 impl Dropped {
-    const ALL: [Self; 4] = [
+    const ALL: [Self; 5] = [
         Self::QueueFull,
         Self::OlderRelease,
         Self::NotListed,
         Self::TooManyUnregistered,
+        Self::NoMetadata,
     ];
 
     /// The label of the metric, and words for people.
@@ -55,11 +57,16 @@ impl Dropped {
                 "too_many_unregistered",
                 "there is no room for more devices that are not registered",
             ),
+            Self::NoMetadata => (
+                "metadata_unavailable",
+                "a shard with its controller's metadata has had no owner for a minute",
+            ),
         }
     }
 }
 
 /// A stream and its counts, which outlast a change of its spec.
+#[derive(Clone)]
 pub(crate) struct RunningStream {
     pub(crate) stream: Stream,
     pub(crate) meter: Arc<StreamMeter>,
@@ -93,6 +100,11 @@ impl Streams {
         self.0.load()
     }
 
+    pub(crate) fn get(&self, name: &str) -> Option<RunningStream> {
+        let all = self.all();
+        all.iter().find(|one| *one.stream.name == *name).cloned()
+    }
+
     pub(crate) fn statuses(&self) -> BTreeMap<String, Status> {
         let status =
             |one: &RunningStream| (one.stream.name.as_ref().to_owned(), one.meter.status());
@@ -107,6 +119,14 @@ impl Streams {
             meter.dropped.fetch_add(1, Relaxed);
             let reason = format!("a report of `{}` was dropped: {words}", report.device);
             *meter.last_failure.lock() = Some(Failure::new(report.received_at, reason));
+        }
+    }
+
+    /// Counts a message that decoded, and of which something could not be stored.
+    pub(crate) fn failed(&self, stream: &str, failure: Failure) {
+        if let Some(meter) = self.meter(stream) {
+            meter.failures.add(1);
+            *meter.last_failure.lock() = Some(failure);
         }
     }
 
@@ -178,6 +198,18 @@ impl StreamMeter {
             self.failures.add(1);
             *self.last_failure.lock() = Some(Failure::of(message, error.to_string()));
         }
+    }
+
+    /// Counts a message that is not even decoded.
+    pub(crate) fn dropped(&self, message: &Message, why: Dropped) {
+        let (label, words) = why.words();
+        counter!(STREAM_DROPPED, "reason" => label).increment(1);
+        self.messages.add(1);
+        self.dropped.fetch_add(1, Relaxed);
+        *self.last_failure.lock() = Some(Failure::of(
+            message,
+            format!("the message was dropped: {words}"),
+        ));
     }
 
     fn status(&self) -> Status {

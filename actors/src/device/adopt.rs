@@ -88,6 +88,8 @@ pub(crate) fn settle(shard: &Shard, slot: &Slot, record: &DeviceRecord, is_flapp
     let before = slot.adopt(record, life);
     shard.common.census.moved(before, slot.standing());
     let longest = shard.common.config.rules.silence_max(record);
+    let of_profile = || shard.common.profiles.load().silence_max(&record.attributes);
+    let longest = longest.map(|usual| of_profile().unwrap_or(usual));
     if slot.set_silence_max(longest)
         && let Some(longest) = longest
     {

@@ -1,6 +1,6 @@
 //! From an input to what the world is told: load, decide, persist, adopt, tell. In that order, always.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use tracing::debug;
 use umbel_core::{
@@ -12,7 +12,13 @@ use umbel_core::{
 };
 use umbel_storage::{crash, table::Write};
 
-use super::{Answer, Asker, Expired, Work, adopt, stale_connection, telling::Telling};
+use super::{
+    Answer, Asker, Expired, Work, adopt,
+    hot::{Hot, Loaded},
+    stale_connection,
+    sync::Received,
+    telling::Telling,
+};
 use crate::{
     bookkeeping::{
         alarms::{self, Alarm},
@@ -21,92 +27,12 @@ use crate::{
         incarnations::Life,
         wills::Publication,
     },
+    event_rows,
     model::Refused,
     records,
     remote::{Call, RequestId},
     shard::{Shard, slot::Slot},
 };
-
-/// What an awake actor knows. It was committed, in the term it belongs to.
-#[derive(Default)]
-pub(crate) struct Hot {
-    term: Option<Term>,
-    record: Loaded,
-    shadows: BTreeMap<ShadowKind, Shadow>,
-}
-
-#[derive(Default)]
-enum Loaded {
-    #[default]
-    NotYet,
-    Missing,
-    Record(Arc<DeviceRecord>),
-}
-
-impl Hot {
-    /// Whether sleeping would cost reading a document again.
-    pub(crate) fn is_hot(&self) -> bool {
-        !self.shadows.is_empty()
-    }
-
-    /// What was known under another term may be old.
-    fn enter(&mut self, term: Term) {
-        if self.term != Some(term) {
-            *self = Self {
-                term: Some(term),
-                ..Self::default()
-            };
-        }
-    }
-
-    fn forget(&mut self) {
-        *self = Self::default();
-    }
-
-    fn record(&self) -> Option<&DeviceRecord> {
-        match &self.record {
-            Loaded::Record(record) => Some(record),
-            Loaded::NotYet | Loaded::Missing => None,
-        }
-    }
-
-    fn load_record(&mut self, shard: &Shard, slot: &Slot) -> Result<(), Refused> {
-        if matches!(self.record, Loaded::NotYet) {
-            self.record = match shard.load_device(slot.id())? {
-                Some(record) => Loaded::Record(record),
-                None => Loaded::Missing,
-            };
-        }
-        Ok(())
-    }
-
-    fn load_shadow(
-        &mut self,
-        shard: &Shard,
-        slot: &Slot,
-        kind: &ShadowKind,
-    ) -> Result<Shadow, Refused> {
-        if let Some(shadow) = self.shadows.get(kind) {
-            return Ok(shadow.clone());
-        }
-        let shadow = shard.rows().shadow(slot.id(), kind)?;
-        if shadow.exists() {
-            self.keep_shadow(
-                kind.clone(),
-                shadow.clone(),
-                shard.common.config.hot_shadows_max,
-            );
-        }
-        Ok(shadow)
-    }
-
-    fn keep_shadow(&mut self, kind: ShadowKind, shadow: Shadow, max: usize) {
-        if self.shadows.len() >= max.max(1) && !self.shadows.contains_key(&kind) {
-            self.shadows.pop_first();
-        }
-        self.shadows.insert(kind, shadow);
-    }
-}
 
 /// Works on one command. On refusal nothing was adopted and nobody was told.
 pub(crate) async fn decide(
@@ -124,6 +50,7 @@ pub(crate) async fn decide(
         slot,
         asker,
         term: shard.term()?,
+        received: None,
     };
     hot.enter(turn.term);
     let outcome = turn.work(work, call, hot).await;
@@ -162,6 +89,8 @@ pub(super) struct Turn<'a> {
     pub(super) slot: &'a Arc<Slot>,
     pub(super) asker: &'a Asker,
     pub(super) term: Term,
+    /// What the other end of a link sent, while that is made so here.
+    pub(super) received: Option<&'a Received>,
 }
 
 impl Turn<'_> {
@@ -181,6 +110,7 @@ impl Turn<'_> {
             Work::Alarm(Alarm::WillPublished(epoch)) => {
                 return self.confirm_will(epoch, hot).await.map(|()| None);
             },
+            Work::Sync(order) => return Box::pin(self.sync(*order, hot)).await.map(|()| None),
             Work::Alarm(Alarm::Silence) => return self.fall_silent(hot).await,
             Work::Alarm(alarm) => alarm.input(),
             Work::Doubt(roll) => match self.doubted(&roll, hot) {
@@ -336,6 +266,7 @@ impl Turn<'_> {
                 | Work::Alarm(_)
                 | Work::Doubt(_)
                 | Work::Expire(_)
+                | Work::Sync(_)
                 | Work::Review(_),
             ) => {
                 return Err(Refused::Unknown);
@@ -368,7 +299,10 @@ impl Turn<'_> {
             let is_word = |effect: &Effect| matches!(effect, Effect::Publish(_));
             change.effects.retain(|effect| !is_word(effect));
         }
-        change
+        match self.shard.sites.own() {
+            Some(site) => change.at_site(record, &site),
+            None => change,
+        }
     }
 
     async fn run(
@@ -393,10 +327,8 @@ impl Turn<'_> {
             effects,
         } = self.decided(input, hot.record(), now);
         let mut next = Some((record, shadow));
-        if !effects
-            .iter()
-            .any(|effect| matches!(effect, Effect::Persist(_)))
-        {
+        let is_commit = |effect: &Effect| matches!(effect, Effect::Persist(_));
+        if !effects.iter().any(is_commit) {
             // A read is only true if this node is still the owner after it was made, and what is adopted in memory only
             // needs the timers that come with it.
             if self.shard.term()? != self.term {
@@ -416,7 +348,11 @@ impl Turn<'_> {
             match effect {
                 Effect::Persist(writes) => {
                     let oldest = common.oldest_release();
+                    let purge = event_rows::purge_of(self.shard.rows(), self.slot.id(), &writes)?;
                     let mut writes = records::writes(self.slot.id(), writes, oldest)?;
+                    writes.extend(purge);
+                    // In front: the last write is the witness of the commit.
+                    writes.splice(..0, self.tracked(hot.record(), next.as_ref(), now)?);
                     let is_remembered = remembered.is_some();
                     writes.extend(remembered.take());
                     crash::point("actor.persist.before");

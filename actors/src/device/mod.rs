@@ -10,8 +10,10 @@
 pub(crate) mod adopt;
 mod commit;
 mod decide;
+mod hot;
 mod silence;
 mod stale_connection;
+pub(crate) mod sync;
 pub(crate) mod telling;
 pub(crate) mod turn;
 
@@ -27,7 +29,7 @@ use umbel_core::{
     shadow::{Request, ShadowKind},
 };
 
-use self::decide::{Hot, decide};
+use self::{decide::decide, hot::Hot};
 use crate::{
     bookkeeping::{alarms::Alarm, gateway_sweep::GatewaySweep},
     metrics::CommandKind,
@@ -50,6 +52,8 @@ pub(crate) enum Work {
     Review(NodeId),
     /// The sweeper found something of the device that has expired.
     Expire(Expired),
+    /// Something for the link of its site.
+    Sync(Box<sync::Order>),
 }
 
 /// Something of a device that has expired. Its actor looks again before it removes it.
@@ -165,7 +169,9 @@ async fn work(
     let (alarm, roll) = match &work {
         Work::Alarm(alarm) => (Some(*alarm), None),
         Work::Doubt(roll) => (None, Some(Arc::clone(roll))),
-        Work::Input(_) | Work::Shadow(_) | Work::Review(_) | Work::Expire(_) => (None, None),
+        Work::Input(_) | Work::Shadow(_) | Work::Review(_) | Work::Expire(_) | Work::Sync(_) => {
+            (None, None)
+        },
     };
     let asker = Asker(Mutex::new(Some(reply)));
     let within = shard.common.config.connect_within;

@@ -2,10 +2,7 @@
 
 use umbel_core::device::{Heartbeat, Input};
 
-use super::{
-    Answer,
-    decide::{Hot, Turn},
-};
+use super::{Answer, decide::Turn, hot::Hot};
 use crate::{fleet::query, upkeep::silence};
 
 impl Turn<'_> {

@@ -197,6 +197,10 @@ impl Store for Shard {
         Ok(self.rows().shadow(device, kind)?)
     }
 
+    fn profile(&self, record: &DeviceRecord) -> Option<Arc<umbel_core::profile::Profile>> {
+        self.common.profiles.load().of(&record.attributes).cloned()
+    }
+
     fn certificates(&self, device: &ClientId) -> Result<Vec<String>, Unreadable> {
         let rows = self
             .rows()

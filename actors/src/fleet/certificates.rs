@@ -70,7 +70,12 @@ pub(super) async fn serve(fleet: &LocalFleet, ask: Ask) -> Result<Told, Refused>
         },
         Ask::Assign { device, id } => {
             fleet.assign(&device, &id).await?;
-            Ok(Told::Assigned)
+            let is_alone = fleet.shard_of_key(device.as_str()).sites.is_empty();
+            Ok(if is_alone {
+                Told::Assigned
+            } else {
+                Told::Followed
+            })
         },
         Ask::Of(device) => fleet.certificates_of(&device).map(Told::Ids),
         Ask::Find {

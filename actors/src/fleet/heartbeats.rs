@@ -1,7 +1,7 @@
 //! The owner's part of heartbeats: a number is moved, and nobody is woken unless the device was not there before.
 
 use umbel_core::{
-    device::{Heartbeat, Input, Reply},
+    device::{Announcement, Heartbeat, Input, Reply},
     ids::{ClientId, DeviceId},
 };
 
@@ -26,6 +26,10 @@ pub(super) async fn serve(fleet: &LocalFleet, ask: Ask) -> Result<Told, Refused>
             noted.await.map(Told::Noted)
         },
         Ask::Last(device) => fleet.last_words(&device).map(Told::Last),
+        Ask::Announce(device, said) => {
+            let announced = fleet.announce(&device, said).await;
+            announced.map(|()| Told::Announced)
+        },
     }
 }
 
@@ -64,6 +68,18 @@ impl LocalFleet {
             configuration,
             is_unkept,
         }))
+    }
+
+    /// A message says whether a device is there.
+    async fn announce(&self, device: &DeviceId, said: Announcement) -> Result<(), Refused> {
+        let (client, input) = (ClientId::from(device.clone()), Input::Announced(said));
+        let asked = self.ask_call(
+            &client,
+            CommandKind::Connect,
+            Work::Input(Box::new(input)),
+            None,
+        );
+        asked.await.map(drop)
     }
 
     /// What a device said with its last heartbeat that said anything.

@@ -36,6 +36,11 @@ impl LocalFleet {
         self.common.streams.adopt(streams);
     }
 
+    /// The profiles in force.
+    pub fn profiles(&self) -> Arc<umbel_core::profile::Profiles> {
+        self.common.profiles.load_full()
+    }
+
     /// Says who keeps the history of this node's devices. Only the first call counts.
     pub fn record_to(&self, history: Arc<dyn HistoryPort>) {
         if self.common.history.set(history).is_err() {

@@ -9,7 +9,8 @@ use umbel_core::{
 };
 
 use super::{
-    LocalFleet, alerts, certificates, heartbeats, list_sync, lists, query, reports, resync, tally,
+    LocalFleet, alerts, certificates, controllers, events, heartbeats, list_sync, lists, query,
+    reports, resync, site_sync, tally,
 };
 use crate::{
     device::{Work, telling::Telling},
@@ -40,6 +41,7 @@ pub(crate) async fn serve(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answe
 
 #[expect(
     clippy::cognitive_complexity,
+    clippy::too_many_lines,
     reason = "a table: one arm for each verb"
 )]
 async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
@@ -72,6 +74,7 @@ async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
             after,
             limit,
         } => lists::devices(fleet, shards, filter, after, limit as usize).await,
+        Verb::Kv(ask) => Answer::of(super::kv::serve(fleet, *ask).await, Answer::Kv),
         Verb::Find(find) => lists::find(fleet, *find).await,
         Verb::Counts { shards } => lists::counts(fleet, &shards),
         Verb::AtSites { shards, sites } => tally::at_sites(fleet, &shards, &sites),
@@ -99,8 +102,11 @@ async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
             Answer::of(fleet.note(shard, &entries).await, |()| Answer::Done)
         },
         Verb::Alerts(ask) => Answer::of(alerts::serve(fleet, *ask).await, Answer::Alerts),
+        Verb::Events(ask) => Answer::of(events::serve(fleet, *ask).await, Answer::Events),
+        Verb::Sites(ask) => of_sites(fleet, *ask).await,
         Verb::Entries(look) => Answer::of(fleet.entries_of(*look).await, Answer::Entries),
         Verb::Certificates(ask) => of_certificates(fleet, *ask).await,
+        Verb::Controllers(ask) => of_controllers(fleet, *ask).await,
         Verb::Executions(ask) => of_executions(fleet, *ask).await,
         Verb::Configured { shards } => Answer::of(fleet.configured_of(&shards), Answer::Configured),
         Verb::Reports(ask) => {
@@ -125,6 +131,10 @@ fn named(fleet: &LocalFleet, device: DeviceId, after: Option<&ShadowName>, limit
     }
 }
 
+async fn of_sites(fleet: &LocalFleet, ask: remote::site_sync::Ask) -> Answer {
+    Answer::of(Box::pin(site_sync::serve(fleet, ask)).await, Answer::Sites)
+}
+
 async fn of_executions(fleet: &LocalFleet, ask: remote::executions::Ask) -> Answer {
     Answer::of(executions::serve(fleet, ask).await, |told| {
         Answer::Executions(Box::new(told))
@@ -135,6 +145,10 @@ async fn of_certificates(fleet: &LocalFleet, ask: remote::certificates::Ask) -> 
     Answer::of(certificates::serve(fleet, ask).await, |told| {
         Answer::Certificates(Box::new(told))
     })
+}
+
+async fn of_controllers(fleet: &LocalFleet, ask: remote::controllers::Ask) -> Answer {
+    Answer::of(controllers::serve(fleet, ask).await, Answer::Controllers)
 }
 
 async fn of_heartbeats(fleet: &LocalFleet, ask: remote::heartbeats::Ask) -> Answer {
@@ -222,8 +236,12 @@ fn subject(fleet: &LocalFleet, verb: &Verb) -> Option<Arc<Shard>> {
             fleet.numbered(*shard)
         },
         Verb::Alerts(ask) => alerts::subject(fleet, ask),
+        Verb::Events(ask) => events::subject(fleet, ask),
+        Verb::Sites(ask) => site_sync::subject(fleet, ask),
         Verb::Resync(part) => fleet.numbered(part.shard),
+        Verb::Kv(ask) => Some(Arc::clone(fleet.shard_of_key(ask.key()))),
         Verb::Certificates(ask) => certificates::subject(fleet, ask),
+        Verb::Controllers(ask) => controllers::subject(fleet, ask),
         Verb::Lists(ask) => list_sync::subject(fleet, ask),
         Verb::Executions(ask) => ask.device().and_then(of),
         Verb::Glance { .. }

@@ -82,6 +82,8 @@ pub enum Told {
     Ends(Vec<(Month, u64)>),
     /// The uses are noted. These certificates replace others, which are over now: the new one and the old.
     Noted(Vec<(CertificateId, CertificateId)>),
+    /// As `Assigned`, by a shard that follows sites: it is to hear what becomes of the certificate.
+    Followed,
 }
 
 impl Ask {

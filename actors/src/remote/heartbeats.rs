@@ -1,7 +1,10 @@
 //! What nodes say to each other about heartbeats.
 
 use serde::{Deserialize, Serialize};
-use umbel_core::{device::Heartbeat, ids::DeviceId};
+use umbel_core::{
+    device::{Announcement, Heartbeat},
+    ids::DeviceId,
+};
 
 use crate::heartbeat::{LastWords, Noted};
 
@@ -19,6 +22,8 @@ pub enum Ask {
     },
     /// What a device said last.
     Last(DeviceId),
+    /// A message says whether a device is there.
+    Announce(DeviceId, Announcement),
 }
 
 /// An answer. The order is part of the format.
@@ -28,4 +33,6 @@ pub enum Told {
     Noted(Option<Noted>),
     /// This, if it said anything.
     Last(Option<LastWords>),
+    /// Its record follows, if it has one.
+    Announced,
 }

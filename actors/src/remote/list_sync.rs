@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use umbel_core::{
     ids::ShardId,
     list_sync::{Content, Diff, ListId, Revision},
+    site_sync::Replica,
 };
 
 /// An entry of a list.
@@ -54,6 +55,8 @@ pub enum Request {
         /// At most so many.
         limit: u32,
     },
+    /// Takes in what the other end of the site's link has of some entries; those without a replica are only looked at.
+    Sync(BTreeMap<String, Option<Replica>>),
 }
 
 /// What a change did.

@@ -6,11 +6,15 @@
 pub mod alerts;
 mod arguments;
 pub mod certificates;
+pub mod controllers;
+pub mod events;
 pub mod executions;
 pub mod heartbeats;
+pub mod kv;
 pub mod list_sync;
 pub mod map;
 pub mod reports;
+pub mod site_sync;
 mod view;
 
 use serde::{Deserialize, Serialize};
@@ -188,6 +192,14 @@ pub enum Verb {
     Draw(Box<map::Draw>),
     /// Something about alerts. Since 0.2.
     Alerts(Box<alerts::Ask>),
+    /// Something about events of devices. Since 0.2.
+    Events(Box<events::Ask>),
+    /// Something about a value that expires. Since 0.2.
+    Kv(Box<kv::Ask>),
+    /// Something about the metadata of controllers. Since 0.2.
+    Controllers(Box<controllers::Ask>),
+    /// Something about the links of sites. Since 0.2.
+    Sites(Box<site_sync::Ask>),
 }
 
 /// What a gateway says of a connection that is recorded as its own.
@@ -263,6 +275,14 @@ pub enum Answer {
     Map(Box<DeviceMap>),
     /// What is known of alerts. Since 0.2.
     Alerts(Box<alerts::Told>),
+    /// What is known of events of devices. Since 0.2.
+    Events(Box<events::Told>),
+    /// The value that a key has now. Since 0.2.
+    Kv(Option<String>),
+    /// What is known of controllers. Since 0.2.
+    Controllers(Box<controllers::Told>),
+    /// What is known of the links of sites. Since 0.2.
+    Sites(Box<site_sync::Told>),
 }
 
 impl Verb {
@@ -276,6 +296,7 @@ impl Verb {
             | Self::Lost { .. }
             | Self::Glance { .. }
             | Self::Client { .. }
+            | Self::Kv(_)
             | Self::Named { .. }
             | Self::Devices { .. }
             | Self::Counts { .. }
@@ -293,10 +314,13 @@ impl Verb {
             | Self::Note { .. }
             | Self::Entries(_)
             | Self::Certificates(_)
+            | Self::Controllers(_)
             | Self::Executions(_)
             | Self::Count(_)
             | Self::Draw(_)
             | Self::Alerts(_)
+            | Self::Events(_)
+            | Self::Sites(_)
             | Self::Configured { .. }
             | Self::Heartbeats(_) => {},
         }
@@ -309,13 +333,16 @@ impl Verb {
             Self::Connect(_) | Self::Edit { .. } => true,
             Self::Shadow { request, .. } => request.verb != Shadow::Get,
             Self::Certificates(ask) => ask.is_change(),
+            Self::Controllers(ask) => matches!(**ask, controllers::Ask::Write(..)),
             Self::Lists(ask) => ask.is_change(),
+            Self::Events(ask) => ask.is_change(),
             Self::Executions(ask) => ask.is_change(),
             Self::Alerts(ask) => matches!(**ask, alerts::Ask::Acknowledge { .. }),
             Self::Ended { .. }
             | Self::Lost { .. }
             | Self::Glance { .. }
             | Self::Client { .. }
+            | Self::Kv(_)
             | Self::Named { .. }
             | Self::Devices { .. }
             | Self::Counts { .. }
@@ -335,6 +362,7 @@ impl Verb {
             | Self::Count(_)
             | Self::Draw(_)
             | Self::Configured { .. }
+            | Self::Sites(_)
             | Self::Heartbeats(_) => false,
         }
     }
@@ -350,6 +378,7 @@ impl Verb {
             Self::Edit { .. } => "edit",
             Self::Client { .. } => "client",
             Self::Named { .. } => "named",
+            Self::Kv(_) => "kv",
             Self::Devices { .. } => "devices",
             Self::Counts { .. } => "counts",
             Self::Quarantined { .. } => "quarantined",
@@ -366,6 +395,7 @@ impl Verb {
             Self::Note { .. } => "note",
             Self::Entries(_) => "entries",
             Self::Certificates(_) => "certificates",
+            Self::Controllers(_) => "controllers",
             Self::Executions(_) => "executions",
             Self::Count(_) => "count",
             Self::Draw(_) => "draw",
@@ -373,6 +403,8 @@ impl Verb {
             Self::Heartbeats(_) => "heartbeats",
             Self::Lists(_) => "lists",
             Self::Alerts(_) => "alerts",
+            Self::Events(_) => "events",
+            Self::Sites(_) => "sites",
         }
     }
 }

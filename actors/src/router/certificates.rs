@@ -46,12 +46,13 @@ impl FleetRouter {
         expect: Expect,
     ) -> Result<Certificate, CertificateError> {
         self.check()?;
-        let id = certificate.id;
+        let (id, mut is_followed) = (certificate.id, false);
         if let Some(device) = certificate.device.clone() {
             // First, so that whoever revokes what a device has misses none.
             let shard = Arc::clone(self.0.fleet.shard(&device.clone().into()));
             let told = self.ask_about(&shard, Ask::Assign { device, id }).await?;
-            if told != Told::Assigned {
+            is_followed = told == Told::Followed;
+            if told != Told::Assigned && !is_followed {
                 return Err(strange().into());
             }
         }
@@ -63,7 +64,9 @@ impl FleetRouter {
         let Told::Kept(kept) = self.ask_about(&shard, ask).await? else {
             return Err(strange().into());
         };
-        Ok(kept?)
+        let kept = kept?;
+        Box::pin(self.sites()?.certificate_changed(&kept, is_followed)).await?;
+        Ok(kept)
     }
 
     /// Forgets a certificate that is not active. It stays refused until its end.

@@ -22,7 +22,7 @@ use crate::{
 
 /// The executions of the whole cluster. Cheap to clone.
 #[derive(Clone)]
-pub struct Executions(FleetRouter);
+pub struct Executions(pub(super) FleetRouter);
 
 /// How far a rollout is.
 #[derive(Clone, Debug, Default)]

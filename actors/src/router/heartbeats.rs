@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 use umbel_core::{
     cluster::Release,
-    device::Heartbeat,
+    device::{Announcement, Heartbeat},
     ids::{DeviceId, NodeId},
 };
 use umbel_storage::PeerError;
@@ -71,6 +71,17 @@ impl FleetRouter {
         })
     }
 
+    /// Has the record of a device follow what a message says of its presence.
+    pub(super) async fn announce(
+        &self,
+        device: &DeviceId,
+        said: Announcement,
+    ) -> Result<(), Refused> {
+        let shard = self.0.fleet.shard_of_key(device.as_str());
+        let verb = Verb::Heartbeats(Box::new(Ask::Announce(device.clone(), said)));
+        told(self.0.route(shard, verb).await?).map(drop)
+    }
+
     /// What a device said with its last heartbeat that said anything, as far as its owner has heard.
     pub async fn last_words(&self, device: &DeviceId) -> Result<Option<LastWords>, Refused> {
         let inner = &self.0;
@@ -84,7 +95,7 @@ impl FleetRouter {
         let answer = inner.route(shard, Verb::Heartbeats(Box::new(ask))).await?;
         match told(answer)? {
             Told::Last(words) => Ok(words),
-            other @ Told::Noted(_) => Err(strange(other)),
+            other @ (Told::Noted(_) | Told::Announced) => Err(strange(other)),
         }
     }
 }
@@ -106,7 +117,7 @@ impl Inner {
         metrics::count_forward(verb.label(), &answer, began.elapsed());
         match told(answer?)? {
             Told::Noted(noted) => Ok(noted),
-            other @ Told::Last(_) => Err(strange(other)),
+            other @ (Told::Last(_) | Told::Announced) => Err(strange(other)),
         }
     }
 }

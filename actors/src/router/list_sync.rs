@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use umbel_core::{
     cluster::Release,
     list_sync::{Diff, ListId, Revision},
+    site_sync::Replica,
 };
 
 use super::FleetRouter;
@@ -50,6 +51,24 @@ impl Lists {
             return Err(unfitting());
         };
         Ok(changed)
+    }
+
+    pub(super) async fn sync(
+        &self,
+        list: &ListId,
+        theirs: BTreeMap<String, Option<Replica>>,
+    ) -> Result<(), Refused> {
+        let Told::Changed(changed) = self.ask(list, Request::Sync(theirs)).await? else {
+            return Err(unfitting());
+        };
+        changed.map(drop).map_err(|why| {
+            tracing::warn!(
+                site = list.site,
+                list = list.name,
+                "entries of the other end have to wait: {why}"
+            );
+            Refused::TooLarge
+        })
     }
 
     /// Has all devices get an entry again; the version of the list then.

@@ -166,8 +166,17 @@ impl Inner {
         self: &Arc<Self>,
         ask: impl Fn(Vec<ShardId>) -> Verb,
     ) -> Result<(Vec<Answer>, Vec<ShardId>), Refused> {
+        let all = self.fleet.shards.iter().map(|shard| shard.id).collect();
+        self.gather_from(all, ask).await
+    }
+
+    /// The same of some shards.
+    pub(super) async fn gather_from(
+        self: &Arc<Self>,
+        mut left: Vec<ShardId>,
+        ask: impl Fn(Vec<ShardId>) -> Verb,
+    ) -> Result<(Vec<Answer>, Vec<ShardId>), Refused> {
         let deadline = Instant::now() + self.timing.deadline;
-        let mut left: Vec<ShardId> = self.fleet.shards.iter().map(|shard| shard.id).collect();
         let mut answers = Vec::new();
         while !left.is_empty() {
             let mut asked: JoinSet<(Vec<ShardId>, Result<Answer, PeerError>)> = JoinSet::new();

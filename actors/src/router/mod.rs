@@ -9,19 +9,26 @@ mod audit;
 pub(crate) mod certificate_upkeep;
 mod certificates;
 mod concurrency;
+pub(crate) mod controllers;
 mod edits;
+mod event_sinks;
+pub(crate) mod events;
 mod executions;
 mod forwarding;
+mod frames;
 mod gateway;
 mod heartbeats;
 mod held_connections;
+mod kv;
 pub(crate) mod list_sync;
 mod lists;
 mod map;
+mod profiles;
 mod pulse;
 mod reconciliation;
 mod route;
 mod shadows;
+pub(crate) mod site_sync;
 mod streams;
 mod tally;
 mod wills;
@@ -47,6 +54,8 @@ use umbel_storage::nodes::Nodes;
 
 pub use alerts::AlertStore;
 pub use executions::{Executions, RolloutProgress};
+pub use kv::KvStore;
+pub use profiles::Committed;
 pub use pulse::{Opened, Pulse};
 pub use reconciliation::Rounds;
 pub use streams::{StreamStatuses, Tapped};
@@ -133,7 +142,12 @@ pub(crate) struct Inner {
     entries: AtomicUsize,
     /// Reports on their way to owners.
     reports: Queues,
+    /// Messages of controllers that wait for their metadata.
+    frames: frames::FrameQueue,
+    /// Whoever changes that metadata through this node.
+    metadata_edits: tokio::sync::Mutex<()>,
     sinks: OnceLock<Arc<dyn SinkPort>>,
+    profiles: profiles::Interpreter,
     meters: ForwardMeters,
 }
 
@@ -159,7 +173,10 @@ impl FleetRouter {
             numbers: AtomicU64::new(0),
             entries: AtomicUsize::new(0),
             reports: Queues::new(shards),
+            frames: frames::FrameQueue::default(),
+            metadata_edits: tokio::sync::Mutex::default(),
             sinks: OnceLock::new(),
+            profiles: profiles::Interpreter::default(),
             meters: ForwardMeters::new(),
             fleet,
         }));

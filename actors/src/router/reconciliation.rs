@@ -19,7 +19,7 @@ use umbel_core::{
 };
 use umbel_storage::nodes::{Boot, Reach};
 
-use super::{Inner, forwarding, held_connections, route::Way};
+use super::{Inner, forwarding, frames, held_connections, route::Way};
 use crate::{
     fleet,
     ports::EvictReason,
@@ -55,6 +55,7 @@ impl Rounds {
     pub(super) fn start(inner: Arc<Inner>) -> Self {
         let (stop, stopped) = watch::channel(false);
         tokio::spawn(forwarding::run(Arc::clone(&inner), stopped.clone()));
+        tokio::spawn(frames::run(Arc::clone(&inner), stopped.clone()));
         let task = tokio::spawn(walk(Arc::clone(&inner), stopped));
         Self { inner, stop, task }
     }
@@ -63,7 +64,10 @@ impl Rounds {
     /// find it out as they do after a crash.
     pub async fn shutdown(self) {
         let all_told = async {
-            while self.inner.gateway.totals().ends > 0 || !self.inner.reports.is_empty() {
+            while self.inner.gateway.totals().ends > 0
+                || !self.inner.frames.is_empty()
+                || !self.inner.reports.is_empty()
+            {
                 sleep(LAST_ENDS_LOOK).await;
             }
         };

@@ -7,9 +7,12 @@ use futures_util::future::join_all;
 use metrics::counter;
 use umbel_core::{
     cluster::Release,
+    controller::SensorTopic,
     ids::{DeviceId, NodeId},
     message::{Message, Qos},
-    stream::{Author, Decoded, Latest, Offer, SinkPort, Spooled, Status, basic_ingest},
+    stream::{
+        Author, Decoded, F2_SENSORS, Latest, Offer, RowIds, SinkPort, Spooled, Status, basic_ingest,
+    },
 };
 
 use super::{FleetRouter, Inner, odd};
@@ -32,6 +35,8 @@ pub struct Tapped {
     pub is_consumed: bool,
     /// What its acknowledgement waits for.
     pub spooled: Vec<Spooled>,
+    /// And what a profile makes of it.
+    pub committed: Option<super::Committed>,
 }
 
 /// How streams are doing in the whole cluster.
@@ -46,6 +51,8 @@ pub struct StreamStatuses {
 impl FleetRouter {
     /// Says where the sinks of this node are. Only the first call counts.
     pub fn deliver_to(&self, sinks: Arc<dyn SinkPort>) {
+        let events = super::event_sinks::ToSinks(Arc::clone(&sinks));
+        self.0.fleet.observe_events(Arc::new(events));
         if self.0.sinks.set(sinks).is_err() {
             tracing::warn!("there are sinks already");
         }
@@ -62,8 +69,18 @@ impl FleetRouter {
                 tapped.is_taken = true;
                 tapped
                     .spooled
-                    .extend(inner.pass_on(running, message, decoded));
+                    .extend(inner.pass_on(running, message, decoded, None));
             }
+        }
+        self.interpret(message, author, &mut tapped);
+        if let Some(topic) = SensorTopic::parse(&message.topic)
+            && let Some(running) = streams.iter().find(|one| *one.stream.name == *F2_SENSORS)
+            && !running.stream.is_disabled
+        {
+            tapped.is_taken = true;
+            tapped
+                .spooled
+                .extend(inner.queue_frame(running, topic, message));
         }
         if let Some((rule, _)) = basic_ingest(&message.topic) {
             if !tapped.is_taken {
@@ -140,16 +157,22 @@ impl Inner {
             .filter(|one| one.stream.takes_heartbeats() && !one.stream.is_disabled);
         wanting
             .filter_map(|one| {
-                self.pass_on(one, &message, one.stream.take_heartbeat(device, &message))
+                self.pass_on(
+                    one,
+                    &message,
+                    one.stream.take_heartbeat(device, &message),
+                    None,
+                )
             })
             .collect()
     }
 
-    fn pass_on(
+    pub(super) fn pass_on(
         &self,
         running: &RunningStream,
         message: &Message,
         decoded: Decoded,
+        ids: Option<&RowIds>,
     ) -> Option<Spooled> {
         running.meter.took(message, &decoded);
         let offer = Offer {
@@ -158,6 +181,7 @@ impl Inner {
             message,
             device: decoded.device.as_ref(),
             reports: &decoded.reports,
+            ids,
         };
         let spooled = self.sinks.get().and_then(|sinks| sinks.offer(offer));
         for report in decoded.reports {

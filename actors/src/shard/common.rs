@@ -9,12 +9,14 @@ use std::{
     time::Duration,
 };
 
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use ractor::ActorId;
 use tokio::sync::watch;
 use umbel_core::{
     cluster::Release,
     device::{Input, Rules},
+    profile::Profiles,
     rollout::Rollouts,
     stream::HistoryPort,
     time::Tick,
@@ -86,6 +88,7 @@ pub(crate) struct Common {
     /// Devices whose last words are kept.
     pub(crate) last_words: Arc<Places>,
     pub(crate) streams: Streams,
+    pub(crate) profiles: ArcSwap<Profiles>,
     /// None for a fleet that keeps none.
     pub(crate) history: OnceLock<Arc<dyn HistoryPort>>,
     /// None for a fleet without a router. The router holds the fleet, so not the other way round, too.
@@ -112,6 +115,7 @@ impl Common {
             awake: Places::new(config.awake_max),
             last_words: Places::new(config.last_words_max),
             streams: Streams::new(),
+            profiles: ArcSwap::default(),
             history: OnceLock::new(),
             gateways: OnceLock::new(),
             idle: Mutex::default(),

@@ -40,6 +40,7 @@ use crate::{
         configurations::{Standing, Tally},
         deduplication::Applied,
         departures::Served,
+        event_gate::EventGate,
         gateway_sweep::Rolls,
         last_words::AllLastWords,
         latest::LatestTable,
@@ -50,6 +51,7 @@ use crate::{
     executions::inbox::Inbox,
     model::Refused,
     records::Rows,
+    site_sync::marks::Marks,
 };
 
 pub(crate) struct Shard {
@@ -82,10 +84,18 @@ pub(crate) struct Shard {
     pub(crate) latest: RwLock<LatestTable>,
     /// What is known of certificates changes one at a time: no actor holds it.
     pub(crate) certificates: tokio::sync::Mutex<()>,
+    /// Likewise values that expire.
+    pub(crate) kv: tokio::sync::Mutex<()>,
+    /// Likewise the records of controllers.
+    pub(crate) controllers: tokio::sync::Mutex<()>,
     /// Likewise the lists of its sites.
     pub(crate) lists: tokio::sync::Mutex<Manifests>,
+    /// The linked sites whose changes it queues.
+    pub(crate) sites: Marks,
     /// Likewise alerts, which only the first shard has.
     pub(crate) alerts: tokio::sync::Mutex<HeldAlerts>,
+    /// Likewise the events of its devices.
+    pub(crate) events: EventGate,
     supervisor: RwLock<Option<ActorCell>>,
     /// The term whose state the table shows, plus one; zero before the first recovery.
     recovered: AtomicU64,
@@ -120,8 +130,12 @@ impl Shard {
             last_words: AllLastWords::default(),
             latest: RwLock::default(),
             certificates: tokio::sync::Mutex::default(),
+            kv: tokio::sync::Mutex::default(),
+            controllers: tokio::sync::Mutex::default(),
             lists: tokio::sync::Mutex::default(),
+            sites: Marks::default(),
             alerts: tokio::sync::Mutex::default(),
+            events: EventGate::default(),
             supervisor: RwLock::new(None),
             recovered: AtomicU64::new(0),
             retry_at: AtomicU64::new(0),

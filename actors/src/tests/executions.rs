@@ -219,3 +219,16 @@ fn messages_about_executions_keep_their_bytes() {
     let order = umbel_core::catalog::Verb::Steer(Order::Abort(Cancel::All).because("r"));
     assert_eq!(hex(&order), "06040201017200");
 }
+
+#[test]
+fn an_answer_through_a_profile_keeps_its_bytes() {
+    let answer = umbel_core::profile::Answer {
+        keys: vec!["k".to_owned()],
+        failure: Some("f".to_owned()),
+        payload: "p".to_owned(),
+    };
+    assert_eq!(
+        hex(&execution::Request::Answer(answer)),
+        "0a01016b0101660170"
+    );
+}

@@ -19,6 +19,7 @@ use umbel_core::{
     device::{Attributes, DeviceRecord},
     ids::{ClientId, DeviceId, ShardId},
     shadow::{self, Origin, Reply, Request, ShadowKind},
+    site_sync::End,
 };
 
 use crate::{
@@ -231,6 +232,17 @@ impl Courier<'_> {
         let Some(record) = shard.load_device(slot.id())? else {
             return nothing;
         };
+        let carrier = ShadowKind::Named(name.clone());
+        let party = shard.sites.party(record.attributes.site.as_deref());
+        if party.is_some_and(|party| party.end == End::Cloud) {
+            // Its site brings it. Two who write one shadow would fight while their catalogs differ.
+            let held = Held::of(&shard.rows().shadow(slot.id(), &carrier)?);
+            return Ok(Verdict::Stands(match held.label() {
+                None => Standing::None,
+                label if label == held.running() => Standing::Follows,
+                Some(_) => Standing::Waits,
+            }));
+        }
         let wanted = match self.wanted(&plan, &record.attributes) {
             Ok(Some(wanted)) => wanted,
             Ok(None) => return nothing,
@@ -239,7 +251,6 @@ impl Courier<'_> {
                 return Ok(amiss(&record, Standing::Misfit, message));
             },
         };
-        let carrier = ShadowKind::Named(name.clone());
         let held = Held::of(&shard.rows().shadow(slot.id(), &carrier)?);
         let tell = |payload| {
             let request = Request {

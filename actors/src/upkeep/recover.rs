@@ -29,6 +29,7 @@ use crate::{
     model::Refused,
     records,
     shard::{Shard, slot::Slot},
+    site_sync,
 };
 
 /// A shard that could not be recovered is tried again after this.
@@ -100,6 +101,8 @@ async fn try_shard(shard: &Arc<Shard>) -> Result<Recovered, Refused> {
     };
     crash::point("recovery.before");
     let before = shard.begin_recovery(term);
+    let marks = site_sync::rows::marks(shard.rows())?;
+    shard.sites.change(|all| *all = marks);
     deduplication::recover(shard.rows(), &shard.applied, shard.common.clock.tick()).await?;
     let mut recovered = Recovered::default();
     let mut wills = Wills::new();

@@ -31,6 +31,10 @@ const SUFFIX: &str = "umbel.internal";
 
 /// What links speak, by name: the order of a library's defaults changes between releases, and P-384 first costs eight
 /// times the processor time. The last group and ciphers are for nodes of other releases.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange; the manual says so"
+)]
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],

@@ -15,6 +15,8 @@ pub enum Area {
     Certificates,
     /// The lists that the devices of a site hold.
     Enrollments,
+    /// What devices saw and heard: their events, with pictures and recordings.
+    Events,
     /// Nodes and shards.
     Cluster,
     /// Who changed what.
@@ -34,6 +36,7 @@ impl Area {
             Self::Clients,
             Self::Certificates,
             Self::Enrollments,
+            Self::Events,
             Self::Cluster,
             Self::Audit,
             Self::Alerts,
@@ -49,6 +52,7 @@ impl Area {
             Self::Clients => "clients",
             Self::Certificates => "certificates",
             Self::Enrollments => "enrollments",
+            Self::Events => "events",
             Self::Cluster => "cluster",
             Self::Audit => "audit",
             Self::Alerts => "alerts",
@@ -77,6 +81,7 @@ impl Area {
             | Self::Clients
             | Self::Certificates
             | Self::Enrollments
+            | Self::Events
             | Self::Cluster
             | Self::Alerts
             | Self::Catalog(
@@ -87,6 +92,7 @@ impl Area {
                 | Kind::AlertRule
                 | Kind::Silence
                 | Kind::Policy
+                | Kind::Profile
                 | Kind::Stream
                 | Kind::Type
                 | Kind::Configuration

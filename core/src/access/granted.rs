@@ -22,7 +22,7 @@ impl Rights {
             Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => said(spec),
             Verb::Merge(patch) => merged(&before, &said(patch)),
             // Whoever takes somebody's keys away has to be able to give them.
-            Verb::Delete | Verb::Revise(_) | Verb::Steer(_) => Members::default(),
+            Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => Members::default(),
         };
         let given = |spec| given(catalog, change.kind, spec);
         given(&before).and(given(&after))
@@ -63,6 +63,7 @@ fn given(catalog: &Catalog, kind: Kind, spec: &Members) -> Rights {
                 (Area::Clients | Area::Shadows, Read) | (Area::Devices, Write)
             )
         }),
+        Kind::Profile => used_by_profile(),
         // Giving policies to its devices is the same as giving them to their certificates.
         Kind::Group if spec.get("policies").is_some() => {
             Rights::that(|area, verb| (area, verb) == (Area::Certificates, Write))
@@ -79,6 +80,17 @@ fn given(catalog: &Catalog, kind: Kind, spec: &Members) -> Rights {
         | Kind::Type
         | Kind::Configuration => Rights::none(),
     }
+}
+
+/// A profile reads any topic, writes the values and shadows of any device, and gives rights to certificates.
+fn used_by_profile() -> Rights {
+    Rights::that(|area, verb| {
+        matches!(
+            (area, verb),
+            (Area::Clients | Area::Shadows, Read)
+                | (Area::Devices | Area::Shadows | Area::Certificates, Write)
+        )
+    })
 }
 
 /// A rollout does to devices what its author could do to each. A webhook has a node call any address, its own among them.

@@ -48,6 +48,7 @@ impl Reach {
             | Area::Clients
             | Area::Certificates
             | Area::Enrollments
+            | Area::Events
             | Area::Alerts
             | Area::Catalog(Kind::Site) => Self::Devices(devices.clone()),
             Area::Cluster | Area::Catalog(_) if verb == Verb::Read => Self::Everything,

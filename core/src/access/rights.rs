@@ -13,12 +13,13 @@ use crate::{
 pub const ROLES_MAX: usize = 50;
 
 /// What operators change.
-const FOR_OPERATORS: [&str; 13] = [
+const FOR_OPERATORS: [&str; 14] = [
     "alerts",
     "alert-rules",
     "silences",
     "devices",
     "enrollments",
+    "events",
     "shadows",
     "clients",
     "certificates",
@@ -51,9 +52,11 @@ impl Rights {
 
     /// What a role gives that is there without a resource: `viewer`, `operator` or `admin`.
     pub fn built_in(name: &str) -> Option<Self> {
-        // Enrolment lists hold biometric data.
-        let is_seen =
-            |area: Area| area.audience() < Audience::Administrators && area != Area::Enrollments;
+        // Enrolment lists hold biometric data, and events pictures of people.
+        let is_seen = |area: Area| {
+            area.audience() < Audience::Administrators
+                && !matches!(area, Area::Enrollments | Area::Events)
+        };
         match name {
             "viewer" => Some(Self::that(|area, verb| verb == Verb::Read && is_seen(area))),
             "operator" => Some(Self::that(|area, verb| {

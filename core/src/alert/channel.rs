@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::{Rule, Severity};
-use crate::catalog::Name;
+use crate::{camera::Occasion, catalog::Name};
 
 /// A channel as the catalog has it now. Its secrets are sealed unless the resource was opened first.
 #[derive(Clone, PartialEq, Eq)]
@@ -30,6 +30,8 @@ pub struct Channel {
     pub max_per_hour: u32,
     /// Whether it is told when an alert resolves.
     pub sends_resolved: bool,
+    /// What it is told of cameras.
+    pub cameras: Vec<Occasion>,
     /// It gets nothing.
     pub is_disabled: bool,
 }

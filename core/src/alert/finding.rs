@@ -10,6 +10,7 @@ use crate::{
     query::Query,
     rollout::{Rollout, State},
     sink,
+    site_sync::{Backlog, End, Link},
     time::{SPANS, Timestamp},
 };
 
@@ -206,6 +207,36 @@ impl Finding {
             sink::State::Ok => (Level::Clear, "delivers".to_owned()),
         };
         Self::new(name, level, &format!("sink {name} {how}"))
+    }
+
+    /// Of the link of a site, whose changes may wait for `max_lag` or an interval, whichever is longer.
+    pub fn of_site(
+        name: &str,
+        (link, backlog): (&Link, Backlog),
+        max_lag: Duration,
+        now: Timestamp,
+    ) -> Self {
+        let (waiting, max_lag) = (backlog.count, max_lag.max(link.pace.interval() * 2));
+        let other = match link.end() {
+            End::Cloud => format!("site {name}"),
+            End::Site => "the cloud".to_owned(),
+        };
+        let error = link.last_error.as_ref().filter(|_| link.is_failing);
+        let why = error.map_or_else(String::new, |error| format!(": {}", error.message));
+        let (level, summary) = if link.is_silent(now) {
+            let since = link.last_exchange.unwrap_or(link.joined_at).rfc3339();
+            let said =
+                format!("no exchange with {other} since {since}, and {waiting} changes wait{why}");
+            (Level::Breached, said)
+        } else if backlog.oldest.is_some_and(|at| now.since(at) > max_lag) {
+            let lag = span(max_lag);
+            let said =
+                format!("{other} is more than {lag} behind, and {waiting} changes wait{why}");
+            (Level::Breached, said)
+        } else {
+            (Level::Clear, format!("{other} is in step"))
+        };
+        Self::new(name, level, &summary)
     }
 
     /// Of `count` certificates that end soon, of which these are some.

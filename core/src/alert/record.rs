@@ -214,6 +214,7 @@ impl Condition {
             Self::Stream(..) => of_cluster("stream"),
             Self::Rollout => of_cluster("rollout"),
             Self::Sink(_) => of_cluster("sink"),
+            Self::Site(_) => of_cluster("site"),
             Self::Node => (None, Subject::Cluster),
         }
     }

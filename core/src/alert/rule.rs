@@ -68,6 +68,8 @@ pub enum Condition {
     Node,
     /// A sink fails, drops, or is further behind than this.
     Sink(Duration),
+    /// The link of a site is silent, or further behind than this.
+    Site(Duration),
 }
 
 /// A condition on a number or a share of devices.

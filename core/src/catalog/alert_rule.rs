@@ -46,7 +46,7 @@ const OF_SOME: [&str; 10] = [
 ];
 
 /// The rules that hold until a resource of the same name says otherwise: names and specs, each in the order of the alphabet.
-pub(super) const BUILT_IN: [(&str, &str); 4] = [
+pub(super) const BUILT_IN: [(&str, &str); 5] = [
     (
         "nodes-down",
         r#"{"description":"A node is down or not well, or shards have no owner.","for":"1m","severity":"critical","type":"node"}"#,
@@ -63,6 +63,10 @@ pub(super) const BUILT_IN: [(&str, &str); 4] = [
         "sinks-failing",
         r#"{"description":"A sink cannot deliver, is far behind, or drops what its spool has no room for.","for":"1m","type":"sink"}"#,
     ),
+    (
+        "sites-silent",
+        r#"{"description":"A site and the cloud have missed three exchanges, or changes have waited for an hour.","for":"1m","type":"site"}"#,
+    ),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,10 +80,11 @@ enum Type {
     Certificate,
     Node,
     Sink,
+    Site,
 }
 
 impl Type {
-    const WORDS: [(&str, Self); 9] = [
+    const WORDS: [(&str, Self); 10] = [
         ("offline", Self::Offline),
         ("query", Self::Query),
         ("metric", Self::Metric),
@@ -89,6 +94,7 @@ impl Type {
         ("certificate", Self::Certificate),
         ("node", Self::Node),
         ("sink", Self::Sink),
+        ("site", Self::Site),
     ];
 
     /// Its members beside those of all rules.
@@ -107,7 +113,7 @@ impl Type {
             Self::Absent => of_devices(&["metric", "silent_for"]),
             Self::Stream => vec!["stream", "silent_for"],
             Self::Certificate => vec!["within"],
-            Self::Sink => vec!["max_lag"],
+            Self::Sink | Self::Site => vec!["max_lag"],
             Self::Rollout | Self::Node => Vec::new(),
         }
     }
@@ -116,7 +122,7 @@ impl Type {
     const fn every(self) -> Duration {
         Duration::from_secs(match self {
             Self::Offline | Self::Query | Self::Rollout => 2,
-            Self::Metric | Self::Absent | Self::Stream | Self::Node | Self::Sink => 15,
+            Self::Metric | Self::Absent | Self::Stream | Self::Node | Self::Sink | Self::Site => 15,
             Self::Certificate => 3_600,
         })
     }
@@ -226,6 +232,7 @@ fn condition(kind: Type, spec: &Spec<'_>) -> Result<Condition, Fault> {
         },
         Type::Node => return Ok(Condition::Node),
         Type::Sink => return span("max_lag", Duration::from_mins(10)).map(Condition::Sink),
+        Type::Site => return span("max_lag", Duration::from_hours(1)).map(Condition::Site),
     };
     Ok(Condition::Devices(Box::new(device_rule(concern, spec)?)))
 }

@@ -27,6 +27,8 @@ pub struct Authority {
     pub key: Option<String>,
     /// The site whose devices it signs; without one it signs those that no other does.
     pub site: Option<Name>,
+    /// Whether its certificates are good only for devices that are known to be at that site.
+    pub only_site: bool,
     /// Whether its certificates open nothing but enrolment, as those that a maker puts into new devices.
     pub is_bootstrap: bool,
     /// Whether `tls.ca` says who trusts it, and not the catalog.
@@ -65,7 +67,7 @@ pub(super) fn check(spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
 
 fn read(spec: &Spec<'_>) -> Result<Authority, Fault> {
     let known = ["description", "certificate", "key", "site"];
-    let flags = ["bootstrap", "signs_only", "device_keys"];
+    let flags = ["bootstrap", "signs_only", "only_site", "device_keys"];
     spec.only(&[&known[..], &flags, &first_connect::MEMBERS].concat())?;
     spec.text("description")?;
     let key = spec.text_up_to("key", KEY_BYTES_MAX)?;
@@ -77,6 +79,7 @@ fn read(spec: &Spec<'_>) -> Result<Authority, Fault> {
         certificate: certificate(spec)?.to_owned(),
         key: key.map(str::to_owned),
         site: spec.name("site")?,
+        only_site: spec.flag("only_site")?,
         is_bootstrap: spec.flag("bootstrap")?,
         signs_only: spec.flag("signs_only")?,
         device_keys,
@@ -89,6 +92,9 @@ fn read(spec: &Spec<'_>) -> Result<Authority, Fault> {
     if authority.is_bootstrap && authority.site.is_some() {
         let detail = "an authority for bootstrap signs no device of a site";
         return Err(spec.fault("site", detail));
+    }
+    if authority.only_site && authority.site.is_none() {
+        return Err(spec.fault("only_site", "needs `site`"));
     }
     if authority.is_bootstrap && authority.signs_only {
         let detail = "`tls.ca` trusts no authority for bootstrap";

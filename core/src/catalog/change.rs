@@ -14,11 +14,10 @@ use super::{
     kind::{Kind, Name},
     merge::merged,
     policy, rollout, secret,
-    session::{self, Session},
     spec::{Fault, Use},
     status, template,
     token::{self, Token},
-    user::{self, User},
+    user,
     versions::{self, Revise},
 };
 use crate::{
@@ -48,6 +47,8 @@ pub enum Verb {
     Revise(Revise),
     /// Do this to a rollout.
     Steer(Steer),
+    /// Store this as another cluster does, with its status. What it needs may be missing here.
+    Mirror(String),
 }
 
 /// Revisions that a condition names.
@@ -205,14 +206,7 @@ pub fn decide(
     let (kind, name) = (change.kind, &change.name);
     let current = catalog.get(kind, name);
     let not_found = || Rejected::NotFound(kind, name.clone());
-    let is_in_the_way = match &change.verb {
-        Verb::Create(_) => catalog.made(kind, name).is_some(),
-        Verb::Found(_) => current.is_some() || is_founded(catalog, kind),
-        Verb::Replace(_) | Verb::Merge(_) | Verb::Delete | Verb::Revise(_) | Verb::Steer(_) => {
-            false
-        },
-    };
-    if is_in_the_way {
+    if is_in_the_way(catalog, change) {
         return Err(Rejected::Exists(kind, name.clone()));
     }
     let is_gone = current.is_none() && change.conditions.matches.is_none();
@@ -236,6 +230,9 @@ pub fn decide(
             let wanted = rollout::steered(catalog, change, steer, now)?;
             return stored(catalog, change, wanted, (revision, now));
         },
+        Verb::Mirror(spec) => {
+            return stored(catalog, change, mirrored(change, spec)?, (revision, now));
+        },
         Verb::Revise(how) => {
             let current = current.ok_or_else(not_found)?;
             let wanted = revised(catalog, change, current, (how, now))?;
@@ -254,6 +251,21 @@ pub fn decide(
     stored(catalog, change, wanted, (revision, now))
 }
 
+/// Whether a change makes what is there already.
+fn is_in_the_way(catalog: &Catalog, change: &Change) -> bool {
+    let (kind, name) = (change.kind, &change.name);
+    match &change.verb {
+        Verb::Create(_) => catalog.made(kind, name).is_some(),
+        Verb::Found(_) => catalog.get(kind, name).is_some() || is_founded(catalog, kind),
+        Verb::Replace(_)
+        | Verb::Merge(_)
+        | Verb::Delete
+        | Verb::Revise(_)
+        | Verb::Steer(_)
+        | Verb::Mirror(_) => false,
+    }
+}
+
 /// Checks a spec by itself, and beside the other resources.
 fn check(catalog: &Catalog, kind: Kind, name: &Name, wanted: &Members) -> Result<(), Rejected> {
     let uses = kind.check(name, wanted).map_err(Rejected::Invalid)?;
@@ -264,6 +276,15 @@ fn check(catalog: &Catalog, kind: Kind, name: &Name, wanted: &Members) -> Result
         group::check_place(catalog, name, wanted).map_err(Rejected::Invalid)?;
     }
     Ok(())
+}
+
+/// A spec of another cluster, if this release can read it.
+fn mirrored(change: &Change, spec: &str) -> Result<Members, Rejected> {
+    let wanted = read(spec)?;
+    let mut said = wanted.clone();
+    said.remove(status::STATUS);
+    let checked = change.kind.check(&change.name, &said);
+    checked.map(|_uses| wanted).map_err(Rejected::Invalid)
 }
 
 /// What people said of a resource, without what is counted beside it.
@@ -342,43 +363,6 @@ fn check_conditions(conditions: &Conditions, current: Option<u64>) -> Result<(),
 
 fn read(spec: &str) -> Result<Members, Rejected> {
     members(spec).map_err(|error| Rejected::Invalid(Fault::new("/spec", error.to_string())))
-}
-
-/// The resources that are taken away together with a change that was decided:
-///
-/// * a user's tokens and sessions go with the user, and the sessions also with the password;
-/// * a new session ends the oldest one if the user has too many, and those that are over.
-pub fn gone_with(
-    catalog: &Catalog,
-    change: &Change,
-    decision: &Decision,
-    now: Timestamp,
-) -> Vec<(Kind, Name)> {
-    let (kind, name) = (change.kind, &change.name);
-    let theirs = |which: &dyn Fn(Kind) -> bool| {
-        let theirs = catalog.users(Kind::User, name);
-        let theirs = theirs.filter(|(kind, _)| which(*kind));
-        theirs.map(|(kind, name)| (kind, name.clone())).collect()
-    };
-    match (kind, decision) {
-        (Kind::User, Decision::Delete) => theirs(&user::belongs),
-        (Kind::User, Decision::Put(made)) => {
-            let before = catalog.get(kind, name).map(|before| User::of(before));
-            let password = before.and_then(|before| before.password);
-            if password.is_some() && password != User::of(made).password {
-                theirs(&|kind| kind == Kind::Session)
-            } else {
-                Vec::new()
-            }
-        },
-        (Kind::Session, Decision::Put(made)) if catalog.get(kind, name).is_none() => {
-            let user = Session::of(made).map(|session| session.user);
-            let ended = user.map(|user| session::ended(catalog, &user, now));
-            let ended = ended.into_iter().flatten();
-            ended.map(|name| (Kind::Session, name)).collect()
-        },
-        _ => Vec::new(),
-    }
 }
 
 /// Whether nobody needs the resource. What belongs to a user goes with them.

@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     alert::{Channel, Destination, Endpoint, Severity, Smtp, SmtpTls},
+    camera::Occasion,
     json::Json,
     topic::{Limits, check_name},
 };
@@ -77,7 +78,14 @@ const TYPES: [(&str, Type); 5] = [
     (
         "telegram",
         (
-            &["token", "chat_id", "base_url", "ca", "allow_http"],
+            &[
+                "token",
+                "chat_id",
+                "base_url",
+                "ca",
+                "allow_http",
+                "cameras",
+            ],
             telegram,
         ),
     ),
@@ -133,10 +141,12 @@ pub(super) fn read(name: &Name, spec: &Spec<'_>) -> Result<Channel, Fault> {
         Some("never") => None,
         Some(_) | None => Some(spec.span("repeat")?.unwrap_or(Duration::from_hours(4))),
     };
+    let destination = destination(spec)?;
     Ok(Channel {
         name: name.clone(),
         revision: 0,
-        destination: destination(spec)?,
+        cameras: cameras(spec, &destination)?,
+        destination,
         console_url: console_url.map(|url| url.trim_end_matches('/').to_owned()),
         min_severity: severity(spec, "min_severity")?.unwrap_or(Severity::Info),
         is_only_named: spec.flag("only_named")?,
@@ -149,6 +159,27 @@ pub(super) fn read(name: &Name, spec: &Spec<'_>) -> Result<Channel, Fault> {
             || spec.flag("send_resolved")?,
         is_disabled: spec.flag("disabled")?,
     })
+}
+
+/// What a chat is told of cameras. One that takes only what names it has to ask for them.
+fn cameras(spec: &Spec<'_>, destination: &Destination) -> Result<Vec<Occasion>, Fault> {
+    let usual = Occasion::ALL.into_iter().filter(|one| one.is_usual());
+    let switches = match spec.members().get("cameras") {
+        _ if !matches!(destination, Destination::Telegram { .. }) => return Ok(Vec::new()),
+        None if spec.flag("only_named")? => return Ok(Vec::new()),
+        Some(Json::Bool(false)) => return Ok(Vec::new()),
+        None | Some(Json::Bool(true)) => return Ok(usual.collect()),
+        Some(_) => spec.needed("cameras", Spec::object)?,
+    };
+    switches.only(&Occasion::ALL.map(Occasion::word))?;
+    let mut wanted = Vec::new();
+    for occasion in Occasion::ALL {
+        let is_said = switches.members().get(occasion.word()).is_some();
+        if switches.flag(occasion.word())? || (!is_said && occasion.is_usual()) {
+            wanted.push(occasion);
+        }
+    }
+    Ok(wanted)
 }
 
 fn webhook(spec: &Spec<'_>) -> Result<Destination, Fault> {

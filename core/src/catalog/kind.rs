@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{
-    alert_rule, authority, channel, command, configuration, device_type, group, policy, role,
-    rollout, session, setting, silence, sink, site,
+    alert_rule, authority, channel, command, configuration, device_type, group, policy, profile,
+    role, rollout, session, setting, silence, sink, site,
     spec::{Fault, Spec, Use},
     stream, template, token, user,
 };
@@ -54,11 +54,13 @@ pub enum Kind {
     AlertRule,
     /// A time in which nobody is notified.
     Silence,
+    /// How devices of somebody else speak, and are spoken to.
+    Profile,
 }
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Site,
         Self::Group,
         Self::Policy,
@@ -78,6 +80,7 @@ impl Kind {
         Self::Channel,
         Self::AlertRule,
         Self::Silence,
+        Self::Profile,
     ];
 
     /// Whether people write it down. The others are made by nodes; people look at them and take them away.
@@ -107,6 +110,7 @@ impl Kind {
             Self::Silence => "silence",
             Self::Sink => "sink",
             Self::Stream => "stream",
+            Self::Profile => "profile",
         }
     }
 
@@ -132,6 +136,7 @@ impl Kind {
             Self::Silence => "silences",
             Self::Sink => "sinks",
             Self::Stream => "streams",
+            Self::Profile => "profiles",
         }
     }
 
@@ -162,6 +167,7 @@ impl Kind {
             Self::AlertRule => 16,
             Self::Channel => 17,
             Self::Silence => 18,
+            Self::Profile => 19,
             Self::Setting => 20,
         }
     }
@@ -192,7 +198,7 @@ impl Kind {
             ],
             Self::AlertRule => &[Self::Channel],
             Self::Silence => &[Self::Channel, Self::AlertRule],
-            Self::Stream => &[Self::Sink],
+            Self::Stream | Self::Profile => &[Self::Sink],
             Self::Authority => &[Self::Site, Self::Policy, Self::Template],
             Self::Group | Self::Role | Self::Template => &[Self::Policy],
             Self::User => &[Self::Policy, Self::Role],
@@ -202,7 +208,8 @@ impl Kind {
 
     /// How many of it there may be, where that is fewer than the catalog holds.
     pub(super) fn most(self) -> Option<usize> {
-        const MOST: [(Kind, usize); 4] = [
+        const MOST: [(Kind, usize); 5] = [
+            (Kind::Profile, profile::ALL_MAX),
             (Kind::Authority, authority::ALL_MAX),
             (Kind::AlertRule, alert_rule::ALL_MAX),
             (Kind::Channel, channel::ALL_MAX),
@@ -237,6 +244,7 @@ impl Kind {
             Self::Setting => setting::check(name, &spec).map(|()| Vec::new()),
             Self::Template => template::check(name, &spec),
             Self::Stream => stream::check(name, &spec),
+            Self::Profile => profile::check(name, &spec),
             Self::Type => device_type::check(&spec).map(|()| Vec::new()),
             Self::Configuration => configuration::check(&spec).map(|()| Vec::new()),
             Self::Command => command::check(&spec).map(|()| Vec::new()),

@@ -9,6 +9,7 @@
 mod alert_rule;
 mod authority;
 mod built_in;
+mod cascade;
 mod change;
 mod channel;
 mod command;
@@ -21,7 +22,9 @@ mod group;
 mod kind;
 mod membership;
 mod merge;
+pub mod mirror;
 mod policy;
+mod profile;
 mod role;
 mod rollout;
 pub mod sealed;
@@ -42,7 +45,8 @@ mod user;
 mod versions;
 
 pub use authority::Authority;
-pub use change::{Change, Conditions, Decision, Outcome, Rejected, Tags, Verb, decide, gone_with};
+pub use cascade::gone_with;
+pub use change::{Change, Conditions, Decision, Outcome, Rejected, Tags, Verb, decide};
 pub use configuration::Configuration;
 pub use copy::{BYTES_MAX, Catalog, RESOURCES_MAX, Resource, SPEC_BYTES_MAX, members};
 pub use device_type::DeviceType;

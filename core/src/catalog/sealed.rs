@@ -61,7 +61,7 @@ pub fn seal(
     let (spec, base) = match &mut change.verb {
         Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => (spec, &Members::default()),
         Verb::Merge(spec) => (spec, &before),
-        Verb::Delete | Verb::Revise(_) | Verb::Steer(_) => return Ok(change),
+        Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => return Ok(change),
     };
     // What is no object is refused by whoever decides.
     let Ok(mut said) = members(spec) else {

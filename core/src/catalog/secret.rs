@@ -33,6 +33,7 @@ impl Kind {
             | Self::Policy
             | Self::Role
             | Self::Setting
+            | Self::Profile
             | Self::Stream
             | Self::Template
             | Self::Type

@@ -58,6 +58,14 @@ impl<'a> Spec<'a> {
         }
     }
 
+    /// Other members in the same place.
+    pub(super) fn with<'b>(&self, members: &'b Members) -> Spec<'b> {
+        Spec {
+            members,
+            pointer: self.pointer.clone(),
+        }
+    }
+
     /// The members themselves.
     pub(super) fn members(&self) -> &'a Members {
         self.members

@@ -1,4 +1,4 @@
-//! The spec of a stream, and the two streams that are there without one.
+//! The spec of a stream, and the streams that are there without one.
 
 use super::{
     copy::{Catalog, members},
@@ -8,11 +8,12 @@ use super::{
 };
 use crate::{
     json::{Json, Members},
+    profile::STREAM_PREFIX,
     sink::SINKS_MAX,
     stream::{
-        BaseName, ByteOrder, Capture, Decoder, Encoding, EventKind, Format, FrameField, HEARTBEATS,
-        NumberType, Pattern, READINGS_MAX, ReadingError, Scale, Selection, Stream, TELEMETRY,
-        is_metric_name,
+        BaseName, ByteOrder, Capture, Decoder, Encoding, EventKind, F2_SENSORS, Format, FrameField,
+        HEARTBEATS, NumberType, Pattern, READINGS_MAX, ReadingError, Scale, Selection, Stream,
+        TELEMETRY, is_metric_name,
     },
 };
 
@@ -50,6 +51,9 @@ const MEMBERS: [&str; 14] = [
     "sinks",
     "disabled",
 ];
+
+/// All that can be said of the stream of controllers: their metadata says the rest.
+const SWITCHES: [&str; 4] = ["description", "history", "sinks", "disabled"];
 
 /// What only JSON has.
 const OF_JSON: [&str; 3] = ["event", "device_pointer", "time_pointer"];
@@ -100,14 +104,19 @@ const BASE_NAMES: [(&str, BaseName); 3] = [
 ];
 
 impl Catalog {
-    /// All streams in the order of their names, the built-in ones among them.
+    /// All streams in the order of their names, the built-in ones among them; then those of profiles.
     pub fn streams(&self) -> Vec<Stream> {
         let defined = self.list(Kind::Stream, None).map(|(name, _)| name.as_str());
-        let mut names: Vec<_> = defined.chain([HEARTBEATS, TELEMETRY]).collect();
+        let mut names: Vec<_> = defined.chain([F2_SENSORS, HEARTBEATS, TELEMETRY]).collect();
         names.sort_unstable();
         names.dedup();
         let streams = names.into_iter().filter_map(|name| Name::parse(name).ok());
-        streams.filter_map(|name| self.stream(&name)).collect()
+        let streams = streams.filter_map(|name| self.stream(&name));
+        let profiles = self.profiles();
+        let mapping = profiles.iter().filter(|one| !one.messages.is_empty());
+        streams
+            .chain(mapping.map(|one| one.stream.clone()))
+            .collect()
     }
 
     /// One stream. `None` also if a later release wrote what this one cannot read.
@@ -119,6 +128,10 @@ impl Catalog {
 }
 
 pub(super) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
+    if name.as_str().starts_with(STREAM_PREFIX) {
+        let detail = format!("names that begin with `{STREAM_PREFIX}` are those of profiles");
+        return Err(Fault::new("/name", detail));
+    }
     Stream::of(name, spec.members())?;
     let used = |name| Use {
         kind: Kind::Sink,
@@ -147,7 +160,12 @@ impl Stream {
         }
         let spec = merged(&built_in, spec);
         let spec = Spec::new(&spec);
-        spec.only(&MEMBERS)?;
+        let is_of_controllers = name.as_str() == F2_SENSORS;
+        spec.only(if is_of_controllers {
+            &SWITCHES
+        } else {
+            &MEMBERS
+        })?;
         spec.text("description")?;
         let stream = Self {
             name: name.as_str().into(),
@@ -165,7 +183,10 @@ impl Stream {
                 || spec.choice("base_name", &BASE_NAMES)? == Some(BaseName::Device),
             decoder: Decoder(format(&spec)?),
         };
-        stream.check_sources(&spec).map(|()| stream)
+        if !is_of_controllers {
+            stream.check_sources(&spec)?;
+        }
+        Ok(stream)
     }
 
     fn check_sources(&self, spec: &Spec<'_>) -> Result<(), Fault> {
@@ -211,7 +232,7 @@ fn topics(spec: &Spec<'_>) -> Result<Vec<Pattern>, Fault> {
     topics.map(read).collect()
 }
 
-fn format(spec: &Spec<'_>) -> Result<Format, Fault> {
+pub(super) fn format(spec: &Spec<'_>) -> Result<Format, Fault> {
     let word = spec.choice("format", &FORMATS)?.unwrap_or(Word::Json);
     let has = |member: &str| spec.members().get(member).is_some();
     let refuse = |members: &[&str], detail: &str| match members.iter().find(|one| has(one)) {

@@ -193,9 +193,20 @@ impl Revocations {
         self.bans
     }
 
+    /// If a device is refused with all that it had: those made before when, and until when.
+    pub fn ban(&self, device: &DeviceId) -> Option<(Timestamp, Timestamp)> {
+        let ban = self.devices.get(device)?;
+        Some((ban.made_before, ban.until))
+    }
+
     /// Whether a certificate is refused by its name.
     pub fn has(&self, id: &CertificateId) -> bool {
         self.certificates.contains_key(id)
+    }
+
+    /// Whether a device is refused with all certificates that it had.
+    pub fn has_device(&self, device: &DeviceId, now: Timestamp) -> bool {
+        self.devices.get(device).is_some_and(|ban| now < ban.until)
     }
 
     /// Why a certificate lets nobody in, if it does not.

@@ -129,6 +129,11 @@ pub enum AttributesError {
         "a node of the cluster runs release 0.1, which knows no groups, locations or maintenance of devices: update it first; `umbel ctl nodes` shows which"
     )]
     GroupsTooEarly,
+    /// A site gives no device away.
+    #[error(
+        "site: this cluster is the site `{0}`, and its devices are there: move them in the cloud"
+    )]
+    OtherSite(String),
     /// There would be too many entries.
     #[error("{field} may have at most {max} entries")]
     TooMany {
@@ -187,11 +192,12 @@ impl Attributes {
             || self.maintenance != before.maintenance
     }
 
-    /// Whether people have said nothing.
+    /// Whether people have said nothing. The cluster of a site says by itself where a device is.
     pub(super) fn is_blank(&self) -> bool {
         *self
             == Self {
                 derived: self.derived.clone(),
+                site: self.site.clone(),
                 ..Self::default()
             }
     }

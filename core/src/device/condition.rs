@@ -62,6 +62,7 @@ impl Facts for Condition {
                 | Reason::Connected
                 | Reason::HeardAgain
                 | Reason::GatewayLost
+                | Reason::SiteAway
                 | Reason::HeartbeatLate => return Some(false),
             },
             Field::Any

@@ -17,7 +17,7 @@ use super::{
 use crate::{ids::SessionEpoch, time::Timestamp};
 
 /// A device that misses so many heartbeats is offline.
-const MISSED: u32 = 3;
+pub const MISSED_HEARTBEATS: u32 = 3;
 
 /// A word of a device that it is there.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,11 +63,13 @@ impl Default for HeartbeatRule {
 impl DeviceRecord {
     /// Whether the device is online by its heartbeats alone.
     pub fn is_heard_only(&self) -> bool {
-        self.presence == Presence::Online && !self.may_be_connected()
+        self.presence == Presence::Online
+            && self.evidence != Evidence::Site
+            && !self.may_be_connected()
     }
 
     /// Whether a connection of it is open, or was lost with its gateway and may come back.
-    fn may_be_connected(&self) -> bool {
+    pub(super) fn may_be_connected(&self) -> bool {
         let link = self.session.as_ref().map(|session| session.link);
         matches!(link, Some(Link::Up | Link::Lost { .. }))
     }
@@ -82,7 +84,7 @@ impl Rules {
         let rule = &self.heartbeats;
         let of_type = record.attributes.device_type.as_ref();
         let of_type = of_type.and_then(|of_type| rule.by_type.get(of_type));
-        Some(of_type.copied().unwrap_or(rule.every) * MISSED)
+        Some(of_type.copied().unwrap_or(rule.every) * MISSED_HEARTBEATS)
     }
 }
 

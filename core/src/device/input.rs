@@ -6,8 +6,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ShadowFields,
+    Announcement, ShadowFields,
     heartbeat::{Heartbeat, HeartbeatRule},
+    mirror::Mirror,
     ownership::Proofs,
     record::{DeviceRecord, Kind, Will},
 };
@@ -44,6 +45,8 @@ pub enum Input {
     },
     /// A device is heard outside of any connection.
     Heartbeat(Heartbeat),
+    /// A message says whether a device is there.
+    Announced(Announcement),
     /// A device that is online by its heartbeats was silent for as long as it may be.
     HeartbeatLate {
         /// When it was last heard, if that is known.
@@ -95,6 +98,8 @@ pub enum Input {
         /// What.
         message: String,
     },
+    /// The other end of a site's link has it otherwise.
+    Mirror(Box<Mirror>),
 }
 
 /// What an owner that starts with a record knows of the node that holds the record's connection.

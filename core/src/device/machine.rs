@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use super::{
     Change, DeviceRecord, Disconnect, Effect, Input, Kind, RecordChange, RecordWrite, Reply, Rules,
-    Timer, expiry, heartbeat, registry,
+    Timer, announcement, expiry, heartbeat, mirror, registry,
 };
 use crate::{
     configuration::failure,
     ids::{ClientId, SessionEpoch},
     message::Message,
-    shadow::{self, Origin, Shadow, ShadowError, Verb},
+    shadow::{self, Origin, Shadow, ShadowError, ShadowKind, Verb},
     time::Timestamp,
 };
 
@@ -39,6 +39,7 @@ pub fn handle(
         Input::Timer(timer) => scene.timer(timer),
         Input::WillPublished { epoch } => scene.known(|turn| turn.will_published(epoch)),
         Input::Heartbeat(heartbeat) => heartbeat::heard(scene, &heartbeat),
+        Input::Announced(said) => announcement::heard(scene, said),
         Input::HeartbeatLate { seen } => scene.known(|turn| turn.fall_silent(seen)),
         Input::Heard { epoch } => scene.known(|turn| turn.heard(epoch)),
         Input::Shadow { current, request } => scene.derive(scene.shadow(&current, &request)),
@@ -50,6 +51,7 @@ pub fn handle(
         Input::Expire { has_shadows } => expiry::expire(scene, has_shadows),
         Input::ExpireShadow { kind, current } => expiry::expire_shadow(scene, kind, &current),
         Input::Failed { message } => scene.known(|turn| turn.failed(&message)),
+        Input::Mirror(wanted) => mirror::mirror(scene, *wanted),
     }
 }
 
@@ -140,7 +142,7 @@ impl<'a> Scene<'a> {
     }
 
     /// Some of what a shadow says stands in the record, too: there it can be asked for.
-    fn derive(self, mut change: Change) -> Change {
+    pub(super) fn derive(self, mut change: Change) -> Change {
         if let (Some((kind, next)), Some(record)) = (&change.shadow, self.record)
             && let Some(record) = record.following(kind, next, self.rules)
             && let Some(Effect::Persist(writes)) = change.effects.first_mut()
@@ -173,8 +175,17 @@ impl<'a> Scene<'a> {
                 ..Change::default()
             };
         }
-        let mut outcome = shadow::handle(&device, current, request, self.now, limits);
-        let kind = request.shadow.clone();
+        let outcome = shadow::handle(&device, current, request, self.now, limits);
+        self.stored(request.shadow.clone(), current, outcome)
+    }
+
+    /// Stores what became of a shadow, then tells of it.
+    pub(super) fn stored(
+        self,
+        kind: ShadowKind,
+        current: &Shadow,
+        mut outcome: shadow::Outcome,
+    ) -> Change {
         let mut effects = Vec::with_capacity(2 + outcome.messages.len());
         let mut adopt = None;
         if let Some(next) = outcome.next {

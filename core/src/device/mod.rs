@@ -3,8 +3,10 @@
 //! [`handle`] takes a record and one [`Input`] and returns a [`Change`]: the next record and an ordered list of
 //! [`Effect`]s. Nothing is mutated; the shell adopts the next record after its writes are committed. Laws, each with
 //! a test: *epochs never repeat*, *at most one will per epoch*, *an epoch that is over changes nothing*,
-//! *a timer that is late, early or doubled does no harm*, *an open connection alone says whether its client is there*.
+//! *a timer that is late, early or doubled does no harm*, *an open connection alone says whether its client is there*, unless
+//! the device says otherwise in so many words ([`Announcement`]).
 
+mod announcement;
 mod attributes;
 mod condition;
 mod derived;
@@ -16,6 +18,7 @@ mod facts;
 mod heartbeat;
 mod input;
 mod machine;
+mod mirror;
 mod ownership;
 mod presence;
 mod record;
@@ -28,6 +31,7 @@ mod laws;
 #[cfg(test)]
 mod tests;
 
+pub use announcement::Announcement;
 pub use attributes::{
     ATTRIBUTE_BYTES_MAX, Attributes, AttributesError, ENTRIES_MAX, FACT_BYTES_MAX, GROUPS_MAX,
     Location, NAME_BYTES_MAX, TAG_BYTES_MAX,
@@ -39,12 +43,13 @@ pub use enrolment::{
     ENROLMENT, ENROLMENT_ALLOWED, NotEnrolled, enrolled_with, enrolment_note, may_enrol,
 };
 pub use facts::Known;
-pub use heartbeat::{Heartbeat, HeartbeatRule, Speaker};
+pub use heartbeat::{Heartbeat, HeartbeatRule, MISSED_HEARTBEATS, Speaker};
 pub use input::{
     Admission, Connect, Disconnect, DisconnectReason, FlappingRule, Gateway, Input, Rules, Timer,
 };
 pub use machine::handle;
-pub use ownership::{Proof, Proofs};
+pub use mirror::{Mirror, Seen};
+pub use ownership::{Proof, Proofs, SHARED_MARK};
 pub use record::{
     DeviceRecord, Evidence, Flaps, Kind, LastError, Link, NEVER_EXPIRES, PendingWill, Presence,
     Reason, Session, VersionNumber, Will,

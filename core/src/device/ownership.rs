@@ -14,7 +14,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Connect, Kind, Rules, Session, machine::Turn};
+use super::{Connect, ENTRIES_MAX, Kind, Rules, Session, machine::Turn};
+use crate::profile::ATTRIBUTE;
 
 /// What a listener has its clients prove about their names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,13 +33,20 @@ pub enum Proof {
 /// What each listener has its clients prove, by the name of the listener.
 pub type Proofs = Arc<BTreeMap<String, Proof>>;
 
+/// Stands behind the name of the listener, with the name of a profile, if that let a client in by a shared certificate.
+pub const SHARED_MARK: &str = " as ";
+
 impl Rules {
     /// What a client has proved. A listener that this node does not know is taken at what its clients are.
     pub(super) fn proof(&self, listener: &str, kind: Kind) -> Proof {
-        self.proofs.get(listener).copied().unwrap_or(match kind {
-            Kind::Device => Proof::Own,
-            Kind::App => Proof::Account,
-        })
+        self.proofs
+            .get(listener)
+            .copied()
+            .unwrap_or_else(|| match kind {
+                Kind::Device if listener.contains(SHARED_MARK) => Proof::Fleet,
+                Kind::Device => Proof::Own,
+                Kind::App => Proof::Account,
+            })
     }
 }
 
@@ -67,6 +75,20 @@ impl Turn<'_> {
             (Proof::Fleet | Proof::Claim, Proof::Own | Proof::Account)
             | (Proof::Account, Proof::Own | Proof::Fleet)
             | (Proof::Claim, Proof::Fleet) => false,
+        }
+    }
+
+    /// A device that comes with a profile's shared certificate gets that profile in the commit of its session: one that was here
+    /// and has none is taken for somebody else's, and would not be let in again.
+    pub(super) fn note_profile(&mut self, listener: &str) {
+        let free = &mut self.record.attributes.free;
+        if let Some((_, profile)) = listener.split_once(SHARED_MARK)
+            && !self.rules.proofs.contains_key(listener)
+            && !free.contains_key(ATTRIBUTE)
+            && free.len() < ENTRIES_MAX
+        {
+            free.insert(ATTRIBUTE.to_owned(), profile.to_owned());
+            self.record.revision = self.record.revision.saturating_add(1);
         }
     }
 

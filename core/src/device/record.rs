@@ -72,6 +72,8 @@ pub enum Reason {
     HeartbeatLate,
     /// Its connection ended.
     Disconnected(DisconnectReason),
+    /// Its site called it online, and is silent or speaks for it no more. Since 0.2.
+    SiteAway,
 }
 
 impl Reason {
@@ -84,6 +86,7 @@ impl Reason {
             Self::GatewayLost => "GATEWAY_LOST",
             Self::HeartbeatLate => "HEARTBEAT_LATE",
             Self::Disconnected(reason) => reason.as_str(),
+            Self::SiteAway => "SITE_AWAY",
         }
     }
 }
@@ -110,6 +113,8 @@ pub enum Evidence {
     GatewayGone,
     /// Its owner started anew and does not find its connection.
     OwnerRestarted,
+    /// The word of its site, which has a cluster of its own. Since 0.2.
+    Site,
 }
 
 impl Evidence {
@@ -124,6 +129,7 @@ impl Evidence {
             Self::Silence => "silence",
             Self::GatewayGone => "gateway_gone",
             Self::OwnerRestarted => "owner_restarted",
+            Self::Site => "site",
         }
     }
 }

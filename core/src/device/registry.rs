@@ -113,6 +113,9 @@ fn describe(mut turn: Turn<'_>, patch: &Bytes) -> Change {
             if is_unversioned && turn.record.revision > 1 && turn.rules.groups {
                 attributes.unversioned += 1;
             }
+            if attributes.site != now.site {
+                turn.leave_site();
+            }
             turn.record.attributes = attributes;
             turn.keep();
             let record = Arc::new(turn.record.clone());

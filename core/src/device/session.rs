@@ -35,6 +35,7 @@ impl Turn<'_> {
         if connect.kind == Kind::Device {
             self.record.kind = Kind::Device;
         }
+        self.note_profile(&connect.listener);
         let session = Session {
             epoch,
             kind: connect.kind,

@@ -11,6 +11,7 @@ use crate::{
     device::DeviceRecord,
     ids::ClientId,
     message::Message,
+    profile::Profile,
     query::Query,
     rollout::{Action, Rollout, Rollouts},
     shadow::{Shadow, ShadowKind},
@@ -42,6 +43,10 @@ pub trait Store {
     fn record(&self, device: &ClientId) -> Result<Option<Arc<DeviceRecord>>, Unreadable>;
     /// One of its shadows.
     fn shadow(&self, device: &ClientId, kind: &ShadowKind) -> Result<Shadow, Unreadable>;
+    /// The profile of a device.
+    fn profile(&self, _record: &DeviceRecord) -> Option<Arc<Profile>> {
+        None
+    }
     /// The ids of its certificates.
     fn certificates(&self, device: &ClientId) -> Result<Vec<String>, Unreadable>;
 }

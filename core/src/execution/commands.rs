@@ -195,7 +195,7 @@ pub(super) fn check(
 }
 
 /// Each attempt has an id of its own, so that a device can tell a repetition from a retry.
-fn id(execution: &Execution) -> String {
+pub(super) fn id(execution: &Execution) -> String {
     match &execution.key.source {
         Source::Rollout(rollout) => format!("{OF_ROLLOUT}{rollout}-{}", execution.number),
         Source::Command(id) => id.to_string(),

@@ -190,6 +190,10 @@ impl Batch<'_> {
             return self.review(key);
         };
         match outcome {
+            Applied::Done if execution.is_command() => {
+                execution.is_restored = true;
+                self.set(&mut execution, Status::Queued);
+            },
             Applied::Done if execution.status == Status::Queued => {
                 self.set(&mut execution, Status::Sent);
             },
@@ -324,7 +328,7 @@ fn holds(section: &Members, patch: &Members) -> bool {
         })
 }
 
-fn desire(shadow: &ShadowKind, patch: &Members) -> Effect {
+pub(super) fn desire(shadow: &ShadowKind, patch: &Members) -> Effect {
     let desired = Json::Object(patch.clone()).to_text();
     Effect::Shadow(
         shadow.clone(),

@@ -9,6 +9,7 @@ mod batch;
 pub mod commands;
 mod goal;
 pub mod jobs;
+mod profile;
 mod record;
 mod request;
 mod review;

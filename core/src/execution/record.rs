@@ -145,9 +145,10 @@ pub struct Execution {
     pub details: Details,
     /// `result` of a command: a JSON object, with bytes in base64.
     pub result: Option<String>,
-    /// What the device had when this was released: a version, the patch that leads back, or ids of certificates.
+    /// What the device had when this was released: a version, the patch that leads back, or ids of certificates. Of a
+    /// command through a profile: the payload that it got.
     pub before: Option<String>,
-    /// A rollback has written that back.
+    /// A rollback has written that back; a command through a profile has written its desired state.
     pub is_restored: bool,
     /// The request that changed it last: a gateway sends it again if the answer is lost.
     pub request: Option<RequestId>,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Details, Execution, Invocation, Source, Status};
-use crate::catalog::Name;
+use crate::{catalog::Name, profile::Answer};
 
 /// Names one request, however often it is sent: a node, its life, and a number.
 pub type RequestId = [u64; 3];
@@ -61,6 +61,8 @@ pub enum Request {
         /// Also if it has not finished.
         force: bool,
     },
+    /// Of the device, through its profile: something that a command may wait for.
+    Answer(Answer),
 }
 
 impl Request {

@@ -6,6 +6,7 @@ use super::{
     Activity, Batch, Execution, Key, Status, Task, Unreadable,
     batch::Read,
     commands::{self, NO_RESPONSE},
+    profile::{AWAITS, is_online},
 };
 use crate::{
     ids::ClientId,
@@ -269,6 +270,9 @@ impl Batch<'_> {
                 self.notify(&key.device, namespace.as_ref(), &[]);
             }
         }
+        if let Some(profile) = self.profile_for(execution, record.as_deref()) {
+            return self.send_through(&profile, execution, is_online(record.as_deref()));
+        }
         if execution.is_sent_once() || record.is_some_and(|record| record.is_connected()) {
             self.send(execution, is_reminded);
         }
@@ -278,6 +282,8 @@ impl Batch<'_> {
     fn time_out(&mut self, execution: &mut Execution) {
         let (status, why) = if execution.is_sent_once() {
             execution.code = Some(NO_RESPONSE.to_owned());
+            (Status::TimedOut, "the device did not answer in time")
+        } else if execution.is_command() && execution.details.contains_key(AWAITS) {
             (Status::TimedOut, "the device did not answer in time")
         } else if execution.status == Status::InProgress {
             (Status::TimedOut, "the device did not finish in time")

@@ -91,6 +91,7 @@ impl Batch<'_> {
             },
             Request::Update(update) => Some(self.update(device, id, update)?),
             Request::Respond(response) => Some(self.respond(device, id, response)?),
+            Request::Answer(answer) => self.answered(device, id, answer),
             Request::Listening => {
                 self.tracker
                     .notice(device, Activity::Connected, self.context.now);
@@ -276,6 +277,9 @@ impl Batch<'_> {
             return Err(Code::RequestThrottled.because(why).into());
         }
         let mut execution = Execution::new(key, id, Task::Direct(invocation), self.context.now);
+        if let Some(why) = self.objection(&execution)? {
+            return Err(Code::InvalidRequest.because(why).into());
+        }
         self.queue(&mut execution);
         self.advance(&mut execution)?;
         Ok(execution)

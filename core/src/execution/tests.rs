@@ -1,5 +1,7 @@
 //! One device `d` in a shard of maps: what it is told, and what it may say.
 
+mod profiles;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde_json::{Value, json};
@@ -31,6 +33,7 @@ struct Rows {
     progress: BTreeMap<u64, Progress>,
     record: Option<DeviceRecord>,
     certificates: Vec<String>,
+    profile: Option<Arc<crate::profile::Profile>>,
 }
 
 impl Store for Rows {
@@ -66,6 +69,10 @@ impl Store for Rows {
 
     fn shadow(&self, _: &ClientId, _: &ShadowKind) -> Result<Shadow, Unreadable> {
         Ok(Shadow::unmade(0))
+    }
+
+    fn profile(&self, _: &DeviceRecord) -> Option<Arc<crate::profile::Profile>> {
+        self.profile.clone()
     }
 
     fn certificates(&self, _: &ClientId) -> Result<Vec<String>, Unreadable> {

@@ -113,6 +113,16 @@ impl Manifest {
         self.by_id.len()
     }
 
+    /// How many entries there are.
+    pub fn entries(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// The last change of an entry, which may have removed it.
+    pub fn revision(&self, id: &str) -> Option<&Revision> {
+        self.by_id.get(id)
+    }
+
     /// An entry, if it is there.
     pub fn get(&self, id: &str) -> Option<&Content> {
         self.by_id.get(id)?.content.as_ref()

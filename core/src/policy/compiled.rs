@@ -135,6 +135,21 @@ impl Policy {
         Self::from_statements(statements.into())
     }
 
+    /// Allows each action on the pattern beside it, which has no `topic/` or the like before it.
+    pub(crate) fn granting(grants: Vec<(Action, String)>) -> Self {
+        let statements = grants.into_iter().map(|(action, pattern)| Statement {
+            allow: true,
+            actions: vec![action],
+            resources: vec![format!("{}{pattern}", action.kind().prefix()).into()],
+        });
+        Self::from_statements(statements.collect())
+    }
+
+    /// Whether one is a clone of the other.
+    pub fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.rules, &other.rules)
+    }
+
     /// Grants nothing.
     pub fn deny_all() -> Self {
         Self::merge([])

@@ -27,3 +27,5 @@ pub use action::Action;
 pub use compiled::{Compiled, Context, Policy};
 pub use document::{PATTERNS_MAX, POLICY_BYTES_MAX, Place, PolicyError, Subject};
 pub use reserved::client_may_publish;
+
+pub(crate) use pattern::LEVEL;

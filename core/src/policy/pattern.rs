@@ -2,6 +2,9 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+/// In place of a variable: one level of a topic. Only policies that profiles make have it.
+pub(crate) const LEVEL: &str = "+";
+
 /// One element of a pattern as written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Token {
@@ -47,6 +50,8 @@ enum Part {
     Literal(Box<str>),
     Any,
     One,
+    /// Everything up to the next `/`.
+    Level,
     /// Rank among the variables of the policy.
     Variable(u16),
 }
@@ -148,6 +153,7 @@ impl Pattern {
                 },
                 Token::Any => Part::Any,
                 Token::One => Part::One,
+                Token::Variable(name) if **name == *LEVEL => Part::Level,
                 Token::Variable(name) => Part::Variable(rank(name)),
             };
             if !literal.is_empty() {
@@ -246,7 +252,7 @@ impl Part {
             Self::Variable(variable) => {
                 values.is_any_without_value() && values.value(*variable).is_none()
             },
-            Self::Literal(_) | Self::One => false,
+            Self::Literal(_) | Self::One | Self::Level => false,
         }
     }
 
@@ -257,6 +263,7 @@ impl Part {
             Self::Literal(literal) => text.strip_prefix(&**literal),
             Self::Variable(variable) => text.strip_prefix(values.value(*variable)?),
             Self::One => skip_one(text),
+            Self::Level => text.get(text.find('/').unwrap_or(text.len())..),
             Self::Any => Some(text),
         }
     }
@@ -266,7 +273,7 @@ impl Part {
         match self {
             Self::Literal(literal) => Some(literal.len()),
             Self::Variable(variable) => values.value(*variable).map(str::len),
-            Self::One | Self::Any => None,
+            Self::One | Self::Level | Self::Any => None,
         }
     }
 }

@@ -175,6 +175,21 @@ impl Shadow {
         })
     }
 
+    /// The shadow after this one, with a document from elsewhere. Its version is no lower than that one's there.
+    pub fn succeeded_by(
+        &self,
+        document: StoredDocument,
+        version: u64,
+        now: Timestamp,
+    ) -> Result<Self, StoredError> {
+        let next = self.version.max(self.counts_from).saturating_add(1);
+        Self::from_stored(&StoredShadow {
+            version: next.max(version),
+            updated_at: now,
+            document: Some(document),
+        })
+    }
+
     /// The tombstone that deletion leaves; deletion counts as a version of its own.
     pub(super) fn deleted(&self, now: Timestamp) -> Self {
         Self {

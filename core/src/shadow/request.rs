@@ -107,6 +107,14 @@ pub(super) struct Update {
 }
 
 impl Update {
+    /// One that nobody sent.
+    pub(super) const fn of(state: Members) -> Self {
+        Self {
+            version: None,
+            state: Some(state),
+        }
+    }
+
     /// The version the shadow must have.
     pub(super) fn version(&self) -> Option<u64> {
         self.version

@@ -7,10 +7,16 @@ use super::{
     document::Shadow,
     error::ShadowError,
     reply::{self, Reply},
-    request::{Origin, Request, Verb, parse_token, parse_update, salvage_token, version_to_delete},
+    request::{
+        Origin, Request, ShadowKind, Update, Verb, parse_token, parse_update, salvage_token,
+        version_to_delete,
+    },
 };
 use crate::{
+    catalog::members,
+    configuration::difference,
     ids::DeviceId,
+    json::{Json, Members},
     message::{Message, Qos},
     time::Timestamp,
     topic::aws::{Operation, ShadowTopic},
@@ -73,6 +79,41 @@ pub fn again(
         Verb::Update => call.updated_before(version),
         Verb::Delete => call.deleted_before(version),
     }
+}
+
+/// A shadow becomes another, and everybody is told as of the update that would have made it so.
+pub(crate) fn adopt(
+    device: &DeviceId,
+    kind: &ShadowKind,
+    (current, next): (&Shadow, Shadow),
+    now: Timestamp,
+    limits: &Limits,
+) -> Outcome {
+    let state = |shadow: &Shadow| -> Members {
+        let sections = shadow.document().into_iter();
+        let sections =
+            sections.flat_map(|one| [("desired", &one.desired), ("reported", &one.reported)]);
+        let read = sections.filter_map(|(name, section)| {
+            let members = members(section.as_ref()?.json()).ok()?;
+            Some((name.into(), Json::Object(members)))
+        });
+        read.collect()
+    };
+    let update = Update::of(difference(&state(current), &state(&next)));
+    let request = &Request {
+        shadow: kind.clone(),
+        verb: Verb::Update,
+        payload: Bytes::new(),
+        origin: Origin::Http,
+    };
+    let call = Call {
+        device,
+        current,
+        request,
+        now,
+        limits,
+    };
+    call.updated(&update, next, None)
 }
 
 /// The refusal of a request that is decided elsewhere (too many in flight, not allowed, a fault of ours), and the
@@ -155,12 +196,15 @@ impl Call<'_> {
             let next = self.current.updated(&update, self.now, self.limits)?;
             Ok((update, next))
         });
-        let (update, next) = match decided {
-            Ok(decided) => decided,
-            Err(error) => return self.rejected(error, token),
-        };
+        match decided {
+            Ok((update, next)) => self.updated(&update, next, token),
+            Err(error) => self.rejected(error, token),
+        }
+    }
+
+    fn updated(self, update: &Update, next: Shadow, token: Option<&str>) -> Outcome {
         let version = next.version();
-        let accepted = reply::updated(&update, version, self.now, token);
+        let accepted = reply::updated(update, version, self.now, token);
         let documents = reply::documents(self.current, &next, self.now, token);
         let mut messages = Vec::with_capacity(3);
         if let Some(delta) = next.document().and_then(super::Document::delta) {

@@ -91,7 +91,7 @@ impl Object {
 }
 
 impl Node {
-    fn write_state(&self, out: &mut String) {
+    pub(crate) fn write_state(&self, out: &mut String) {
         match self {
             Self::Leaf(Scalar::Bool(flag), _) => out.push_str(if *flag { "true" } else { "false" }),
             Self::Leaf(Scalar::Number(number), _) => json::write_number(out, number),
@@ -113,7 +113,7 @@ impl Node {
         }
     }
 
-    fn stamps(&self, out: &mut Vec<u64>) {
+    pub(crate) fn stamps(&self, out: &mut Vec<u64>) {
         match self {
             Self::Leaf(_, at) => out.push(*at),
             Self::Array(items) => items.iter().for_each(|item| item.stamps(out)),

@@ -31,7 +31,14 @@ impl Sink {
             Target::Mqtt(_) => false,
         };
         let names = |named: &String| named == stream || named == "*";
-        takes_reports && (is_named_by_it || self.streams.iter().any(names))
+        let is_of_controllers = match &self.target {
+            Target::Kafka(kafka) => kafka.format == Format::F2Processed,
+            Target::Postgres(postgres) => postgres.ids.is_some(),
+            Target::Webhook(_) | Target::Mqtt(_) => false,
+        };
+        let is_usual =
+            is_of_controllers && self.streams.is_empty() && stream == crate::stream::F2_SENSORS;
+        takes_reports && (is_named_by_it || is_usual || self.streams.iter().any(names))
     }
 
     /// Whether it gets the messages of a topic.

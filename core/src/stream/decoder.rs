@@ -162,7 +162,7 @@ impl Document<'_> {
 }
 
 /// UTF-8, or UTF-16 from a file that Windows saved.
-fn text(payload: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
+pub(crate) fn text(payload: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
     match str::from_utf8(payload) {
         Ok(text) => Ok(Cow::Borrowed(text)),
         Err(cause) => {
@@ -172,7 +172,7 @@ fn text(payload: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
 }
 
 /// Without a byte-order mark, and without the zero that firmware in C sends along.
-fn trimmed(text: &str) -> &str {
+pub(crate) fn trimmed(text: &str) -> &str {
     text.trim_matches([' ', '\t', '\r', '\n', '\0', '\u{feff}'])
 }
 

@@ -14,6 +14,8 @@ use crate::{
 pub const TELEMETRY: &str = "telemetry";
 /// The one for what devices say with their heartbeats over HTTP.
 pub const HEARTBEATS: &str = "heartbeats";
+/// The one for frames of the sensors of F2 controllers. It takes no message by itself: `controller::decode` needs stored rows.
+pub const F2_SENSORS: &str = "f2-sensors";
 
 /// A stream as it is run.
 #[derive(Clone, Debug, PartialEq)]
@@ -154,7 +156,7 @@ impl Stream {
 }
 
 /// The device that the topic names, or else the one that published.
-fn sender(
+pub(crate) fn sender(
     level: Option<&str>,
     publisher: Option<&ClientId>,
     author: Author<'_>,
@@ -170,7 +172,7 @@ fn sender(
 }
 
 /// The device that a payload names, if the author may speak for it.
-fn named(
+pub(crate) fn named(
     name: Option<&str>,
     publisher: Option<&ClientId>,
     author: Author<'_>,

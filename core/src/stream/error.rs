@@ -3,7 +3,7 @@
 use thiserror::Error;
 
 use super::{EVENT_BYTES_MAX, METRIC_BYTES_MAX, REPORTS_MAX, ReadingError, json::DEPTH_MAX};
-use crate::{ids::DeviceId, json::shown};
+use crate::{controller::Unknown, ids::DeviceId, json::shown};
 
 /// What is wrong with a message. What it says besides may have been taken.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -27,6 +27,9 @@ pub enum DecodeError {
         /// Why.
         cause: String,
     },
+    /// A rule of a profile cannot do with the message what it says.
+    #[error("{0}")]
+    Mapping(String),
     /// What lies deeper is left out.
     #[error("values below {DEPTH_MAX} levels of nesting are left out")]
     TooDeep,
@@ -54,10 +57,13 @@ pub enum DecodeError {
         "the publisher may not speak for `{0}`: its policy has to allow publishing to `umbel/devices/{0}/telemetry`"
     )]
     NotAuthorized(DeviceId),
+    /// The metadata of controllers does not say what the message means.
+    #[error(transparent)]
+    Metadata(Unknown),
 }
 
 impl DecodeError {
-    pub(super) fn malformed(expected: &'static str, cause: impl std::fmt::Display) -> Self {
+    pub(crate) fn malformed(expected: &'static str, cause: impl std::fmt::Display) -> Self {
         // Parsers quote what they found, which may be as long as the payload.
         let cause = cause.to_string().chars().take(200).collect();
         Self::Malformed { expected, cause }

@@ -21,19 +21,21 @@ mod tests;
 mod time;
 
 pub use decoder::{Decoder, REPORTS_MAX, Sample};
-pub use definition::{Author, Decoded, HEARTBEATS, Stream, TELEMETRY, basic_ingest};
+pub use definition::{Author, Decoded, F2_SENSORS, HEARTBEATS, Stream, TELEMETRY, basic_ingest};
 pub use error::DecodeError;
 pub use latest::{Latest, LatestValues, Layouts, METRICS_MAX};
-pub use ports::{HistoryPort, Offer, SinkPort, Spooled};
+pub use ports::{HistoryPort, Offer, RowIds, SinkPort, Spooled};
 pub use report::{
     EVENT_BYTES_MAX, Event, METRIC_BYTES_MAX, READINGS_MAX, ReadingError, Readings, Report,
     is_metric_name,
 };
 pub use status::{Failure, Status};
 
-pub(crate) use decoder::Format;
+pub(crate) use decoder::{Format, text as payload_text, trimmed};
+pub(crate) use definition::{named, sender};
 pub(crate) use frame::{ByteOrder, Encoding, FrameField, NumberType};
 pub(crate) use json::{Capture, EventKind, Selection};
 pub(crate) use pattern::Pattern;
-pub(crate) use scale::Scale;
+pub(crate) use scale::{Scale, spelled};
 pub(crate) use senml::BaseName;
+pub(crate) use time::plausible;

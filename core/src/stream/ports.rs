@@ -22,6 +22,19 @@ pub struct Offer<'a> {
     pub device: Option<&'a DeviceId>,
     /// Empty if it did not decode.
     pub reports: &'a [Report],
+    /// Of the one report of an F2 controller's sensor.
+    pub ids: Option<&'a RowIds>,
+}
+
+/// What the metadata of F2 controllers calls the parts of a report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RowIds {
+    /// The `deviceid` of the controller.
+    pub controller: i32,
+    /// That of the sensor.
+    pub device: i32,
+    /// The `datapointid` of each reading, in their order.
+    pub datapoints: Vec<i32>,
 }
 
 /// The sinks of a node. Both calls are made on the publisher's task, in the order of its messages, and must not block.

@@ -64,7 +64,7 @@ pub(super) fn widened(value: f32) -> f64 {
 }
 
 /// A number as devices spell it out. Switches count as 1 and 0.
-pub(super) fn spelled(text: &str) -> Option<f64> {
+pub(crate) fn spelled(text: &str) -> Option<f64> {
     let text = text.trim();
     let is = |words: [&str; 2]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
     let number = text.parse().ok();

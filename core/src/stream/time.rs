@@ -35,6 +35,6 @@ pub(super) fn of_text(text: &str, now: Timestamp) -> Option<Timestamp> {
     plausible(Timestamp::parse_lenient(text)?, now)
 }
 
-fn plausible(at: Timestamp, now: Timestamp) -> Option<Timestamp> {
+pub(crate) fn plausible(at: Timestamp, now: Timestamp) -> Option<Timestamp> {
     (now.since(at) <= AGE_MAX && at.since(now) <= AHEAD_MAX).then_some(at)
 }

@@ -16,13 +16,13 @@ use crate::{client::PATIENCE, worker::http};
 const AGAIN: Duration = Duration::from_millis(100);
 
 /// The API of one node.
-pub(super) struct Api {
+pub(crate) struct Api {
     server: SocketAddr,
     stream: Option<TcpStream>,
 }
 
 impl Api {
-    pub(super) const fn new(server: SocketAddr) -> Self {
+    pub(crate) const fn new(server: SocketAddr) -> Self {
         Self {
             server,
             stream: None,
@@ -30,9 +30,19 @@ impl Api {
     }
 
     /// The body of the answer to a request below `/api/v1/`. One that fails is sent again for a while, which counts as its time.
-    pub(super) async fn send(&mut self, method: &str, path: &str, body: &str) -> Result<Vec<u8>> {
+    pub(crate) async fn send(&mut self, method: &str, path: &str, body: &str) -> Result<Vec<u8>> {
+        self.send_to(method, &format!("/api/v1/{path}"), body).await
+    }
+
+    /// The same of any path.
+    pub(crate) async fn send_to(
+        &mut self,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> Result<Vec<u8>> {
         let request = format!(
-            "{method} /api/v1/{path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n\
+            "{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n\
              Content-Length: {}\r\n\r\n{body}",
             body.len()
         );

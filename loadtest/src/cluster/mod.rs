@@ -2,7 +2,7 @@
 //!
 //! Everything is seen from outside: ports, `/proc`, `/metrics`. Nodes are started with their defaults.
 
-mod api;
+pub(crate) mod api;
 mod configure;
 mod cross;
 mod devices;

@@ -304,6 +304,25 @@ groups:
           summary: 'the server of the sink {{ $labels.sink }} refused {{ $value }} records'
           action: '`umbel ctl sink dead-letters {{ $labels.sink }}` says why; then `retry` or `purge`'
 
+  - name: umbel-sites
+    rules:
+      - alert: UmbelSiteSilent
+        expr: max by (site) (umbel_site_silent) > 0
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: 'the site {{ $labels.site }} and the cloud have missed three exchanges'
+          action: '`umbel ctl sites` at the site shows the last error; it goes on by itself meanwhile'
+      - alert: UmbelSiteBehind
+        expr: >-
+          max by (site) (umbel_site_lag_seconds) > 3600 + max by (site) (umbel_site_interval_seconds)
+          unless max by (site) (umbel_site_silent) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: 'changes have waited {{ $value | humanizeDuration }} for the link of the site {{ $labels.site }}'
+          action: '`umbel ctl sites` on both ends shows how many, and the last error'
+
   - name: umbel-history
     rules:
       - alert: UmbelHistoryDrops
@@ -345,6 +364,14 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} drops reports of devices: {{ $labels.reason }}'
           action: '`umbel ctl stream status` names the stream, a device and the cause'
+      - alert: UmbelEventsRefused
+        expr: >-
+          sum by (instance) (increase(umbel_device_events_total{outcome="full"}[15m]))
+          + sum by (instance) (increase(umbel_media_full_total[15m]) + increase(umbel_media_s3_failures_total[15m])) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: '{{ $labels.instance }} refuses events of devices, or their files'
+          action: 'raise the bounds of [events] or [media], shorten their `keep`, or see to the disk or the S3 store'
       - alert: UmbelPanics
         expr: sum by (instance) (increase(umbel_actors_panics_total[15m]) + increase(umbel_http_panics_total[15m])) > 0
         labels: { severity: ticket }

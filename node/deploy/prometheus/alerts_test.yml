@@ -397,6 +397,22 @@ tests:
               summary: 'b: the link certificate two has ended'
               action: 'the other nodes refuse this one: `umbel ctl remove --force`, then join with an empty data folder'
 
+  - name: files for which there is no room are told of
+    interval: 1m
+    input_series:
+      - { series: 'umbel_device_events_total{job="umbel", instance="a", outcome="full"}', values: '0x10' }
+      - { series: 'umbel_media_s3_failures_total{job="umbel", instance="a"}', values: '0x10' }
+      - { series: 'umbel_media_full_total{job="umbel", instance="a"}', values: '0x5 3x5' }
+    alert_rule_test:
+      - { alertname: UmbelEventsRefused, eval_time: 4m, exp_alerts: [] }
+      - alertname: UmbelEventsRefused
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a }
+            exp_annotations:
+              summary: 'a refuses events of devices, or their files'
+              action: 'raise the bounds of [events] or [media], shorten their `keep`, or see to the disk or the S3 store'
+
   - name: reports that are dropped are told of with their reason
     interval: 1m
     input_series:
@@ -410,3 +426,28 @@ tests:
             exp_annotations:
               summary: 'a drops reports of devices: queue_full'
               action: '`umbel ctl stream status` names the stream, a device and the cause'
+
+  - name: a site that is silent is not also told of as behind
+    interval: 1m
+    input_series:
+      - { series: 'umbel_site_silent{job="umbel", instance="a", site="away"}', values: '1x10' }
+      - { series: 'umbel_site_silent{job="umbel", instance="a", site="slow"}', values: '0x10' }
+      - { series: 'umbel_site_lag_seconds{job="umbel", instance="a", site="away"}', values: '7200x10' }
+      - { series: 'umbel_site_lag_seconds{job="umbel", instance="a", site="slow"}', values: '7200x10' }
+      - { series: 'umbel_site_interval_seconds{job="umbel", instance="a", site="away"}', values: '300x10' }
+      - { series: 'umbel_site_interval_seconds{job="umbel", instance="a", site="slow"}', values: '300x10' }
+    alert_rule_test:
+      - alertname: UmbelSiteSilent
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: ticket, site: away }
+            exp_annotations:
+              summary: 'the site away and the cloud have missed three exchanges'
+              action: '`umbel ctl sites` at the site shows the last error; it goes on by itself meanwhile'
+      - alertname: UmbelSiteBehind
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: ticket, site: slow }
+            exp_annotations:
+              summary: 'changes have waited 2h 0m 0s for the link of the site slow'
+              action: '`umbel ctl sites` on both ends shows how many, and the last error'

@@ -37,12 +37,14 @@ use crate::{
     model::{Client, Event},
     operator::Operator,
     port::{Backend, BoxFuture, Check, ClientPage, EventStream, Feed},
+    sites::SiteLinks,
 };
 
 mod diagnostics;
 mod edits;
 mod elsewhere;
 mod groups;
+mod instruments;
 mod relay;
 
 use edits::change_device;
@@ -50,6 +52,7 @@ use relay::Relay;
 
 pub use diagnostics::Diagnosis;
 pub use elsewhere::Elsewhere;
+pub use instruments::Instruments;
 pub use relay::Carried;
 
 /// Who publishes what comes over HTTP. A leading `$` is not allowed in ids of clients, so it is nobody else.
@@ -57,28 +60,6 @@ const PUBLISHER: &str = "$http";
 
 /// Records of a page of clients that are asked for at once; some are on other nodes.
 const RECORDS_AT_ONCE: usize = 32;
-
-/// What the node alone knows.
-pub struct Instruments {
-    /// Everything that has to be well before the node can serve.
-    pub checks: Box<dyn Fn() -> Vec<Check> + Send + Sync>,
-    /// What somebody has to see to although the node serves.
-    pub warnings: Box<dyn Fn() -> Vec<String> + Send + Sync>,
-    /// All metrics in the Prometheus text format.
-    pub metrics: Box<dyn Fn() -> String + Send + Sync>,
-    /// What people define.
-    pub catalog: Arc<dyn Definitions>,
-    /// Certificates of devices.
-    pub certificates: Arc<dyn Certificates>,
-    /// Who gives devices their certificates, if anybody does.
-    pub enrolment: Option<Arc<dyn Enrolment>>,
-    /// Who sends notifications, if anybody does.
-    pub channels: Option<Arc<dyn Channels>>,
-    /// What operators may ask.
-    pub operator: Arc<dyn Operator>,
-    /// What other nodes know.
-    pub elsewhere: Arc<dyn Elsewhere>,
-}
 
 /// The node, as the HTTP edge sees it.
 pub struct Api {
@@ -255,6 +236,10 @@ impl Backend for Api {
         self.router.lists()
     }
 
+    fn controllers(&self) -> Option<umbel_actors::ControllerStore> {
+        self.router.controllers()
+    }
+
     fn takes_heartbeats(&self) -> bool {
         self.router.takes_heartbeats()
     }
@@ -423,6 +408,10 @@ impl Backend for Api {
         self.router.configured().boxed()
     }
 
+    fn event_store(&self) -> Result<umbel_actors::EventStore, Refused> {
+        self.router.event_store()
+    }
+
     fn executions(&self) -> Result<Executions, Refused> {
         self.router.executions()
     }
@@ -433,6 +422,10 @@ impl Backend for Api {
 
     fn channels(&self) -> Option<&dyn Channels> {
         self.instruments.channels.as_deref()
+    }
+
+    fn site_links(&self) -> Option<&dyn SiteLinks> {
+        self.instruments.site_links.as_deref()
     }
 
     fn certificates(&self) -> &dyn Certificates {

@@ -2,7 +2,9 @@
 //! in the words of that API, counters.
 //!
 //! The body is read here, whole and bounded, before a handler runs: 413 and 408 come from one place and a
-//! handler never waits for a client.
+//! handler never waits for a client. Only events and their files are read by their handlers ([`bodies`]).
+
+mod bodies;
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -30,6 +32,7 @@ use tokio::{
 };
 
 use crate::{
+    api::Dialect,
     aws::{AwsError, unknown_operation},
     limits::{DISCARDED_BYTES_MAX, Limits, REQUEST_ID_BYTES_MAX},
     metrics as names,
@@ -85,21 +88,25 @@ async fn pass(State(edge): State<Arc<Edge>>, mut request: Request, next: Next) -
     let started = Instant::now();
     let id = edge.request_id(request.headers());
     let asked = request.method().clone();
-    let method = method_label(&asked);
+    let dialect = request.extensions().get::<Dialect>().copied();
     request.extensions_mut().insert(RequestId(Arc::clone(&id)));
     let answer = match Box::pin(edge.answer(request, next, &id)).await {
         Ok(response) => response,
         Err(problem) => problem.into_response(),
     };
     // No Strict-Transport-Security: it would hold for every port of the host, also for our listeners without TLS.
-    let response = edge.finish(problem::retried(answer, &asked), &id);
-    let listener = edge.role.label();
-    let status = status_label(response.status());
-    metrics::counter!(names::REQUESTS, "listener" => listener, "method" => method, "status" => status)
-        .increment(1);
-    metrics::histogram!(names::REQUEST_SECONDS, "listener" => listener)
+    let response = edge.finish(problem::retried(answer, &asked), &id, dialect);
+    count(edge.role, &asked, response.status());
+    metrics::histogram!(names::REQUEST_SECONDS, "listener" => edge.role.label())
         .record(started.elapsed().as_secs_f64());
     response
+}
+
+/// Counts a request that was answered.
+pub(crate) fn count(role: Role, method: &Method, status: StatusCode) {
+    let (method, status) = (method_label(method), status_label(status));
+    metrics::counter!(names::REQUESTS, "listener" => role.label(), "method" => method, "status" => status)
+        .increment(1);
 }
 
 impl Edge {
@@ -132,11 +139,41 @@ impl Edge {
             ));
         }
         let _slot = self.slot(parts.uri.path())?;
+        if bodies::is_streamed(&parts) {
+            return self
+                .stream(Request::from_parts(parts, body), next, id)
+                .await;
+        }
         let body = self.read(&parts, body).await?;
         let request = Request::from_parts(parts, Body::from(body));
+        Self::run(request, next, id, self.limits.answer_timeout).await
+    }
+
+    /// Has a handler read the body itself.
+    async fn stream(&self, request: Request, next: Next, id: &str) -> Result<Response, Problem> {
+        // Who waits to be told to go on may have sent nothing.
+        let is_waiting = request.headers().contains_key(header::EXPECT);
+        let (parts, body) = request.into_parts();
+        let (lent, body) = bodies::Lent::new(body, self.limits.body_timeout);
+        let request = Request::from_parts(parts, body);
+        let answer = Self::run(request, next, id, bodies::STREAMED_WITHIN).await;
+        let is_stalled = |answer: &Response| answer.status() == StatusCode::REQUEST_TIMEOUT;
+        if !is_waiting && !answer.as_ref().is_ok_and(is_stalled) {
+            let rest = async { discard(lent.rest().await).await };
+            drop(timeout(self.limits.body_timeout, rest).await);
+        }
+        answer
+    }
+
+    async fn run(
+        request: Request,
+        next: Next,
+        id: &str,
+        within: std::time::Duration,
+    ) -> Result<Response, Problem> {
         // A handler holds no state that a panic could leave half-changed: it owns its input and calls a port.
         let run = AssertUnwindSafe(next.run(request)).catch_unwind();
-        match timeout(self.limits.answer_timeout, run).await {
+        match timeout(within, run).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(_panic)) => {
                 metrics::counter!(names::PANICS).increment(1);
@@ -189,10 +226,23 @@ impl Edge {
     }
 
     /// Renders a failure and adds what every answer carries.
-    fn finish(&self, mut response: Response, id: &str) -> Response {
+    fn finish(&self, mut response: Response, id: &str, dialect: Option<Dialect>) -> Response {
+        if let Some(dialect) = dialect
+            && let Some(failure) = response.extensions_mut().remove::<Problem>()
+        {
+            let status = response.status();
+            response = replace(response, status, dialect.render(failure, id));
+            // Boxes try again after no 408, and would lose their events.
+            if dialect == Dialect::Events && status == StatusCode::REQUEST_TIMEOUT {
+                *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+                response
+                    .headers_mut()
+                    .insert(header::RETRY_AFTER, HeaderValue::from(1));
+            }
+        }
         if let Some(failure) = response.extensions_mut().remove::<Problem>() {
             let (status, body) = match self.role {
-                Role::Api | Role::SecureApi => (
+                Role::Api | Role::SecureApi | Role::Camera | Role::F2Certificates => (
                     response.status(),
                     ([problem::CONTENT_TYPE], axum::Json(failure.render(id))).into_response(),
                 ),
@@ -235,7 +285,7 @@ impl Edge {
 }
 
 /// The failure's body under the headers its handler set, such as `Retry-After` and `Allow`.
-fn replace(old: Response, status: StatusCode, body: Response) -> Response {
+pub(crate) fn replace(old: Response, status: StatusCode, body: Response) -> Response {
     let mut headers = old.into_parts().0.headers;
     headers.remove(header::CONTENT_LENGTH);
     headers.remove(header::CONTENT_TYPE);
@@ -264,6 +314,12 @@ pub(crate) fn without_port(host: &str) -> &str {
     }
 }
 
+/// A text as one segment of a path.
+pub(crate) fn segment(text: &str) -> String {
+    let encoded: String = form_urlencoded::byte_serialize(text.as_bytes()).collect();
+    encoded.replace('+', "%20")
+}
+
 /// Bytes of the header section, about as they came over the wire.
 fn header_bytes(parts: &Parts) -> usize {
     let line = parts.uri.path().len() + parts.uri.query().map_or(0, str::len);
@@ -277,7 +333,7 @@ fn header_bytes(parts: &Parts) -> usize {
 
 /// Reads what a client still sends, and keeps nothing: most of them look at the answer only when they are done, and would find
 /// a broken connection. One that sends without end is left to that.
-async fn discard(mut body: Body) {
+pub(crate) async fn discard(mut body: Body) {
     let mut left = DISCARDED_BYTES_MAX;
     while let Some(Ok(frame)) = body.frame().await {
         let bytes = frame.data_ref().map_or(0, Bytes::len);
@@ -316,6 +372,8 @@ fn status_label(status: StatusCode) -> &'static str {
         200 => "200",
         201 => "201",
         204 => "204",
+        206 => "206",
+        207 => "207",
         303 => "303",
         304 => "304",
         400 => "400",
@@ -330,6 +388,8 @@ fn status_label(status: StatusCode) -> &'static str {
         412 => "412",
         413 => "413",
         415 => "415",
+        416 => "416",
+        422 => "422",
         429 => "429",
         431 => "431",
         500 => "500",

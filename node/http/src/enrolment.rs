@@ -32,6 +32,8 @@ pub enum Door {
     Est,
     /// `POST /api/v1/devices/register`, which `umbel device register` and `umbel ca issue --from` use, too.
     Register,
+    /// The certificate service of F2 controllers.
+    F2,
 }
 
 impl Door {
@@ -42,6 +44,7 @@ impl Door {
             Self::FirstConnect => certificate::BY_FIRST_CONNECT,
             Self::Est => "est",
             Self::Register => "register",
+            Self::F2 => "f2",
         }
     }
 
@@ -49,7 +52,7 @@ impl Door {
     pub const fn verb(self) -> &'static str {
         match self {
             Self::Claim | Self::FirstConnect => "provision",
-            Self::Est | Self::Register => "enrol",
+            Self::Est | Self::Register | Self::F2 => "enrol",
         }
     }
 }

@@ -34,6 +34,8 @@ pub struct Limits {
     /// make a browser of this machine ask us under a name of its own: an API that asks nobody who they are must not
     /// answer to it.
     pub local_names_only: bool,
+    /// The path below which the routes of face-recognition boxes answer, too; without a slash at its end.
+    pub faces_prefix: String,
     /// Bytes of a request body. Larger is 413 before it is read to the end.
     pub body_bytes_max: usize,
     /// Bytes of a request's header section. Larger is 431.
@@ -60,6 +62,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             local_names_only: false,
+            faces_prefix: String::new(),
             body_bytes_max: 256 * 1024,
             header_bytes_max: 16 * 1024,
             connections_max: 1024,

@@ -60,6 +60,10 @@ pub trait Operator: Send + Sync + 'static {
     }
     /// Everything the cluster holds, with a consistent cut for each shard; what opens its secrets only under a passphrase.
     fn backup(&self, passphrase: Option<Secret>) -> BoxFuture<'_, Result<BackupStream, Denied>>;
+    /// The media of all nodes, where there are any.
+    fn media(&self) -> Option<std::sync::Arc<dyn crate::events::MediaNodes>> {
+        None
+    }
     /// The sinks of all nodes, where there are any.
     fn sinks(&self) -> Option<&dyn crate::sinks::Sinks> {
         None

@@ -10,8 +10,9 @@ use bytes::Bytes;
 use futures_util::Stream;
 pub use umbel_actors::ports::BoxFuture;
 use umbel_actors::{
-    AlertStore, AuditPage, ConfigurationProgress, Counted, DeviceView, EditError, Executions,
-    Filter, LastWords, Lists, NamedPage, Noted, Page, Quarantined, Refused, StreamStatuses,
+    AlertStore, AuditPage, ConfigurationProgress, Counted, DeviceView, EditError, EventStore,
+    Executions, Filter, LastWords, Lists, NamedPage, Noted, Page, Quarantined, Refused,
+    StreamStatuses,
 };
 use umbel_core::{
     audit::{self, Entry, Stamp},
@@ -41,6 +42,7 @@ use crate::{
     enrolment::Enrolment,
     model::{Client, Event},
     operator::Operator,
+    sites::SiteLinks,
 };
 
 /// Clients in id order.
@@ -255,8 +257,17 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
+    /// The metadata of controllers; none before every node of the cluster knows it.
+    fn controllers(&self) -> Option<umbel_actors::ControllerStore> {
+        None
+    }
+
     /// Executions of rollouts and commands.
     fn executions(&self) -> Result<Executions, Refused> {
+        Err(Refused::Unavailable)
+    }
+    /// The events of devices.
+    fn event_store(&self) -> Result<EventStore, Refused> {
         Err(Refused::Unavailable)
     }
     /// Alerts, and the log of deliveries.
@@ -265,6 +276,10 @@ pub trait Backend: Send + Sync + 'static {
     }
     /// Who sends notifications, if anybody does here.
     fn channels(&self) -> Option<&dyn Channels> {
+        None
+    }
+    /// Who links sites, if anybody does here.
+    fn site_links(&self) -> Option<&dyn SiteLinks> {
         None
     }
     /// Certificates of devices.

@@ -61,8 +61,12 @@ pub enum Role {
     Api,
     /// Our API for those who say who they are.
     SecureApi,
+    /// The port of cameras.
+    Camera,
     /// The AWS data plane.
     Aws,
+    /// The certificate service of F2 controllers.
+    F2Certificates,
 }
 
 impl Role {
@@ -70,7 +74,9 @@ impl Role {
         match self {
             Self::Api => "api",
             Self::SecureApi => "api_https",
+            Self::Camera => "camera",
             Self::Aws => "aws",
+            Self::F2Certificates => "f2_certificates",
         }
     }
 }
@@ -118,6 +124,24 @@ pub fn api_tls(
     let mut config = builder.with_single_cert(chain, key)?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
+}
+
+/// TLS for cameras, which have no certificate yet.
+pub fn camera_tls(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    is_tls12_only: bool,
+) -> Result<Arc<ServerConfig>, TlsError> {
+    let versions: &[_] = if is_tls12_only {
+        &[&rustls::version::TLS12]
+    } else {
+        rustls::DEFAULT_VERSIONS
+    };
+    let builder = ServerConfig::builder_with_provider(umbel_pki::provider());
+    let builder = builder.with_protocol_versions(versions)?;
+    Ok(Arc::new(
+        builder.with_no_client_auth().with_single_cert(chain, key)?,
+    ))
 }
 
 /// What a server offers, replaceable while it runs. Connections keep what they were opened with.
@@ -274,8 +298,8 @@ where
         .timer(TokioTimer::new())
         .header_read_timeout(door.limits.header_timeout)
         .max_buf_size(door.limits.header_bytes_max.max(BUFFER_BYTES_MIN))
-        // EST clients of Cisco's libest know `Content-Type` by its capitals only.
-        .title_case_headers(door.role == Role::SecureApi);
+        // EST clients of Cisco's libest know `Content-Type` by its capitals only, and cameras have seen no other.
+        .title_case_headers(matches!(door.role, Role::SecureApi | Role::Camera));
     let mut connection = Box::pin(builder.serve_connection(io, service));
     let stop = stop(door.stopped.clone());
     let ended = tokio::select! {

@@ -129,11 +129,14 @@ impl BrokerAdmission {
             connect.clean_start = true;
             connect.session_expiry = None;
         }
-        if is_assigned || is_renamed && identity.kind == Kind::Device {
+        // A device of a profile has its own spelling of its name, and keeps it.
+        if is_assigned || is_renamed && identity.kind == Kind::Device && identity.profile.is_none()
+        {
             // The broker tells the client what it is called when the packet names nobody.
             connect.client_id = String::new();
         }
         let principal = identity.principal.clone();
+        let by_profile = identity.device.clone().zip(identity.profile.clone());
         let opened = self.broker.connect(connect, identity, peer).await?;
         // Who ends connections looks at those that are open: from here on this one is.
         if self.authenticator.is_revoked(&principal) {
@@ -144,6 +147,9 @@ impl BrokerAdmission {
         }
         if self.authenticator.has_new_rules(&principal) {
             opened.0.summon();
+        }
+        if let Some((device, profile)) = &by_profile {
+            self.authenticator.opened(device, profile).await;
         }
         Ok(opened)
     }

@@ -6,6 +6,7 @@ use rustls::pki_types::CertificateDer;
 use thiserror::Error;
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
+    catalog::Name,
     device::Kind,
     ids::{ClientId, DeviceId},
     policy::Compiled,
@@ -41,6 +42,12 @@ pub trait Authenticator: Send + Sync + 'static {
         &'a self,
         credentials: Credentials<'a>,
     ) -> BoxFuture<'a, Result<Identity, AuthError>>;
+
+    /// A device that a profile let in has its session and its record. It is told so when this is done.
+    fn opened<'a>(&'a self, device: &'a DeviceId, profile: &'a ByProfile) -> BoxFuture<'a, ()> {
+        let _ = (device, profile);
+        Box::pin(std::future::ready(()))
+    }
 
     /// What becomes of a client that was let in before. Asked for open connections when the answer may have changed.
     fn judge_again(&self, known: Known<'_>) -> Standing {
@@ -102,6 +109,19 @@ pub struct Identity {
     pub client: ClientId,
     /// From when on what it proved is no longer good. Its connection ends then.
     pub until: Option<Timestamp>,
+    /// The profile that let it in, if one did.
+    pub profile: Option<ByProfile>,
+}
+
+/// How a profile's rule for certificates let a client in.
+#[derive(Clone, Debug)]
+pub struct ByProfile {
+    /// Which.
+    pub name: Name,
+    /// The certificate is one that many devices share.
+    pub is_shared: bool,
+    /// It is one of the profile's devices, whatever its type says.
+    pub is_sure: bool,
 }
 
 /// A client that is known and not let in. Watchers are told who it was.

@@ -1,7 +1,8 @@
-//! One POST of JSON. No failure holds the address or the body of the answer: either may hold a secret.
+//! One POST. No failure holds the address or the body of the answer: either may hold a secret.
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{
     Request,
@@ -11,26 +12,40 @@ use tokio::task::spawn_blocking;
 use umbel_core::alert::{Endpoint, Failure};
 use umbel_web::{Answer, Bounds, Web};
 
-const BOUNDS: Bounds = Bounds {
-    bytes: 16 << 10,
-    time: Duration::from_secs(10),
-};
+pub(crate) const JSON: &str = "application/json";
+const ANSWER_BYTES_MAX: usize = 16 << 10;
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// Posts to the endpoint's address, with `path` behind it.
+/// Posts JSON to the endpoint's address, with `path` behind it.
 pub(crate) async fn post(
     endpoint: &Endpoint,
     path: &str,
     headers: &[(&str, String)],
     body: String,
 ) -> Result<Answer, Failure> {
-    let mut request = Request::post(format!("{}{path}", endpoint.url))
-        .header(CONTENT_TYPE, "application/json")
+    let url = format!("{}{path}", endpoint.url);
+    let request = request(&url, JSON, headers, body.into())?;
+    send(&client(endpoint).await?, request, ANSWER_WITHIN).await
+}
+
+pub(crate) fn request(
+    url: &str,
+    content_type: &str,
+    headers: &[(&str, String)],
+    body: Bytes,
+) -> Result<Request<Full<Bytes>>, Failure> {
+    let mut request = Request::post(url)
+        .header(CONTENT_TYPE, content_type)
         .header(USER_AGENT, concat!("umbel/", env!("CARGO_PKG_VERSION")));
     for (name, value) in headers {
         request = request.header(*name, value);
     }
     let request = request.body(Full::from(body));
-    let request = request.map_err(|error| Failure::permanent(error.to_string()))?;
+    request.map_err(|error| Failure::permanent(error.to_string()))
+}
+
+/// A client that trusts whom the endpoint names.
+pub(crate) async fn client(endpoint: &Endpoint) -> Result<Web, Failure> {
     let ca = endpoint.ca.clone();
     // It reads the system's authorities from the disk.
     let web = spawn_blocking(move || Web::trusting(ca.as_deref())).await;
@@ -39,7 +54,16 @@ pub(crate) async fn post(
     if endpoint.allows_http {
         web = web.allowing_http();
     }
-    let answer = web.call(request, BOUNDS).await;
+    Ok(web)
+}
+
+pub(crate) async fn send(
+    web: &Web,
+    request: Request<Full<Bytes>>,
+    time: Duration,
+) -> Result<Answer, Failure> {
+    let bytes = ANSWER_BYTES_MAX;
+    let answer = web.call(request, Bounds { bytes, time }).await;
     answer.map_err(|unanswered| Failure::transient(unanswered.to_string()))
 }
 

@@ -3,6 +3,7 @@
 //! [`Notifier::send`] makes one attempt, bounded in time, and says whether another is worth it. Deliberately absent: who is
 //! told what and when, queues and retries. Those are decided by `umbel_core::alert`, and stored before anything comes here.
 
+mod chat;
 mod email;
 mod http;
 pub mod metrics;
@@ -13,4 +14,5 @@ mod telegram;
 mod text;
 mod webhook;
 
+pub use chat::{Chat, Picture, Post};
 pub use notifier::{Notifier, Publish};

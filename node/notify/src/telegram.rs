@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::json;
 use umbel_core::alert::{Endpoint, Failure};
+use umbel_web::Answer;
 
 use crate::{
     http,
@@ -40,7 +41,12 @@ pub(crate) async fn send(
         "link_preview_options": { "is_disabled": true },
     });
     let path = format!("/bot{token}/sendMessage");
-    let mut answer = http::post(endpoint, &path, &[], body.to_string()).await?;
+    let answer = http::post(endpoint, &path, &[], body.to_string()).await?;
+    verdict(answer, token)
+}
+
+/// What an answer of the Bot API means.
+pub(crate) fn verdict(mut answer: Answer, token: &str) -> Result<(), Failure> {
     let reply: Reply = serde_json::from_slice(&answer.body).unwrap_or_default();
     if answer.status.is_success() && !reply.ok && !answer.is_cut {
         return Err(Failure::permanent(

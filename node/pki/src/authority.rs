@@ -168,12 +168,17 @@ impl Authority {
         })
     }
 
-    /// Reads the authority of a folder, or makes one.
-    pub fn open(folder: &Path, name: &str, now: Timestamp) -> Result<Self, PkiError> {
+    /// Reads the authority of a folder, or makes one with a key of some kind.
+    pub fn open(
+        folder: &Path,
+        name: &str,
+        kind: KeyKind,
+        now: Timestamp,
+    ) -> Result<Self, PkiError> {
         if folder.join(CERTIFICATE_FILE).exists() {
             Self::load(folder)
         } else {
-            Self::create(folder, name, now)
+            Self::create_with(folder, name, kind, now)
         }
     }
 

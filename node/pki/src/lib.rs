@@ -20,6 +20,7 @@ mod request;
 mod revocation_list;
 mod rsa_key;
 mod signer;
+mod site;
 mod tls;
 
 pub use authority::{Authority, Issued, PkiError};
@@ -35,4 +36,5 @@ pub use period::{CLOCK_SKEW, Issuers, Moment, Period, shown};
 pub use request::{RequestError, SigningRequest};
 pub use revocation_list::{LIST_LIFE, Listed, revocation_list_pem};
 pub use signer::{Signed, Signer, SignerError, pem, public_key_pem, template_of_claim};
+pub use site::{is_signed_by_site, site_authority_name};
 pub use tls::{client_verifier, provider, verify_client};

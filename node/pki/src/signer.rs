@@ -198,6 +198,13 @@ impl Signer {
 
     /// Makes an authority below this one, for one site or one purpose: this one's key can then lie in a safe.
     pub fn intermediate(&self, name: &str, now: Timestamp) -> Result<Self, SignerError> {
+        self.may_sign_authorities()?;
+        let key = keys::new_key()?;
+        let signed = self.sign(authority(name, 0), &key, (TEN_YEARS, now))?;
+        Self::new(signed, key)
+    }
+
+    pub(crate) fn may_sign_authorities(&self) -> Result<(), SignerError> {
         let parsed = X509Certificate::from_der(&self.certificate.der);
         let (_, parsed) = parsed.map_err(|_foreign| SignerError::Certificate)?;
         let limits = parsed.basic_constraints().ok().flatten();
@@ -205,9 +212,7 @@ impl Signer {
         if below == Some(0) {
             return Err(SignerError::NoIntermediates);
         }
-        let key = keys::new_key()?;
-        let signed = self.sign(authority(name, 0), &key, (TEN_YEARS, now))?;
-        Self::new(signed, key)
+        Ok(())
     }
 
     /// A certificate that speaks for one device, with the key that was asked for and no other word of the request. It ends
@@ -310,7 +315,7 @@ pub fn template_of_claim(common_name: &str) -> Option<&str> {
     common_name.strip_prefix(CLAIM)
 }
 
-fn authority(name: &str, below: u8) -> CertificateParams {
+pub(crate) fn authority(name: &str, below: u8) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = subject(name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(below));

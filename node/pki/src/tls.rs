@@ -35,6 +35,10 @@ const SIGNATURES: [SignatureScheme; 9] = [
 ];
 
 /// Key exchange and ciphers, in our order of preference. P-384 stays for clients that have nothing else.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange; the manual says so"
+)]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],

@@ -2,14 +2,20 @@
 
 use std::ops::Bound;
 
-use umbel_core::{message::Message, sink::NumericIds, stream::Report, time::Timestamp};
+use umbel_core::{
+    controller::Mac,
+    message::Message,
+    sink::NumericIds,
+    stream::{Report, RowIds},
+    time::Timestamp,
+};
 
 use crate::format::Object;
 
 /// The levels of `tele/f2-{mac}/{mode}/{connector}/{component}`.
 struct Topic<'a> {
     kind: &'a str,
-    /// Without the colons of older controllers.
+    /// In small letters, and without the colons of older controllers.
     controller: String,
     mode: &'a str,
     /// `J1`, also where older controllers say `1`.
@@ -23,16 +29,17 @@ impl<'a> Topic<'a> {
         let [kind, controller, mode, connector, component] = *levels else {
             return None;
         };
-        let letter = if connector.parse::<u8>().is_ok() {
-            "J"
-        } else {
-            ""
-        };
+        let number = connector
+            .strip_prefix('j')
+            .unwrap_or(connector)
+            .parse::<u8>();
+        let mac = controller.strip_prefix("f2-").and_then(Mac::parse);
         Some(Self {
             kind,
-            controller: controller.replace(':', ""),
+            controller: mac.map_or_else(|| controller.replace(':', ""), |mac| format!("f2-{mac}")),
             mode,
-            connector: format!("{letter}{connector}"),
+            connector: number
+                .map_or_else(|_word| connector.to_owned(), |number| format!("J{number}")),
             component,
         })
     }
@@ -61,7 +68,12 @@ pub(crate) fn raw(message: &Message) -> Option<(String, String)> {
 
 /// Keys and values for `processed-iot-data`: one for each reading that has numbers. Two generations of consumers spell the
 /// ids differently, and both find theirs.
-pub(crate) fn processed(report: &Report, topic: &str, ids: &NumericIds) -> Vec<(String, String)> {
+pub(crate) fn processed(
+    report: &Report,
+    topic: &str,
+    own: Option<&RowIds>,
+    ids: &NumericIds,
+) -> Vec<(String, String)> {
     let levels = Topic::parse(topic);
     let record = |(device, datapoint, value)| {
         let mut out = Object::new();
@@ -72,7 +84,8 @@ pub(crate) fn processed(report: &Report, topic: &str, ids: &NumericIds) -> Vec<(
             .value("datapointid", datapoint)
             .number("value", value);
         if let Some(levels) = &levels {
-            if let Some(controller) = ids.devices.get(&levels.controller) {
+            let listed = || ids.devices.get(&levels.controller).copied();
+            if let Some(controller) = own.map(|own| own.controller).or_else(listed) {
                 out.value("controller_device_id", controller);
             }
             out.text("connector", &levels.connector)
@@ -80,11 +93,26 @@ pub(crate) fn processed(report: &Report, topic: &str, ids: &NumericIds) -> Vec<(
         }
         (format!("{device}:{datapoint}"), out.end())
     };
-    points(report, topic, ids).into_iter().map(record).collect()
+    points(report, topic, own, ids)
+        .into_iter()
+        .map(record)
+        .collect()
 }
 
-/// Device, data point and value of each reading that has numbers.
-pub(crate) fn points(report: &Report, topic: &str, ids: &NumericIds) -> Vec<(i32, i32, f64)> {
+/// Device, data point and value of each reading that has numbers: its own, from the metadata of controllers, or else those of
+/// the sink.
+pub(crate) fn points(
+    report: &Report,
+    topic: &str,
+    own: Option<&RowIds>,
+    ids: &NumericIds,
+) -> Vec<(i32, i32, f64)> {
+    if let Some(own) = own {
+        let values = own.datapoints.iter().zip(report.readings.values());
+        return values
+            .map(|(datapoint, value)| (own.device, *datapoint, *value))
+            .collect();
+    }
     let Some(device) = device_id(report, topic, ids) else {
         return Vec::new();
     };
@@ -171,7 +199,7 @@ mod tests {
             datapoints: map(&[("heat", 9), ("s/heat", 2)]),
         };
         let values = [("heat", 24.5), ("unknown", 1.0), ("3", 680.0)];
-        let of = |device, topic| processed(&report(device, &values), topic, &ids);
+        let of = |device, topic| processed(&report(device, &values), topic, None, &ids);
         let records = of("f2-0a", "tele/f2-0a/sensor-mode/J1/sensor-1");
         let keys: Vec<_> = records.iter().map(|(key, _)| key).collect();
         assert_eq!(keys, ["5:2", "5:3"]);

@@ -144,7 +144,12 @@ mod tests {
 
     fn record(body: Body) -> Record {
         let (id, is_late) = (ID, true);
-        Record { id, is_late, body }
+        Record {
+            id,
+            is_late,
+            body,
+            ids: None,
+        }
     }
 
     #[test]

@@ -224,7 +224,7 @@ impl Producer {
             (Format::CloudEvents, _) => vec![(record.key(), format::cloud_event(record))],
             (Format::F2Raw, Body::Message(message)) => f2::raw(message).into_iter().collect(),
             (Format::F2Processed, Body::Report(report, topic)) => {
-                f2::processed(report, topic, &self.target.ids)
+                f2::processed(report, topic, record.ids.as_ref(), &self.target.ids)
             },
             (Format::F2Raw | Format::F2Processed, _) => Vec::new(),
         }

@@ -6,13 +6,15 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use umbel_core::{
     ids::{ClientId, DeviceId},
     message::{Message, Properties, Qos},
-    stream::{Event, Readings, Report},
+    stream::{Event, Readings, Report, RowIds},
     time::Timestamp,
     topic::device_scope,
 };
 
 const REPORT: u8 = 1;
 const MESSAGE: u8 = 2;
+/// A report with [`RowIds`] behind it.
+const NUMBERED_REPORT: u8 = 3;
 
 /// Names a record in every delivery of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +38,8 @@ pub(crate) struct Record {
     /// Later ones of its device may have overtaken it.
     pub(crate) is_late: bool,
     pub(crate) body: Body,
+    /// Of a report of a controller's sensor.
+    pub(crate) ids: Option<RowIds>,
 }
 
 /// What a record says.
@@ -85,20 +89,32 @@ impl Record {
         let (run, number) = (from.number()?, from.number()?);
         let (received_at, topic) = (from.time()?, from.text()?);
         let body = match kind {
-            REPORT => Body::Report(from.report(received_at)?, topic),
+            REPORT | NUMBERED_REPORT => Body::Report(from.report(received_at)?, topic),
             MESSAGE => Body::Message(from.message(received_at, topic)?),
             _ => return None,
+        };
+        let ids = match kind {
+            NUMBERED_REPORT => Some(from.row_ids()?),
+            _ => None,
         };
         Some(Self {
             id: Id { run, number },
             is_late,
             body,
+            ids,
         })
     }
 }
 
-pub(crate) fn put_report(out: &mut Vec<u8>, id: Id, topic: &str, report: &Report) {
-    put_head(out, REPORT, id, report.received_at, topic);
+pub(crate) fn put_report(
+    out: &mut Vec<u8>,
+    id: Id,
+    topic: &str,
+    report: &Report,
+    ids: Option<&RowIds>,
+) {
+    let kind = ids.map_or(REPORT, |_| NUMBERED_REPORT);
+    put_head(out, kind, id, report.received_at, topic);
     put_bytes(out, report.device.as_str());
     put_bytes(out, report.stream.as_ref());
     out.put_u64_le(report.at.millis());
@@ -111,6 +127,14 @@ pub(crate) fn put_report(out: &mut Vec<u8>, id: Id, topic: &str, report: &Report
         put_bytes(out, &event.kind);
         put_bytes(out, &event.data);
     });
+    if let Some(ids) = ids {
+        out.put_i32_le(ids.controller);
+        out.put_i32_le(ids.device);
+        put_length(out, ids.datapoints.len());
+        for datapoint in &ids.datapoints {
+            out.put_i32_le(*datapoint);
+        }
+    }
 }
 
 pub(crate) fn put_message(out: &mut Vec<u8>, id: Id, message: &Message) {
@@ -222,6 +246,16 @@ impl Reader {
         })
     }
 
+    fn row_ids(&mut self) -> Option<RowIds> {
+        Some(RowIds {
+            controller: self.0.try_get_i32_le().ok()?,
+            device: self.0.try_get_i32_le().ok()?,
+            datapoints: (0..self.length()?)
+                .map(|_| self.0.try_get_i32_le().ok())
+                .collect::<Option<_>>()?,
+        })
+    }
+
     fn message(&mut self, received_at: Timestamp, topic: String) -> Option<Message> {
         let payload = self.bytes()?;
         let all = [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce];
@@ -325,8 +359,16 @@ pub(crate) mod tests {
         assert_eq!(bytes, golden.concat());
         let bytes = Bytes::from(bytes);
         assert!((0..bytes.len()).all(|end| Record::decode(bytes.slice(..end)).is_none()));
-        let (id, is_late) = (ID, false);
-        assert_eq!(Record::decode(bytes), Some(Record { id, is_late, body }));
+        let (id, is_late, ids) = (ID, false, None);
+        assert_eq!(
+            Record::decode(bytes),
+            Some(Record {
+                id,
+                is_late,
+                body,
+                ids
+            })
+        );
     }
 
     const TIME: &[u8] = &AT.millis().to_le_bytes();
@@ -338,11 +380,24 @@ pub(crate) mod tests {
         let (kind, data) = ("k".to_owned(), "1".to_owned());
         report.event = Some(Box::new(Event { kind, data }));
         let mut bytes = Vec::new();
-        put_report(&mut bytes, ID, "t", &report);
+        put_report(&mut bytes, ID, "t", &report, None);
         let names = b"\x01\0\0\0t\x01\0\0\0d\x01\0\0\0s";
         let rest = b"\x01\0\0\0\x01\0\0\0v\0\0\0\0\0\0\0\x40\x01\x01\0\0\0k\x01\0\0\x001";
         let golden = [b"\0\x01", NAME, TIME, names, TIME, rest];
-        is_kept(bytes, &golden, Body::Report(report, "t".to_owned()));
+        is_kept(bytes, &golden, Body::Report(report.clone(), "t".to_owned()));
+        let ids = RowIds {
+            controller: 1,
+            device: 5,
+            datapoints: vec![7],
+        };
+        let mut bytes = Vec::new();
+        put_report(&mut bytes, ID, "t", &report, Some(&ids));
+        let behind = b"\x01\0\0\0\x05\0\0\0\x01\0\0\0\x07\0\0\0";
+        assert_eq!(
+            bytes,
+            [b"\0\x03", NAME, TIME, names, TIME, rest, behind].concat()
+        );
+        assert_eq!(Record::decode(bytes.into()).unwrap().ids, Some(ids));
     }
 
     #[test]

@@ -289,7 +289,9 @@ impl SinkPort for Sinks {
             let is_named = offer.sinks.iter().any(|named| named == name.as_str());
             if sink.takes_stream(offer.stream, is_named) {
                 let pushed = offer.reports.iter().filter_map(|report| {
-                    queue.push(|out| put_report(out, self.id(), &offer.message.topic, report))
+                    queue.push(|out| {
+                        put_report(out, self.id(), &offer.message.topic, report, offer.ids);
+                    })
                 });
                 receipts.extend(pushed.fold(None, |_, later| Some(later)));
             }

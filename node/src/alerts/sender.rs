@@ -59,13 +59,19 @@ impl Sender {
     }
 
     pub(super) async fn send(&self, notification: &Notification) -> Result<(), Failure> {
-        let mut channel = self.opened(&notification.delivery.channel)?;
-        channel.console_url = channel
-            .console_url
-            .or_else(|| self.console_url.get().cloned());
+        let channel = self.linked(&notification.delivery.channel)?;
         self.notifier
             .send(&channel, notification, self.clock.shared())
             .await
+    }
+
+    /// A channel with its secrets plain, and with where its links lead.
+    pub(crate) fn linked(&self, name: &Name) -> Result<Channel, Failure> {
+        let mut channel = self.opened(name)?;
+        channel.console_url = channel
+            .console_url
+            .or_else(|| self.console_url.get().cloned());
+        Ok(channel)
     }
 
     fn opened(&self, name: &Name) -> Result<Channel, Failure> {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use umbel_actors::{AlertStore, FleetRouter, Refused, ports::Clock};
+use umbel_actors::{AlertStore, FleetRouter, Refused, SiteStore, ports::Clock};
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     alert::{
@@ -73,6 +73,7 @@ impl Sources {
             },
             Condition::Node => Ok(self.nodes().await),
             Condition::Sink(max_lag) => Ok(self.sinks(*max_lag).await),
+            Condition::Site(max_lag) => self.sites(*max_lag, now).await.map_err(unserved),
         };
         evaluated.unwrap_or_else(Evaluation::failed)
     }
@@ -163,6 +164,23 @@ impl Sources {
                 return Ok(Evaluation::from_iter([finding]));
             }
         }
+    }
+
+    async fn sites(&self, max_lag: Duration, now: Timestamp) -> Result<Evaluation, Refused> {
+        let Ok(store) = self.router.sites() else {
+            return Ok(Evaluation::default());
+        };
+        let mut links = store.links(None).await?.0;
+        links.retain(|_, link| link.is_joined());
+        if links.is_empty() {
+            return Ok(Evaluation::default());
+        }
+        let backlogs = store.backlogs(None, SiteStore::COUNTED_MAX).await?;
+        let found = links.iter().map(|(site, link)| {
+            let backlog = backlogs.get(site).copied().unwrap_or_default();
+            Finding::of_site(site, (link, backlog), max_lag, now)
+        });
+        Ok(found.collect())
     }
 
     async fn nodes(&self) -> Evaluation {

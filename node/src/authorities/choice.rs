@@ -9,7 +9,7 @@ use umbel_core::{
 };
 use umbel_pki::{Issuers, Moment, Period, Signer};
 
-use super::registrar::issuers;
+use super::{OF_LINK, registrar::issuers};
 
 /// An authority of the catalog, read.
 #[derive(Clone, Debug)]
@@ -18,9 +18,11 @@ pub(crate) struct Known {
     revision: u64,
     pub(crate) authority: Authority,
     pub(crate) certificate: CertificateDer<'static>,
-    period: Period,
+    pub(super) period: Period,
     /// Itself, if what it signed has to be on record.
     pub(super) registers: Option<Arc<Issuers>>,
+    /// Itself, if what it signed is good at one site only.
+    pub(super) confined: Option<Arc<Issuers>>,
     /// Its key, once it was needed.
     pub(super) signer: Arc<OnceLock<Arc<Signer>>>,
 }
@@ -29,7 +31,11 @@ impl Known {
     /// `None` if its certificate cannot be read.
     pub(super) fn new(name: Name, revision: u64, authority: Authority) -> Option<Self> {
         let certificate = CertificateDer::from_pem_slice(authority.certificate.as_bytes()).ok()?;
+        let itself = Issuers::of(std::slice::from_ref(&certificate)).ok();
         Some(Self {
+            confined: itself
+                .filter(|_| authority.only_site)
+                .map(|itself| Arc::new(itself.among_others(true))),
             name,
             revision,
             period: Period::of(&certificate).ok()?,
@@ -45,7 +51,11 @@ impl Known {
         self.name == *name && self.revision == revision
     }
 
-    fn can_sign(&self, now: Timestamp, trusts: &dyn Fn(&CertificateDer<'_>) -> bool) -> bool {
+    pub(super) fn can_sign(
+        &self,
+        now: Timestamp,
+        trusts: &dyn Fn(&CertificateDer<'_>) -> bool,
+    ) -> bool {
         self.authority.key.is_some()
             && self.period.at(now) == Moment::Within
             && (!self.authority.signs_only || trusts(&self.certificate))
@@ -68,7 +78,14 @@ pub(super) fn choose<'a>(
         able()
             .filter(|one| !one.authority.is_bootstrap)
             .filter(|one| one.authority.site.as_ref().map(Name::as_str) == of)
-            .max_by_key(|one| (one.period.not_before, one.revision))
+            // That of a link is dated by the cloud's clock.
+            .max_by_key(|one| {
+                (
+                    one.name.as_str().starts_with(OF_LINK),
+                    one.period.not_before,
+                    one.revision,
+                )
+            })
     };
     let of_site = site.and_then(|site| newest(Some(site)));
     of_site.or_else(|| newest(None))
@@ -99,6 +116,7 @@ mod tests {
             site: None,
             is_bootstrap: false,
             signs_only: false,
+            only_site: false,
             device_keys: KeyKind::default(),
             first_connect: FirstConnect::default(),
         };

@@ -49,7 +49,7 @@ pub(crate) struct Desk {
     /// Common names of certificates that many devices share.
     shared: Vec<String>,
     /// Makes keys for devices that have none.
-    keys: KeyMaker,
+    pub(crate) keys: KeyMaker,
     /// Whoever makes a revocation list.
     lists: Mutex<()>,
     fresh: Fresh,
@@ -333,7 +333,7 @@ impl Enrolment for Desk {
     }
 
     fn authorities(&self) -> Vec<CertificateDer<'static>> {
-        self.signers.trusted.of_devices()
+        self.signers.for_devices()
     }
 
     fn mqtt_port(&self) -> Option<u16> {

@@ -27,7 +27,7 @@ impl Signers {
         let (spec, is_merge) = match &mut change.verb {
             Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => (spec, false),
             Verb::Merge(spec) => (spec, true),
-            Verb::Delete | Verb::Revise(_) | Verb::Steer(_) => return Ok(change),
+            Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => return Ok(change),
         };
         // What is no object is refused by whoever decides.
         let Ok(mut said) = members(spec) else {

@@ -8,6 +8,7 @@ mod desk;
 mod incoming;
 mod registrar;
 mod sealing;
+mod site;
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,7 +28,7 @@ use umbel_pki::{Signed, Signer, SignerError, SigningRequest, has_signed};
 
 use self::choice::{choose, for_bootstrap};
 pub(crate) use self::sealing::Sealer;
-pub(crate) use self::{choice::Known, desk::Desk, registrar::Registrar};
+pub(crate) use self::{choice::Known, desk::Desk, registrar::Registrar, site::OF_LINK};
 use crate::{identity::Authorities, people::Records};
 
 /// What authorities need of the cluster.
@@ -234,9 +235,24 @@ impl Signers {
         found
     }
 
+    /// Where the key of the cluster is.
+    pub(crate) fn vault(&self) -> Arc<dyn Vault> {
+        Arc::clone(&self.vault)
+    }
+
     /// What seals texts for all nodes, if there is a key for it.
     pub(crate) fn sealer(&self) -> Option<Sealer> {
         Sealer::new(&self.vault.known_sealing_key()?)
+    }
+
+    /// The same; the key is made if there is none.
+    pub(crate) async fn made_sealer(&self) -> Result<Sealer, String> {
+        let key = self
+            .vault
+            .sealing_key()
+            .await
+            .map_err(|why| why.to_string())?;
+        Sealer::new(&key).ok_or_else(|| "the cluster's sealing key is none".to_owned())
     }
 
     fn open(&self, name: &Name, sealed: &str) -> Option<String> {

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::ports::{Clock, Outbox};
-use umbel_http::alerts::Channels;
+use umbel_http::{alerts::Channels, port::Backend};
 
 use super::{cluster::Cluster, endpoints::Endpoints, services::Services};
 use crate::{
     alerts::{self, Sender, Sources},
+    cameras::telegram,
     config::Config,
     operator::Operations,
 };
@@ -42,6 +43,12 @@ impl Alerting {
 
     pub(super) fn channels(&self) -> Arc<dyn Channels> {
         Arc::clone(&self.sender) as Arc<dyn Channels>
+    }
+
+    /// Has chats told of the cameras that this node owns, as long as the handle is there.
+    pub(super) fn tell_of_cameras(&self, backend: &Arc<dyn Backend>) -> AbortOnDropHandle<()> {
+        let (catalog, sender) = (Arc::clone(&self.sources.catalog), Arc::clone(&self.sender));
+        telegram::start(&self.sources.router, Arc::clone(backend), catalog, sender)
     }
 
     /// Evaluates as long as the handle is there.

@@ -234,6 +234,7 @@ impl Cluster {
             shards: Arc::clone(&disk.shards),
             broker: Arc::clone(&services.broker),
             fleet: services.router.local().clone(),
+            media: services.media.clone(),
             history: services.history.clone(),
             nodes: Arc::clone(&self.nodes),
             transport: self.transport(),

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{net::TcpListener, sync::watch};
 use umbel_actors::ports::Clock;
 use umbel_http::{
-    Control, Identify, Router, aws_router,
+    Control, Identify, Router, aws_router, f2_certificates,
     guard::{Gatekeeper, Guard},
     port::Backend,
     router,
@@ -30,7 +30,7 @@ use crate::{
     authorities::Desk,
     config::{self, Config, ListenerKind, NodeRole},
     identity::{AccessControl, listener_id},
-    provisioning::Office,
+    provisioning::{F2Issuer, Office},
 };
 
 /// Time an HTTP request in flight may take once the node drains.
@@ -72,30 +72,39 @@ impl Edges {
             mqtt: config.mqtt.max_connections,
             http: limits.connections_max,
         };
-        let servers = 2 + u64::from(config.api.is_some());
+        let servers = 2 + u64::from(config.api.is_some()) + u64::from(config.cameras.is_some());
         let connections = open_files::raise_limit(wanted, servers);
         let limits = umbel_http::Limits {
             connections_max: connections.http,
+            faces_prefix: config.events.path_prefix.clone(),
             ..limits
         };
         let api = start_api(config, &backends, &limits).await?;
         let secure = start_secure_api(config, &backends, &mut tls, &limits).await?;
         let aws = start_aws(config, &backends, &mut tls, &limits).await?;
+        let f2 = start_f2_certificates(config, &backends, &limits).await?;
         backends.broker.provision_by(Arc::new(counter));
+        let desks = (Arc::clone(&backends.api), Arc::clone(&backends.enrolment));
         let mqtt = start_mqtt(config, backends, &mut tls, connections.mqtt)?;
         let listeners = mqtt.addresses().iter();
-        let endpoints = Endpoints {
+        let mut endpoints = Endpoints {
             listeners: listeners
                 .map(|(id, address)| (id.as_str().to_owned(), *address))
                 .collect(),
             http: api.as_ref().map(Server::local_addr),
             api: secure.as_ref().map(Server::local_addr),
             aws: aws.as_ref().map(Server::local_addr),
+            f2_certificates: f2.as_ref().map(Server::local_addr),
             ..Endpoints::default()
         };
+        let camera = super::cameras::start(config, desks, &endpoints, &mut tls, &limits).await?;
+        endpoints.camera = camera.as_ref().map(Server::local_addr);
         Ok(Self {
             mqtt,
-            http: api.into_iter().chain(secure).chain(aws).collect(),
+            http: [api, secure, aws, camera, f2]
+                .into_iter()
+                .flatten()
+                .collect(),
             endpoints,
             tls,
             _provisioning: office,
@@ -198,6 +207,25 @@ async fn start_aws(
     Ok(Some(server))
 }
 
+async fn start_f2_certificates(
+    config: &Config,
+    backends: &Backends,
+    limits: &umbel_http::Limits,
+) -> Result<Option<Server>, StartError> {
+    let Some(service) = config.f2_certificates else {
+        return Ok(None);
+    };
+    let limits = umbel_http::Limits {
+        local_names_only: !service.open_to_network,
+        connections_max: limits.connections_max.min(f2_certificates::CONNECTIONS_MAX),
+        ..limits.clone()
+    };
+    let issuer = F2Issuer::new(&backends.enrolment, &backends.api, service.valid_for);
+    let router = f2_certificates::router(Arc::new(issuer), &limits);
+    let server = serve(service.bind, router, Role::F2Certificates, None, &limits).await?;
+    Ok(Some(server))
+}
+
 /// Opens the MQTT listeners; a node that is no gateway has none.
 fn start_mqtt(
     config: &Config,
@@ -252,7 +280,9 @@ pub(super) async fn serve(
     let name = match role {
         Role::Api => "http",
         Role::SecureApi => "api",
+        Role::Camera => "camera",
         Role::Aws => "aws",
+        Role::F2Certificates => "f2_certificates",
     };
     let server = Server::start(listener, router, role, tls, limits).map_err(at)?;
     tracing::info!(listener = name, address = %server.local_addr(), "listening");

@@ -11,8 +11,12 @@ pub struct Endpoints {
     pub http: Option<SocketAddr>,
     /// Our API over HTTPS, for those who say who they are.
     pub api: Option<SocketAddr>,
+    /// The port of cameras.
+    pub camera: Option<SocketAddr>,
     /// The AWS data plane.
     pub aws: Option<SocketAddr>,
+    /// The certificate service of F2 controllers.
+    pub f2_certificates: Option<SocketAddr>,
     /// The link to other nodes.
     pub link: Option<SocketAddr>,
     /// Gossip of other nodes.

@@ -30,6 +30,9 @@ pub enum StartError {
     /// The thread of the history.
     #[error("the thread of the history")]
     History(#[source] std::io::Error),
+    /// The folder of pictures and recordings.
+    #[error("the folder `media` of the data")]
+    Media(#[source] std::io::Error),
     /// The runtime of the cluster.
     #[error("threads of the cluster")]
     Runtime(#[source] std::io::Error),

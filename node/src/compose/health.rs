@@ -14,7 +14,9 @@ use tokio::{sync::watch, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::ports::Clock as _;
 use umbel_cluster::Shards;
-use umbel_http::{Instruments, alerts::Channels, enrolment::Enrolment, port::Check};
+use umbel_http::{
+    Instruments, alerts::Channels, enrolment::Enrolment, port::Check, sites::SiteLinks,
+};
 use umbel_mqtt::broker::Broker;
 use umbel_storage::{
     log::{GroupLog, Log, LogError},
@@ -25,7 +27,7 @@ use umbel_storage::{
 use super::{disk::Disk, process, readiness::Readiness};
 use crate::{
     authorities::Desk, catalog::Defined, cautions, certificates::CertificateDesk,
-    clock::SystemClock, config::Http, operator::Operations,
+    clock::SystemClock, config::Http, operator::Operations, sites::Sites,
 };
 
 /// How long a start waits to hear what the sessions of other nodes want.
@@ -80,7 +82,7 @@ impl Health {
         self: &Arc<Self>,
         operations: Operations,
         catalog: Defined,
-        (certificates, enrolment): (CertificateDesk, &Arc<Desk>),
+        (certificates, enrolment, sites): (CertificateDesk, &Arc<Desk>, &Arc<Sites>),
         channels: Arc<dyn Channels>,
     ) -> Instruments {
         let (checks, metrics) = (Arc::clone(self), Arc::clone(self));
@@ -92,6 +94,7 @@ impl Health {
             certificates: Arc::new(certificates),
             enrolment: Some(Arc::clone(enrolment) as Arc<dyn Enrolment>),
             channels: Some(channels),
+            site_links: Some(Arc::clone(sites) as Arc<dyn SiteLinks>),
             operator: Arc::new(operations.clone()),
             elsewhere: Arc::new(operations),
         }

@@ -2,6 +2,7 @@
 //! the other way round.
 
 mod alerts;
+mod cameras;
 mod cluster;
 mod disk;
 mod drain;
@@ -53,7 +54,7 @@ pub(crate) use self::{
 pub use self::{endpoints::Endpoints, error::StartError};
 use crate::{
     authorities::Desk, cautions, clock::SystemClock, config::Config, configurations, datadir,
-    identity::RevocationList, membership, provisioning, renewal, rollouts,
+    identity::RevocationList, membership, provisioning, renewal, rollouts, sites::Sites,
 };
 
 /// Share of the drain in which connections are sent away; the rest is for their sessions and the disk.
@@ -75,8 +76,8 @@ pub struct Node {
     services: Services,
     edges: Edges,
     health: Arc<Health>,
-    /// What follows people, policies, certificates, configurations, rollouts, alerts and the readiness of a start.
-    _followers: [AbortOnDropHandle<()>; 9],
+    /// What follows people, policies, certificates, configurations, rollouts, alerts, sites and the readiness of a start.
+    _followers: [AbortOnDropHandle<()>; 11],
     /// Ends last; none in a cluster of one.
     _raft_runtime: Option<RaftRuntime>,
 }
@@ -84,9 +85,8 @@ pub struct Node {
 impl Node {
     /// Starts everything; when it returns, every port answers.
     pub async fn start(config: &Config, metrics: PrometheusHandle) -> Result<Self, StartError> {
-        let began = Instant::now();
         describe_metrics();
-        let system = Arc::new(SystemClock::start());
+        let (began, system) = (Instant::now(), Arc::new(SystemClock::start()));
         let clock = Arc::clone(&system) as Arc<dyn Clock>;
         let (access, checks) = people::access(config, &clock)?;
         let (disk, mut cluster, raft_runtime) =
@@ -98,14 +98,15 @@ impl Node {
         let readiness = cluster.readiness(disk.shards.shards());
         let health = Health::new(&disk, readiness, &services.broker, metrics, config.http);
         sys_topics::start(&health, &services.broker, config.mqtt.sys_interval);
-        let (broker, judging) = (Arc::clone(&services.broker), (&clock, &access));
-        let operations = cluster.operations(&disk, &services, judging);
+        let broker = Arc::clone(&services.broker);
+        let operations = cluster.operations(&disk, &services, (&clock, &access));
         let signers = people::signers(&cluster.catalog, &clock, &access);
         let (people, defined) = people::start(config, &cluster, checks, &clock, &signers);
         let enrolment = Arc::new(Desk::new(config, &signers, &services.router, &access));
         let certificates = revocations::desk(config, &cluster, &services, &operations, &clock);
         let alerting = Alerting::new(config, &cluster, &services, &operations, &clock);
-        let desks = (certificates.clone(), &enrolment);
+        let sites = Sites::new(config, &certificates, &signers, disk.shards.shards());
+        let desks = (certificates.clone(), &enrolment, &sites);
         let instruments = health.instruments(operations, defined, desks, alerting.channels());
         let router = services.router.as_ref().clone();
         let api = Api::new(router, Arc::clone(&broker), Arc::clone(&clock), instruments);
@@ -118,13 +119,11 @@ impl Node {
             stopping: health.stopping(),
             clock,
         };
+        let telegram = alerting.tell_of_cameras(&backends.api);
         let mut edges = match Edges::start(config, backends).await {
             Ok(edges) => edges,
             Err(error) => {
-                health.stop();
-                services.stop(config.node.drain).await;
-                cluster.leave().await;
-                disk.close().await;
+                Box::pin(abandon(&health, services, cluster, disk, config.node.drain)).await;
                 return Err(error);
             },
         };
@@ -139,7 +138,9 @@ impl Node {
             configurations::follow(&cluster.catalog, services.router.local()),
             rollouts::start(&cluster.catalog, &services.router, system),
             alerting.start(edges.endpoints()),
+            telegram,
             people::found(config, &people, &signers, &cluster).await,
+            sites.start(),
             health.tell_when_it_serves(),
         ];
         tell_ready(cluster.nodes.me(), disk.shards.shards(), began);
@@ -202,6 +203,20 @@ impl Node {
     }
 }
 
+/// Ends what a start had begun before a port could not be opened.
+async fn abandon(
+    health: &Health,
+    services: Services,
+    cluster: Cluster,
+    disk: Disk,
+    patience: Duration,
+) {
+    health.stop();
+    services.stop(patience).await;
+    cluster.leave().await;
+    disk.close().await;
+}
+
 /// Opens the disk, and finds the other nodes if there are any. What the cluster stands on gets a runtime of its own.
 async fn open_disk_and_join(
     config: &Config,
@@ -236,12 +251,14 @@ fn describe_metrics() {
     revocations::describe();
     tls::describe();
     crate::alerts::describe();
+    crate::sites::describe();
     cautions::describe();
     provisioning::describe();
     umbel_storage::metrics::describe();
     umbel_cluster::metrics::describe();
     umbel_actors::metrics::describe();
     umbel_history::metrics::describe();
+    umbel_media::metrics::describe();
     umbel_mqtt::metrics::describe();
     umbel_mqtt::broker::metrics::describe();
     umbel_http::metrics::describe();

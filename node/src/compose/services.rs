@@ -17,6 +17,7 @@ use crate::{
     configurations,
     history::LocalHistory,
     identity::{self, AccessControl},
+    media::LocalMedia,
     sinks,
 };
 
@@ -27,6 +28,8 @@ pub(super) struct Services {
     pub(super) router: Arc<FleetRouter>,
     pub(super) sinks: sinks::Running,
     pub(super) history: LocalHistory,
+    pub(super) media: LocalMedia,
+    media_rounds: AbortOnDropHandle<()>,
     rounds: Rounds,
     running: Running,
     _streams: AbortOnDropHandle<()>,
@@ -53,8 +56,11 @@ impl Services {
         let (fleet, running) = LocalFleet::start(settings, ledger, nodes, outbox, time).await?;
         let history = LocalHistory::start(config, &fleet, clock).map_err(StartError::History)?;
         let (router, rounds) = FleetRouter::start(fleet, cluster.fleets(), Timing::default());
+        let shards = disk.shards.shards();
+        let media = LocalMedia::start(config, (&router, shards), &cluster.nodes, clock);
+        let (media, media_rounds) = media.map_err(StartError::Media)?;
         let router = Arc::new(router);
-        let streams = streams::follow(&cluster.catalog, router.local());
+        let streams = streams::follow(&cluster.catalog, &router);
         broker.attach(Arc::new(Arc::downgrade(&router)));
         let known = (&cluster.catalog, &cluster.nodes);
         let sinks = sinks::Running::start(config, known, &broker, clock).await;
@@ -72,6 +78,8 @@ impl Services {
             router,
             sinks,
             history,
+            media,
+            media_rounds,
             rounds,
             running,
             _streams: streams,
@@ -80,6 +88,7 @@ impl Services {
 
     /// Finishes what is in flight.
     pub(super) async fn stop(self, patience: Duration) {
+        drop(self.media_rounds);
         self.rounds.shutdown().await;
         let began = std::time::Instant::now();
         self.running.shutdown(patience).await;
@@ -129,6 +138,7 @@ fn fleet_config(config: &Config) -> umbel_actors::Config {
         configurations_per_second: config.configurations.devices_per_second,
         sleep_after: config.actors.sleep_after.unwrap_or_default(),
         awake_max: config.actors.awake_max,
+        events: config.events.limits,
         audit_kept: config.audit.keep,
         rules,
         ..Default::default()

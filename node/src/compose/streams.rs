@@ -1,24 +1,30 @@
-//! Between the catalog, where people define streams, and the fleet that runs them.
+//! Between the catalog, where people define streams and profiles, and the fleet that runs them.
 
 use std::sync::Arc;
 
 use tokio_util::task::AbortOnDropHandle;
-use umbel_actors::LocalFleet;
+use umbel_actors::FleetRouter;
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::catalog::{Catalog, Kind};
 
-/// Has the fleet run the streams of the catalog: from before this returns, and as long as the handle is there.
-pub(super) fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> AbortOnDropHandle<()> {
-    let (catalog, fleet) = (Arc::clone(catalog), fleet.clone());
+/// Has the fleet run the streams and profiles of the catalog: from before this returns, and as long as the handle is there.
+pub(super) fn follow(
+    catalog: &Arc<CatalogStore>,
+    router: &Arc<FleetRouter>,
+) -> AbortOnDropHandle<()> {
+    let (catalog, router) = (Arc::clone(catalog), Arc::downgrade(router));
     let mut heard = catalog.watch();
     let mut running = None;
     let mut adopt = move || {
         catalog.read(|catalog| {
             // Most changes are about something else, such as somebody who logs in.
             let now = Some(revisions(catalog));
-            if running != now {
+            if running != now
+                && let Some(router) = router.upgrade()
+            {
                 running = now;
-                fleet.adopt_streams(catalog.streams());
+                router.local().adopt_streams(catalog.streams());
+                router.adopt_profiles(catalog.profiles());
             }
         });
     };
@@ -32,5 +38,6 @@ pub(super) fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> AbortOn
 
 fn revisions(catalog: &Catalog) -> Vec<u64> {
     let streams = catalog.list(Kind::Stream, None);
-    streams.map(|(_, stream)| stream.revision).collect()
+    let all = streams.chain(catalog.list(Kind::Profile, None));
+    all.map(|(_, one)| one.revision).collect()
 }

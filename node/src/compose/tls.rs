@@ -93,6 +93,10 @@ enum TlsListener {
     },
     Aws(TlsSwitch),
     Api(TlsSwitch),
+    Camera {
+        switch: TlsSwitch,
+        is_tls12_only: bool,
+    },
 }
 
 impl TlsListeners {
@@ -157,6 +161,16 @@ impl TlsListeners {
         Ok(switch)
     }
 
+    /// What the port of cameras offers; it is replaced with the others from now on.
+    pub(super) fn camera(&mut self, is_tls12_only: bool) -> Result<TlsSwitch, StartError> {
+        let switch = TlsSwitch::new(self.offer.lock().camera(is_tls12_only)?);
+        self.listeners.push(TlsListener::Camera {
+            switch: switch.clone(),
+            is_tls12_only,
+        });
+        Ok(switch)
+    }
+
     /// The configuration that was read last.
     pub(crate) fn config(&self) -> Config {
         self.offer.lock().config.clone()
@@ -206,13 +220,16 @@ impl TlsListeners {
             } => offer.mqtt(*identity, *inside),
             TlsListener::Aws(_) => offer.aws(),
             TlsListener::Api(_) => offer.api(),
+            TlsListener::Camera { is_tls12_only, .. } => offer.camera(*is_tls12_only),
         };
         let fresh: Vec<_> = self.listeners.iter().map(read).collect::<Result<_, _>>()?;
         offer.trust(&self.authorities)?;
         for (listener, config) in self.listeners.iter().zip(fresh) {
             match listener {
                 TlsListener::Mqtt { handle, .. } => handle.replace(config),
-                TlsListener::Aws(switch) | TlsListener::Api(switch) => switch.replace(config),
+                TlsListener::Aws(switch)
+                | TlsListener::Api(switch)
+                | TlsListener::Camera { switch, .. } => switch.replace(config),
             }
         }
         Ok(())
@@ -237,6 +254,12 @@ impl Offer {
     fn aws(&self) -> Result<Arc<ServerConfig>, StartError> {
         let (chain, key) = self.pair()?;
         let offered = serve::tls(chain, key, self.devices()?);
+        offered.map_err(|error| StartError::Tls(error.to_string()))
+    }
+
+    fn camera(&self, is_tls12_only: bool) -> Result<Arc<ServerConfig>, StartError> {
+        let (chain, key) = self.pair()?;
+        let offered = serve::camera_tls(chain, key, is_tls12_only);
         offered.map_err(|error| StartError::Tls(error.to_string()))
     }
 

@@ -6,8 +6,8 @@ use std::{
 };
 
 use rustls::{
-    Error as TlsError, RootCertStore, crypto::ring, pki_types::CertificateDer,
-    server::WebPkiClientVerifier, sign::CertifiedKey,
+    Error as TlsError, RootCertStore, pki_types::CertificateDer, server::WebPkiClientVerifier,
+    sign::CertifiedKey,
 };
 
 use super::{ConfigError, raw, resolve::wrong};
@@ -84,7 +84,7 @@ fn authorities(ca: &Path) -> Result<(), ConfigError> {
     for one in umbel_pki::load_certificates(ca).map_err(|e| wrong(key, e.to_string()))? {
         roots.add(one).map_err(|error| unusable(&error))?;
     }
-    let provider = Arc::new(ring::default_provider());
+    let provider = umbel_pki::provider();
     WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
         .build()
         .map_err(|error| unusable(&error))?;
@@ -97,7 +97,7 @@ fn check(section: &str, pair: &Pair) -> Result<(), ConfigError> {
     let chain = umbel_pki::load_certificates(&pair.certificate)
         .map_err(|e| wrong(&*of_chain, e.to_string()))?;
     let key = umbel_pki::load_key(&pair.key).map_err(|e| wrong(&*of_key, e.to_string()))?;
-    let provider = ring::default_provider();
+    let provider = umbel_pki::provider();
     if let Err(error) = provider.key_provider.load_private_key(key.clone_key()) {
         return Err(wrong(of_key, format!("{}: {error}", pair.key.display())));
     }

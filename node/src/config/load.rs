@@ -68,6 +68,11 @@ impl Loaded {
         ];
         let oidc = oidc.into_iter().filter(|_| self.config.oidc.is_some());
         let provisioning = [("provisioning.ca", &self.raw.provisioning.ca)];
+        let media = &self.raw.media;
+        let media = [
+            ("media.s3_secret_key_file", &media.s3_secret_key_file),
+            ("media.s3_ca", &media.s3_ca),
+        ];
         let policies = [
             ("policy.device", &policy.device),
             ("policy.app", &policy.app),
@@ -76,6 +81,7 @@ impl Loaded {
             .chain(api)
             .chain(oidc)
             .chain(provisioning)
+            .chain(media)
             .chain(policies)
             .map(|(key, path)| (key.to_owned(), path));
         let users = self.raw.user.iter();

@@ -4,8 +4,11 @@
 //! overridden from the environment as `UMBEL__SECTION__KEY`. The environment is read here, once, and nowhere else.
 
 mod addresses;
+mod cameras;
 mod certificates;
 mod cluster;
+mod events;
+mod f2_certificates;
 mod history;
 mod load;
 mod mqtt;
@@ -25,8 +28,11 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
+pub use cameras::CameraPort;
 pub use certificates::{Pair, Tls};
 pub use cluster::{Cluster, Link};
+pub use events::DeviceEvents;
+pub use f2_certificates::CertificateService;
 pub use load::{Loaded, Origin, load};
 pub use mqtt::Mqtt;
 pub use raw::{Admission, Identity, ListenerKind, LogFormat, NodeRole};

@@ -55,15 +55,18 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
             reserve: raw.storage.reserve.0,
         },
         history: super::history::resolve(raw)?,
+        events: Box::new(super::events::resolve(raw)?),
         tls: tls(raw)?,
         http: http(&raw.http)?,
         api: api(raw)?,
         oidc: oidc::resolve(raw)?,
+        cameras: super::cameras::resolve(raw)?.map(Box::new),
         provisioning: provisioning::resolve(&raw.provisioning)?,
         aws: raw.aws.bind.0.map(|bind| Aws {
             bind,
             requests_per_minute: raw.api.requests_per_minute,
         }),
+        f2_certificates: super::f2_certificates::resolve(&raw.f2_certificates)?,
         users: users(&raw.user)?,
         own: Vec::new(),
         policies,
@@ -203,7 +206,7 @@ fn tls(raw: &Raw) -> Result<Option<Tls>, ConfigError> {
     // With a certificate of its own it needs only to know who signs devices, if anybody does.
     let api = api.bind.0.is_some() && (api.certificate.is_none() || raw.tls.ca.is_some());
     let listeners = raw.listener.iter().any(|l| is_secure(l.kind));
-    let wanted = listeners || api || raw.aws.bind.0.is_some();
+    let wanted = listeners || api || raw.aws.bind.0.is_some() || raw.cameras.bind.0.is_some();
     wanted.then(|| certificates::resolve(&raw.tls)).transpose()
 }
 

@@ -46,6 +46,8 @@ pub struct Config {
     pub storage: Storage,
     /// What is kept of what devices send, if this node keeps any.
     pub history: Option<umbel_history::Config>,
+    /// What is kept of what devices see and hear.
+    pub events: Box<super::DeviceEvents>,
     /// Certificates, if any listener needs them.
     pub tls: Option<Tls>,
     /// Address of our API.
@@ -54,10 +56,14 @@ pub struct Config {
     pub api: Option<Api>,
     /// Who else says who people are.
     pub oidc: Option<Oidc>,
+    /// The port of cameras.
+    pub cameras: Option<Box<super::CameraPort>>,
     /// Devices that get their identity by templates.
     pub provisioning: Provisioning,
     /// The data and control planes of AWS.
     pub aws: Option<Aws>,
+    /// The certificate service of F2 controllers.
+    pub f2_certificates: Option<super::CertificateService>,
     /// Policies by role.
     pub policies: Policies,
     /// Log.

@@ -9,8 +9,10 @@ use super::{
     audit::AuditFilter,
     certificates::{CertificateCommand, CertificateFilter},
     config::ConfigArgs,
+    controllers::ControllerCommand,
     history::HistoryCommand,
     list_sync::EnrollmentArgs,
+    profiles::ProfileCommand,
     provisioning::ProvisioningCommand,
     rollouts::FleetCommand,
     streams::StreamCommand,
@@ -108,7 +110,7 @@ pub enum Command {
         #[arg(long)]
         shadows: bool,
     },
-    /// Show what people defined: sites, groups, types, configurations, rollouts, commands, streams, sinks, alert-rules, channels, silences, policies, roles, users, tokens, authorities and templates.
+    /// Show what people defined: sites, groups, types, configurations, rollouts, commands, profiles, streams, sinks, alert-rules, channels, silences, policies, roles, users, tokens, authorities and templates.
     Get(Selection),
     /// Make the catalog say what these files say. What is not in them stays as it is; the same again changes nothing.
     Apply(Files),
@@ -125,6 +127,12 @@ pub enum Command {
         /// What to do.
         #[command(subcommand)]
         command: StreamCommand,
+    },
+    /// Devices of somebody else: try a message, apply a profile that comes with the program, or see how profiles are doing.
+    Profile {
+        /// What to do.
+        #[command(subcommand)]
+        command: ProfileCommand,
     },
     /// List MQTT clients.
     Clients {
@@ -211,6 +219,17 @@ pub enum Command {
     /// The lists that the devices of a site hold: faces, badges, number plates.
     #[command(alias = "enrolments")]
     Enrollments(EnrollmentArgs),
+    /// What devices saw and heard, the latest first; and deleting all that is known of a person.
+    Events(super::events::EventArgs),
+    /// F2 controllers: which sensor is at which pin, and what its frames mean.
+    #[command(alias = "controller")]
+    Controllers {
+        /// What to do.
+        #[command(subcommand)]
+        command: ControllerCommand,
+    },
+    /// Sites that run a cluster of their own: how their links are, tokens, joining, conflicts.
+    Sites(super::sites::SiteArgs),
     /// The zones of a site, and how many devices are in each.
     Zones {
         /// The site.
@@ -423,7 +442,7 @@ impl FromStr for ShadowText {
     }
 }
 
-fn span(text: &str) -> Result<Duration, String> {
+pub(super) fn span(text: &str) -> Result<Duration, String> {
     crate::config::span(text)
         .filter(|span| !span.is_zero())
         .ok_or_else(|| "write 10m, 1h or 1d".to_owned())

@@ -195,7 +195,7 @@ impl Client {
     /// Passwords and keys do not travel in clear.
     fn check_secret(&self, method: &Method, path: &[&str]) -> Result<(), Failure> {
         let about = path.get(2).copied().unwrap_or_default();
-        let is_secret = ["login", "me", "users", "authorities"].contains(&about);
+        let is_secret = ["login", "me", "users", "authorities", "site-links"].contains(&about);
         let uri: Option<Uri> = self.server.parse().ok();
         let is_open = uri.is_some_and(|uri| uri.scheme_str() == Some("http") && !is_near(&uri));
         if is_open && is_secret && !method.is_safe() {

@@ -83,8 +83,12 @@ pub(super) async fn run(
         | Command::Shadow { .. }
         | Command::Clients { .. }
         | Command::Config(_)
+        | Command::Controllers { .. }
         | Command::Enrollments(_)
+        | Command::Profile { .. }
+        | Command::Events(_)
         | Command::Stream { .. }
+        | Command::Sites(_)
         | Command::Zones { .. }
         | Command::Provisioning { .. }
         | Command::Fleet(_)

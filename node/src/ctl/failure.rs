@@ -72,7 +72,7 @@ pub(crate) enum Failure {
 
 impl Failure {
     /// From an answer that is not a success.
-    pub(super) fn of_answer(status: u16, body: &Value) -> Self {
+    pub(crate) fn of_answer(status: u16, body: &Value) -> Self {
         let text = |name: &str| body.get(name).and_then(Value::as_str).map(str::to_owned);
         let detail = text("detail").or_else(|| text("title"));
         let detail = detail.unwrap_or_else(|| "refused".to_owned());

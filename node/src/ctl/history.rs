@@ -347,10 +347,19 @@ async fn export(client: &Client, args: HistoryArgs, format: Format) -> Result<Pr
     query.extend(metrics.map(|metric| ("metric", metric)));
     query.extend([args.fleet.query(), args.during.query()].concat());
     let path = ["api", "v1", "history", "export"];
-    let (head, mut body) = client.download(&path, &query).await?.into_parts();
-    let broken = |why: &dyn std::fmt::Display| {
-        Failure::Incomplete(format!("the export is not complete: {why}"))
-    };
+    let (head, body) = client.download(&path, &query).await?.into_parts();
+    copy_out(body).await?;
+    match head.headers.get("umbel-incomplete-nodes") {
+        Some(nodes) => Err(broken(&format_args!(
+            "these nodes did not answer, or have damaged files: {}",
+            nodes.to_str().unwrap_or_default()
+        ))),
+        None => Ok(Printed::default()),
+    }
+}
+
+/// Writes an export to standard output as it comes.
+pub(super) async fn copy_out(mut body: hyper::body::Incoming) -> Result<(), Failure> {
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| broken(&error))?;
         let lines = frame.into_data().unwrap_or_default();
@@ -360,13 +369,11 @@ async fn export(client: &Client, args: HistoryArgs, format: Format) -> Result<Pr
             written => written.map_err(|error| broken(&error))?,
         }
     }
-    match head.headers.get("umbel-incomplete-nodes") {
-        Some(nodes) => Err(broken(&format_args!(
-            "these nodes did not answer, or have damaged files: {}",
-            nodes.to_str().unwrap_or_default()
-        ))),
-        None => Ok(Printed::default()),
-    }
+    Ok(())
+}
+
+fn broken(why: &dyn std::fmt::Display) -> Failure {
+    Failure::Incomplete(format!("the export is not complete: {why}"))
 }
 
 /// A table whose heads are the names of the members that it shows.

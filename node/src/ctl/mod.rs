@@ -19,18 +19,22 @@ mod certificates;
 pub(crate) mod client;
 mod cluster;
 mod config;
+mod controllers;
 mod counts;
+mod events;
 pub(crate) mod failure;
 mod history;
 mod list_sync;
 mod login;
 pub mod people;
+pub(crate) mod profiles;
 mod provisioning;
 mod rollouts;
 mod settings;
 mod show;
 mod show_cluster;
 mod sinks;
+mod sites;
 mod streams;
 mod table;
 pub(crate) mod target;
@@ -125,6 +129,11 @@ async fn execute(args: &CtlArgs, style: Style) -> Result<Printed, Failure> {
     if let Some(done) = login::run(said, &args.command, style).await {
         return done;
     }
+    if let Command::Profile { command } = &args.command
+        && let Some(done) = profiles::run_here(command)
+    {
+        return done;
+    }
     ask(&Client::of(said)?, args.command.clone(), style).await
 }
 
@@ -176,9 +185,15 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
         Command::Alerting(command) => alerts::run(client, command, style).await,
         Command::Audit(filter) => audit::run(client, filter, style).await,
         Command::History(command) => Box::pin(history::run(client, command, style)).await,
+        Command::Controllers { command } => {
+            Box::pin(controllers::run(client, command, style)).await
+        },
         Command::Enrollments(args) => list_sync::run(client, args, style).await,
+        Command::Profile { command } => profiles::run(client, command, style).await,
+        Command::Events(args) => Box::pin(events::run(client, args, style)).await,
         Command::Stream { command } => streams::run(client, command, style).await,
         Command::Trace(args) => Box::pin(trace::run(client, args, style)).await,
+        Command::Sites(args) => Box::pin(sites::run(client, args, style)).await,
         Command::Zones { site } => counts::zones(client, &site, style).await,
         Command::Config(args) => config::run(client, args, style).await,
         Command::Fleet(command) => Box::pin(rollouts::run(client, command, style)).await,

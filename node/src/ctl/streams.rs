@@ -55,11 +55,11 @@ pub(super) async fn run(
             let trial = json!({"topic": topic, "client": publisher, "payload_base64": STANDARD.encode(payload()?)});
             outcome(&post(client, &["api", "v1", "streams", &name, "test"], trial).await?)
         },
-        StreamCommand::Status { name } => status(client, name, style).await,
+        StreamCommand::Status { name } => status(client, "", name, style).await,
     }
 }
 
-fn payload() -> Result<Vec<u8>, Failure> {
+pub(super) fn payload() -> Result<Vec<u8>, Failure> {
     if stdin().is_terminal() {
         return Err(Failure::Usage(
             "the payload is read from standard input: add `< FILE`".to_owned(),
@@ -89,8 +89,27 @@ fn outcome(tried: &Value) -> Result<Printed, Failure> {
     }
 }
 
-async fn status(client: &Client, name: Option<String>, style: Style) -> Result<Printed, Failure> {
-    let all = client.get(&["api", "v1", "stream-status"], &[]).await?;
+/// Of the streams whose names begin with `prefix`, without that.
+pub(super) async fn status(
+    client: &Client,
+    prefix: &str,
+    name: Option<String>,
+    style: Style,
+) -> Result<Printed, Failure> {
+    let mut all = client.get(&["api", "v1", "stream-status"], &[]).await?;
+    if let Some(streams) = all.get_mut("items").and_then(Value::as_array_mut) {
+        streams.retain_mut(|stream| {
+            let name = stream.get_mut("name");
+            name.is_some_and(|name| {
+                let rest = name
+                    .as_str()
+                    .and_then(|name| name.strip_prefix(prefix))
+                    .map(Value::from);
+                rest.map(|rest| *name = rest).is_some()
+            })
+        });
+    }
+    let what = prefix.strip_suffix(':').unwrap_or("stream");
     let out = match name {
         None => style.value(&all, table),
         Some(name) => {
@@ -98,7 +117,7 @@ async fn status(client: &Client, name: Option<String>, style: Style) -> Result<P
             let missing = || {
                 Failure::of_answer(
                     404,
-                    &json!({"title": "Not found", "detail": format!("there is no stream `{name}`")}),
+                    &json!({"title": "Not found", "detail": format!("there is no {what} `{name}`")}),
                 )
             };
             style.value(found.ok_or_else(missing)?, one)

@@ -251,6 +251,7 @@ impl Site {
         );
         let ports = (!any_port).then_some(self.n * STEP);
         let text = super::configuration(&self.data(), &files.authority, ports, &cluster);
+        let text = text + &files.profiles.configuration(ports);
         let path = self.config();
         fs::write(&path, text).with_context(|| path.display().to_string())
     }

@@ -7,6 +7,7 @@ mod agent;
 pub mod console;
 mod demo;
 mod many;
+pub mod profiles;
 pub mod simulate;
 mod watch;
 
@@ -42,6 +43,8 @@ pub struct Files {
     /// The authority's folder.
     authority: PathBuf,
     sample: (PathBuf, PathBuf),
+    /// What `--profile` names.
+    pub profiles: profiles::Chosen,
 }
 
 /// The devices that are played.
@@ -80,29 +83,33 @@ impl Fleet {
 /// Makes certificates and a configuration in the data folder. What is there already is kept, except the
 /// configuration, which follows the arguments.
 pub fn prepare(args: &DevArgs) -> Result<Files> {
+    let profiles = profiles::Chosen::read(&args.profiles)?;
     let folder = home(&args.data)?;
     fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
     let now = SystemClock::start().wall();
     let authority_folder = folder.join("ca");
-    let authority = Authority::open(&authority_folder, "Umbel development authority", now)?;
+    let keys = profiles.key_kind();
+    let authority = Authority::open(&authority_folder, "Umbel development authority", keys, now)?;
     let names: Vec<String> = ["localhost", "127.0.0.1", "::1"]
         .into_iter()
         .map(str::to_owned)
         .chain(args.names.iter().cloned())
         .collect();
     authority
-        .issue_server(&names, now)?
+        .issue_server_with(&names, keys, now)?
         .write(&authority_folder, "server")?;
     let sample = sample_certificate(&authority, &folder, now)?;
     let config = folder.join("umbel.toml");
     let ports = (!args.any_port).then_some(0);
     let text = configuration(&folder.join("state"), &authority_folder, ports, "");
+    let text = text + &profiles.configuration(ports);
     fs::write(&config, text).with_context(|| config.display().to_string())?;
     Ok(Files {
         config,
         ca: authority_folder.join(CERTIFICATE_FILE),
         authority: authority_folder,
         sample,
+        profiles,
     })
 }
 
@@ -237,10 +244,14 @@ pub async fn cluster(
     mut tell: impl FnMut(&str),
 ) -> Result<()> {
     let mut members = many::start(args, files).await?;
+    let apis: Vec<_> = members.iter().map(|member| member.at.http).collect();
+    files.profiles.apply(&apis).await?;
+    let ports = many::ports_json(&members, &files.ca);
     if let Some(path) = &args.ports_file {
-        crate::run::write_json(path, &many::ports_json(&members, &files.ca))?;
+        crate::ports_file::write_json(path, &ports)?;
     }
     tell(&many_welcome(&members, args.devices));
+    files.profiles.welcome(&ports).for_each(|line| tell(&line));
     if let Some(first) = members.first() {
         tell(&console::invitation(files, &first.config, first.at.http));
     }

@@ -80,6 +80,9 @@ impl Observer for Recorder {
                 let details = json!({ "name": name, "is_rollout": is_rollout, "status": status, "reason": reason });
                 note(Kind::Execution, &summary, &details)
             },
+            FleetEventKind::Event { id, name } => {
+                note(Kind::Event, name, &json!({ "name": name, "event_id": id }))
+            },
             FleetEventKind::Quarantined => {
                 let summary = "quarantined: its actor failed too often";
                 note(Kind::Error, summary, &json!({ "quarantined": true }))

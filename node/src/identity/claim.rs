@@ -70,6 +70,7 @@ impl AccessControl {
             policy: Policy::claim().compile(&Context::new(client.clone())),
             client,
             until: Some(until),
+            profile: None,
         })
     }
 

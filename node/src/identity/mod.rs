@@ -15,13 +15,16 @@
 //! our API over HTTPS are identified here, too; people and programs by [`crate::people`].
 
 mod attached;
+mod callers;
 mod certificates;
 mod claim;
 mod groups;
 mod newcomers;
+mod profiles;
 mod registry;
 mod revoked;
 mod rulebook;
+mod sites;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -33,10 +36,7 @@ use std::{
 };
 
 use rustls::pki_types::CertificateDer;
-use umbel_actors::{
-    Refused,
-    ports::{BoxFuture, Clock},
-};
+use umbel_actors::ports::{BoxFuture, Clock};
 use umbel_core::{
     catalog::Catalog,
     certificate::Certificate,
@@ -44,9 +44,10 @@ use umbel_core::{
     ids::{ClientId, DeviceId},
     policy::{Context, Policy},
 };
-use umbel_http::{Caller, Identify};
 use umbel_mqtt::{
-    authenticate::{AuthError, Authenticator, Credentials, Denied, Identity, Known, Standing},
+    authenticate::{
+        AuthError, Authenticator, ByProfile, Credentials, Denied, Identity, Known, Standing,
+    },
     peer::ListenerId,
 };
 use umbel_pki::Bearer;
@@ -79,6 +80,7 @@ pub struct AccessControl {
     rules: BTreeMap<String, Rule>,
     authorities: Authorities,
     policies: Rulebook,
+    profiles: profiles::Applied,
     checks: Arc<PasswordChecks>,
     open: Policy,
     /// Who knows devices and certificates; asked only if it matters.
@@ -108,6 +110,7 @@ impl AccessControl {
             rules: config.listeners.iter().map(rule).collect(),
             authorities: Authorities::default(),
             policies: Rulebook::new(config),
+            profiles: profiles::Applied::default(),
             checks,
             open: Policy::open(),
             registry: OnceLock::new(),
@@ -144,9 +147,9 @@ impl AccessControl {
         }
     }
 
-    /// Takes in what the catalog says of policies and people; whether open connections are to be judged again.
+    /// Takes in what the catalog says of policies, profiles and people; whether open connections are to be judged again.
     pub fn adopt(&self, catalog: &Catalog) -> bool {
-        self.policies.adopt(catalog)
+        self.policies.adopt(catalog) | self.profiles.adopt(catalog)
     }
 
     async fn judge(&self, shown: Credentials<'_>) -> Result<Identity, AuthError> {
@@ -200,6 +203,9 @@ impl AccessControl {
                 return claim.ok_or_else(|| self.refuse_claim(&client, shown).unwrap_or(refused));
             },
         };
+        if let Some(profile) = self.profile_sharing(&valid.bearer) {
+            return Box::pin(self.by_shared_certificate(&profile, client, shown, valid)).await;
+        }
         let Valid { bearer, until } = valid;
         let chain = shown.certificates.unwrap_or_default();
         let (device, row) = match self.device_of(&bearer, chain).await {
@@ -207,6 +213,17 @@ impl AccessControl {
             Ok(Err(why)) => (self.receive(&client, &bearer, shown, why).await?, None),
             Err(_unreachable) => return Err(AuthError::Busy),
         };
+        if let Some(profile) = self.profile_naming(&device) {
+            let valid = Valid { bearer, until };
+            return Box::pin(self.by_own_certificate(
+                &profile,
+                (device, row),
+                client,
+                shown,
+                valid,
+            ))
+            .await;
+        }
         let is_left_to_us = shown.is_assigned || is_made_up(client.as_str());
         if !is_left_to_us && client.as_str() != device.as_str() {
             let why = format!(
@@ -214,7 +231,7 @@ impl AccessControl {
             );
             return Err(denied(client, Kind::App, &bearer.certificate_id, &why));
         }
-        self.check_revoked(&client, &device, &bearer, shown.certificates)?;
+        self.check_bearer(&client, &device, &bearer, shown).await?;
         self.device(device, row, bearer, until).await
     }
 
@@ -231,8 +248,12 @@ impl AccessControl {
             let why = "the certificate is not one of those that this listener's devices share";
             return Err(denied(client, Kind::App, &bearer.certificate_id, why));
         }
+        if let Some(profile) = self.profile_sharing(&bearer) {
+            let valid = Valid { bearer, until };
+            return Box::pin(self.by_shared_certificate(&profile, client, shown, valid)).await;
+        }
         let device = client.as_device().ok_or(AuthError::ClientId)?;
-        self.check_revoked(&client, &device, &bearer, shown.certificates)?;
+        self.check_bearer(&client, &device, &bearer, shown).await?;
         self.device(device, None, bearer, until).await
     }
 
@@ -254,6 +275,7 @@ impl AccessControl {
             device: Some(device),
             principal: bearer.certificate_id,
             until: Some(until),
+            profile: None,
         })
     }
 
@@ -270,6 +292,7 @@ impl AccessControl {
             policy,
             client,
             until: None,
+            profile: None,
         })
     }
 
@@ -306,6 +329,7 @@ impl AccessControl {
             policy,
             client,
             until: None,
+            profile: None,
         })
     }
 
@@ -328,41 +352,8 @@ impl AccessControl {
             policy,
             client,
             until: None,
+            profile: None,
         }
-    }
-
-    /// Who calls the data plane: the device that the certificate names, under the rules it connects by.
-    async fn caller(&self, chain: &[CertificateDer<'static>]) -> Result<Option<Caller>, Refused> {
-        let bearer = match self.authorities.judge(chain, self.clock.wall()) {
-            Ok(valid) => valid.bearer,
-            Err((bearer, why)) => {
-                let bearer = bearer.map(|bearer| bearer.common_name);
-                tracing::debug!(bearer, %why, "a caller of the data plane is refused");
-                return Ok(None);
-            },
-        };
-        let (device, row) = match self.device_of(&bearer, chain).await? {
-            Ok(found) => found,
-            Err(why) => {
-                tracing::debug!(%why, "a caller of the data plane is refused");
-                return Ok(None);
-            },
-        };
-        if let Some(why) = self.refusal(&device, &bearer, chain) {
-            tracing::debug!(%device, %why, "a caller of the data plane is refused");
-            return Ok(None);
-        }
-        if !self.is_admitted(&device).await? {
-            tracing::debug!(%device, "a caller of the data plane is not listed");
-            return Ok(None);
-        }
-        let policy = self.rules(&device, &bearer, row, true).await?;
-        self.note_use(&bearer);
-        Ok(Some(Caller {
-            policy: policy.compile(&device_context(&device, &bearer)),
-            principal: bearer.certificate_id,
-            device,
-        }))
     }
 }
 
@@ -422,6 +413,10 @@ impl Authenticator for AccessControl {
         Box::pin(self.judge(credentials))
     }
 
+    fn opened<'a>(&'a self, device: &'a DeviceId, profile: &'a ByProfile) -> BoxFuture<'a, ()> {
+        Box::pin(self.mark(device, &profile.name, profile.is_sure))
+    }
+
     fn is_revoked(&self, principal: &str) -> bool {
         self.has_revoked(principal)
     }
@@ -462,6 +457,15 @@ impl Authenticator for AccessControl {
                     Err((_, Invalid::Untrusted)) => return Standing::Over,
                     Err(_) => return Standing::AsBefore,
                 };
+                if self.sites_of(chain).is_err() {
+                    return Standing::Over;
+                }
+                let is_own = rule.identity == config::Identity::Certificate;
+                if let Some(standing) =
+                    self.standing_by_profile(known.client, &bearer, chain, is_own)
+                {
+                    return standing;
+                }
                 let Some(device) = known.client.as_device() else {
                     return Standing::AsBefore;
                 };
@@ -472,15 +476,6 @@ impl Authenticator for AccessControl {
                 Standing::Under(self.rules_now(&device, &bearer).compile(&context))
             },
         }
-    }
-}
-
-impl Identify for AccessControl {
-    fn identify<'a>(
-        &'a self,
-        certificates: &'a [CertificateDer<'static>],
-    ) -> BoxFuture<'a, Result<Option<Caller>, Refused>> {
-        Box::pin(self.caller(certificates))
     }
 }
 

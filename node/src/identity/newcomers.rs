@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use rustls::pki_types::CertificateDer;
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
+    catalog::Name,
     device::Kind,
     ids::{ClientId, DeviceId},
 };
@@ -12,7 +13,7 @@ use umbel_mqtt::{
     authenticate::{AuthError, Credentials, Denied},
     peer::ListenerId,
 };
-use umbel_pki::Bearer;
+use umbel_pki::{Bearer, is_signed_by_site};
 
 use super::{AccessControl, denied};
 
@@ -44,6 +45,8 @@ pub(crate) enum Received {
 pub(crate) trait Reception: Send + Sync {
     /// Whether a certificate is good only if it is on record. The chain, leaf first, was verified.
     fn wants_record_of(&self, chain: &[CertificateDer<'_>]) -> bool;
+    /// The sites at which a device has to be for a verified chain to be good, or why it is good for none.
+    fn sites_of(&self, chain: &[CertificateDer<'_>]) -> Result<Vec<Name>, String>;
     /// Notes that a certificate for bootstrap is not good, and says why.
     fn refuse_claim(&self, newcomer: Newcomer<'_>) -> Option<String>;
     /// Takes one in, if that may be.
@@ -74,7 +77,11 @@ impl AccessControl {
     ) -> Result<DeviceId, AuthError> {
         let refused = |why: &str| denied(client.clone(), Kind::App, &bearer.certificate_id, why);
         let chain = shown.certificates.unwrap_or_default();
-        let reception = self.reception.get();
+        // A template would make any device that a site names.
+        let reception = self
+            .reception
+            .get()
+            .filter(|_| !chain.iter().any(is_signed_by_site));
         let reception = reception.filter(|reception| reception.wants_record_of(chain));
         let Some(reception) = reception.filter(|_| !self.has_revoked(&bearer.certificate_id))
         else {

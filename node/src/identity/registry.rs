@@ -8,6 +8,7 @@ use umbel_core::{
     catalog::Name,
     certificate::{Certificate, CertificateId, Status},
     ids::DeviceId,
+    profile::Profile,
 };
 use umbel_pki::Bearer;
 
@@ -21,6 +22,27 @@ pub trait Registry: Send + Sync {
     fn groups<'a>(&'a self, _device: &'a DeviceId) -> BoxFuture<'a, Result<Vec<Name>, Refused>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
+    /// Whether a device is known as something else than one of this profile.
+    fn is_foreign<'a>(
+        &'a self,
+        _profile: &'a Profile,
+        _device: &'a DeviceId,
+    ) -> BoxFuture<'a, Result<bool, Refused>> {
+        Box::pin(std::future::ready(Ok(false)))
+    }
+    /// See [`FleetRouter::mark`].
+    fn mark<'a>(
+        &'a self,
+        _profile: &'a Profile,
+        _device: &'a DeviceId,
+        _is_sure: bool,
+    ) -> BoxFuture<'a, Result<bool, Refused>> {
+        Box::pin(std::future::ready(Ok(false)))
+    }
+    /// The site that a device is known to be at.
+    fn site<'a>(&'a self, _device: &'a DeviceId) -> BoxFuture<'a, Result<Option<String>, Refused>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
     /// What is known of a certificate.
     fn certificate<'a>(
         &'a self,
@@ -30,6 +52,44 @@ pub trait Registry: Send + Sync {
 
 /// As long as the node is there.
 impl Registry for Weak<FleetRouter> {
+    fn site<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, Result<Option<String>, Refused>> {
+        Box::pin(async move {
+            let view = self
+                .upgrade()
+                .ok_or(Refused::Stopping)?
+                .device(device)
+                .await?;
+            Ok(view.and_then(|view| view.record.attributes.site.clone()))
+        })
+    }
+
+    fn is_foreign<'a>(
+        &'a self,
+        profile: &'a Profile,
+        device: &'a DeviceId,
+    ) -> BoxFuture<'a, Result<bool, Refused>> {
+        Box::pin(async move {
+            let view = self
+                .upgrade()
+                .ok_or(Refused::Stopping)?
+                .device(device)
+                .await?;
+            Ok(view.is_some_and(|view| !profile.may_claim(&view.record)))
+        })
+    }
+
+    fn mark<'a>(
+        &'a self,
+        profile: &'a Profile,
+        device: &'a DeviceId,
+        is_sure: bool,
+    ) -> BoxFuture<'a, Result<bool, Refused>> {
+        Box::pin(async move {
+            let router = self.upgrade().ok_or(Refused::Stopping)?;
+            router.mark(profile, device, is_sure).await
+        })
+    }
+
     fn groups<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, Result<Vec<Name>, Refused>> {
         Box::pin(async move {
             let view = self

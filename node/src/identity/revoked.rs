@@ -43,6 +43,15 @@ impl AccessControl {
         is_revoked
     }
 
+    /// Whether a device is refused with all certificates that it had.
+    pub(crate) fn has_revoked_device(&self, device: &DeviceId) -> bool {
+        let (now, mut is_revoked) = (self.clock.wall(), false);
+        if let Some(list) = self.revoked.get() {
+            list.look(&mut |revoked| is_revoked = revoked.has_device(device, now));
+        }
+        is_revoked
+    }
+
     /// Why a certificate that is valid does not let a device in, if it does not.
     pub(super) fn refusal(
         &self,

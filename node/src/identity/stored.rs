@@ -57,8 +57,13 @@ impl AccessControl {
                 };
                 let access = Arc::clone(self);
                 return Box::pin(async move {
-                    let policy = access.asked(context.thing.as_ref()?, &bearer).await?;
-                    Some(policy.compile(&context))
+                    let device = context.thing.as_ref()?;
+                    let policy = access.asked(device, &bearer).await?;
+                    let profile = access.profile_sharing(&bearer);
+                    Some(match profile.or_else(|| access.profile_naming(device)) {
+                        Some(profile) => access.under(&profile, &policy, device, &bearer),
+                        None => policy.compile(&context),
+                    })
                 });
             },
         };

@@ -9,11 +9,13 @@ use std::{
 
 use rustls::pki_types::pem::PemObject as _;
 use tempfile::TempDir;
+use umbel_actors::Refused;
 use umbel_core::{
     catalog::{self, Change, Conditions, Decision, Name, Revise, Verb, decide},
     certificate::{Certificate, CertificateId, Order, Revocations, Status},
     time::{Tick, Timestamp},
 };
+use umbel_http::Identify;
 use umbel_pki::{Authority, CLOCK_SKEW, load_certificates};
 
 use super::*;

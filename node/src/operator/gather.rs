@@ -44,6 +44,7 @@ use crate::{
     backup::{self, Wrapped},
     history::LocalHistory,
     identity::AccessControl,
+    media::LocalMedia,
     peers::asked,
 };
 
@@ -73,6 +74,7 @@ pub(crate) struct Parts {
     pub(crate) broker: Arc<Broker>,
     pub(crate) fleet: LocalFleet,
     pub(crate) history: LocalHistory,
+    pub(crate) media: LocalMedia,
     pub(crate) nodes: Arc<dyn Nodes>,
     /// None in a cluster of one.
     pub(crate) transport: Option<Arc<dyn Transport>>,
@@ -155,6 +157,7 @@ impl Operations {
             Ask::Part { ticket, offset } => Answer::Part(self.0.cuts.part(ticket, offset).await?),
             Ask::Diagnose(ask) => Answer::Diagnosis(self.diagnose_here(ask).await?),
             Ask::Sinks(ask) => Answer::Sinks(self.answer_for_sinks(ask).await?),
+            Ask::Media(ask) => Answer::Media(Box::pin(self.answer_for_media(ask)).await?),
             Ask::Bearers(ids) => Answer::Bearers(self.bearers_here(&ids)),
             Ask::Attached(attachment) => {
                 self.heard(*attachment).await;
@@ -259,6 +262,7 @@ impl Operations {
                 | Answer::Done(_)
                 | Answer::Sinks(_)
                 | Answer::History(_)
+                | Answer::Media(_)
                 | Answer::Cut(_)
                 | Answer::Part(_)
                 | Answer::Connection(..)
@@ -319,6 +323,10 @@ impl Operations {
 impl Operator for Operations {
     fn sinks(&self) -> Option<&dyn umbel_http::sinks::Sinks> {
         Some(self)
+    }
+
+    fn media(&self) -> Option<Arc<dyn umbel_http::events::MediaNodes>> {
+        Some(Arc::new(self.clone()))
     }
 
     fn cluster(&self) -> BoxFuture<'_, Cluster> {

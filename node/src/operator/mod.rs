@@ -8,6 +8,7 @@ mod elsewhere;
 mod feed;
 mod gather;
 mod history;
+mod media;
 mod report;
 mod service;
 mod sinks;

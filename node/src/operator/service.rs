@@ -23,6 +23,7 @@ use umbel_mqtt::broker::{ClientView, Kick, SubscriptionView, diagnostics};
 use super::{
     cuts::{Cut, Part},
     gather::{Operations, Parts},
+    media::{MediaAnswer, MediaAsk},
     report::Report,
     sinks::{SinkAnswer, SinkAsk},
 };
@@ -69,6 +70,8 @@ pub(crate) enum Ask {
     Sinks(SinkAsk),
     /// What its history has. Asked from release 0.2.0 on.
     History(Box<umbel_history::Query>),
+    /// About its media. Asked from release 0.2.0 on.
+    Media(MediaAsk),
 }
 
 /// What happened on a node.
@@ -97,6 +100,7 @@ pub(crate) enum Answer {
     Diagnosis(diagnostics::Answer),
     Sinks(SinkAnswer),
     History(Box<umbel_history::Answer>),
+    Media(MediaAnswer),
 }
 
 /// Lets other nodes ask this one.

@@ -58,6 +58,7 @@ pub(crate) fn check(
         | Kind::Role
         | Kind::Session
         | Kind::Setting
+        | Kind::Profile
         | Kind::Stream
         | Kind::Template
         | Kind::Type
@@ -112,6 +113,7 @@ pub(crate) async fn prepared(
             | Kind::Session
             | Kind::Setting
             | Kind::Authority
+            | Kind::Profile
             | Kind::Stream
             | Kind::Template
             | Kind::Type

@@ -27,7 +27,7 @@ pub(crate) async fn with_signing_key(
     let (spec, is_merge) = match &mut prepared.change.verb {
         Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => (spec, false),
         Verb::Merge(spec) => (spec, true),
-        Verb::Delete | Verb::Revise(_) | Verb::Steer(_) => return Ok(prepared),
+        Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => return Ok(prepared),
     };
     // What is no object is refused by whoever decides.
     let Ok(mut said) = members(spec) else {

@@ -252,6 +252,14 @@ impl Reception for Counter {
         Some(refusal.why)
     }
 
+    fn sites_of(
+        &self,
+        chain: &[CertificateDer<'_>],
+    ) -> Result<Vec<umbel_core::catalog::Name>, String> {
+        let office = self.0.upgrade().ok_or("this node stops")?;
+        office.desk.signers.sites_of(chain)
+    }
+
     fn wants_record_of(&self, chain: &[CertificateDer<'_>]) -> bool {
         // Whoever stops lets nobody in for want of an answer.
         let office = self.0.upgrade();

@@ -1,6 +1,7 @@
 //! Who got an identity and who did not, in the audit log: with the cause and what to do.
 
 use std::{
+    net::IpAddr,
     sync::{
         Arc, Weak,
         atomic::{AtomicU64, Ordering},
@@ -18,7 +19,7 @@ use umbel_core::{
     ids::DeviceId,
 };
 use umbel_http::{
-    enrolment::{Door, REQUESTS},
+    enrolment::{Declined, Door, REQUESTS},
     port::Backend,
 };
 use umbel_mqtt::broker::Asker;
@@ -124,6 +125,53 @@ impl Journal {
         self.write(entry.into_iter().collect());
     }
 
+    /// The certificate service made a certificate (`true`), told one again, or refused. What is repeated is counted.
+    pub(super) fn of_controller(
+        &self,
+        device: Option<&DeviceId>,
+        from: Option<IpAddr>,
+        outcome: Result<bool, &Declined>,
+    ) {
+        let door = Door::F2.word();
+        let (status, label, said) = match outcome {
+            Ok(true) => (200, "accepted", json!({ "door": door })),
+            Ok(false) => (
+                200,
+                "accepted",
+                json!({ "door": door, "outcome": "repeated" }),
+            ),
+            Err(declined) => (
+                declined.status,
+                declined.code(),
+                json!({ "door": door, "code": declined.code(), "why": declined.why }),
+            ),
+        };
+        counter!(REQUESTS, "outcome" => label).increment(1);
+        let device = device.map(|device| device.as_str().to_owned());
+        let entry = self.anonymous(status).map(|entry| Entry {
+            // Whom they claim to be: what is repeated is counted for each.
+            by: device.clone().unwrap_or_default(),
+            address: from,
+            verb: Door::F2.verb().to_owned(),
+            kind: "device".to_owned(),
+            name: device.clone(),
+            device: device.clone(),
+            after: Some(said.to_string()),
+            ..entry
+        });
+        if outcome == Ok(true) {
+            tracing::info!(device, "a controller gets a certificate");
+            return self.write(entry.into_iter().collect());
+        }
+        let first = entry.and_then(|entry| self.refusals.lock().add(entry.bounded()));
+        let Some(first) = first else { return };
+        if let Err(Declined { why, .. }) = outcome {
+            tracing::info!(device, why, "a controller gets no certificate");
+        }
+        self.write(vec![first]);
+        self.sum_up_later();
+    }
+
     fn sum_up_later(&self) {
         let (refusals, backend) = (Arc::clone(&self.refusals), Weak::clone(&self.backend));
         // Ends by itself, and there are no more of them than refusals that are told apart.
@@ -139,6 +187,15 @@ impl Journal {
     }
 
     fn entry(&self, asker: &Asker, status: u16) -> Option<Entry> {
+        Some(Entry {
+            by: asker.client.as_str().to_owned(),
+            proof: Proof::Certificate(asker.principal.as_ref().to_owned()),
+            address: Some(asker.address),
+            ..self.anonymous(status)?
+        })
+    }
+
+    fn anonymous(&self, status: u16) -> Option<Entry> {
         let at = self.backend.upgrade()?.now();
         let number = self.count.fetch_add(1, Ordering::Relaxed);
         let origin = self.origin;
@@ -146,9 +203,9 @@ impl Journal {
         Some(Entry {
             request: stamp.text(),
             stamp,
-            by: asker.client.as_str().to_owned(),
-            proof: Proof::Certificate(asker.principal.as_ref().to_owned()),
-            address: Some(asker.address),
+            by: String::new(),
+            proof: Proof::Nothing,
+            address: None,
             verb: Door::Claim.verb().to_owned(),
             kind: "template".to_owned(),
             name: None,

@@ -4,6 +4,7 @@
 //! core's to say, and who gets a name is decided where the doors over HTTPS ask, too.
 
 mod claim;
+mod f2;
 mod first_connect;
 mod hook;
 mod journal;
@@ -26,7 +27,7 @@ use umbel_http::{
     port::Backend,
 };
 
-pub(crate) use self::hook::Hooks;
+pub(crate) use self::{f2::F2Issuer, hook::Hooks};
 use self::{journal::Journal, pace::Pace, refusal::Refusal};
 use crate::authorities::Desk;
 

@@ -7,7 +7,11 @@ pub mod webhook;
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Full};
-use hyper::{Request, StatusCode, Uri, body::Bytes, header::RETRY_AFTER};
+use hyper::{
+    Request, StatusCode, Uri,
+    body::{Body, Bytes},
+    header::RETRY_AFTER,
+};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
@@ -20,9 +24,9 @@ pub use self::tls::{TlsError, client_config};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 
-/// A client for one purpose.
-pub struct Web {
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+/// A client for one purpose, whose requests have bodies of one type.
+pub struct Web<B = Full<Bytes>> {
+    client: Client<HttpsConnector<HttpConnector>, B>,
     allows_http: bool,
 }
 
@@ -87,6 +91,17 @@ impl Web {
 
     /// Speaks this TLS; see [`client_config`].
     pub fn with_tls(config: ClientConfig) -> Self {
+        Self::streaming(config)
+    }
+}
+
+impl<B> Web<B>
+where
+    B: Body<Data = Bytes> + Send + Unpin + 'static,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    /// As [`Web::with_tls`], for bodies that need not be in memory as a whole.
+    pub fn streaming(config: ClientConfig) -> Self {
         let mut connector = HttpConnector::new();
         connector.set_connect_timeout(Some(CONNECT_WITHIN));
         connector.set_nodelay(true);
@@ -112,7 +127,7 @@ impl Web {
     /// Status and whole body of an answer, or why there is none.
     pub async fn ask(
         &self,
-        request: Request<Full<Bytes>>,
+        request: Request<B>,
         bounds: Bounds,
     ) -> Result<(StatusCode, Bytes), String> {
         let answer = self.call(request, bounds).await;
@@ -124,11 +139,7 @@ impl Web {
     }
 
     /// An answer of which the status matters, and the body only explains.
-    pub async fn call(
-        &self,
-        request: Request<Full<Bytes>>,
-        bounds: Bounds,
-    ) -> Result<Answer, Unanswered> {
+    pub async fn call(&self, request: Request<B>, bounds: Bounds) -> Result<Answer, Unanswered> {
         let unanswered = |detail: String, was_sent| Unanswered { detail, was_sent };
         if !self.allows_http && !is_private(request.uri()) {
             let detail = "others could listen: it has no https://";

@@ -45,7 +45,8 @@ impl Answer {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    fn parse(answer: &[u8]) -> Option<Self> {
+    /// Reads a whole answer; `None` if it is none.
+    pub fn parse(answer: &[u8]) -> Option<Self> {
         let end = answer.windows(4).position(|window| window == b"\r\n\r\n")?;
         let head = std::str::from_utf8(answer.get(..end)?).ok()?;
         let mut lines = head.lines();

@@ -2,6 +2,7 @@
 //! at a time in each shard.
 
 mod rows;
+pub(crate) mod sync;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,7 +11,7 @@ use umbel_core::{
     ids::Term,
     list_sync::{Content, ListId},
 };
-use umbel_storage::ledger::Refusal;
+use umbel_storage::{ledger::Refusal, table::Write};
 
 use super::LocalFleet;
 use crate::{
@@ -110,10 +111,15 @@ impl Turn<'_> {
         let manifest = self.cached.manifest();
         let told = match request {
             Request::Change { entries, again } => return self.change(&entries, again).await,
+            Request::Sync(theirs) => return self.sync(theirs).await,
             Request::Touch(id) => {
                 let same = manifest.get(&id).cloned();
                 return self
-                    .commit([(id, same)].into(), &Entries::new(), Changed::default())
+                    .commit(
+                        [(id, same)].into(),
+                        (&Entries::new(), Vec::new()),
+                        Changed::default(),
+                    )
                     .await;
             },
             Request::Diff { since, model } => Told::Diff(
@@ -161,13 +167,15 @@ impl Turn<'_> {
                 (Some(_), Some(_)) => changed.replaced.push(id.clone()),
             }
         }
-        self.commit(contents, entries, changed).await
+        let tracked = self.tracked(entries)?;
+        self.commit(contents, (entries, tracked), changed).await
     }
 
+    /// `tracked` are the rows for the link of the site.
     async fn commit(
         &mut self,
         contents: BTreeMap<String, Option<Content>>,
-        entries: &Entries,
+        (entries, tracked): (&Entries, Vec<Write>),
         changed: Changed,
     ) -> Result<Told, Refused> {
         let (shard, manifest) = (self.shard, self.cached.manifest());
@@ -180,17 +188,24 @@ impl Turn<'_> {
             Err(why) => return full(why.to_string()),
         };
         let version = edit.head.version;
-        if edit.revisions.is_empty() {
+        if edit.revisions.is_empty() && tracked.is_empty() {
             shard.still(self.term)?;
+        } else if edit.revisions.is_empty() {
+            shard
+                .common
+                .ledger
+                .propose(shard.id, self.term, tracked)
+                .await?;
         } else if manifest.rows() == 0 && rows::lists(shard.rows())?.len() >= rows::LISTS_MAX {
             return full(format!(
                 "the sites of a shard have at most {} lists together",
                 rows::LISTS_MAX
             ));
         } else {
-            let writes = rows::writes(&self.list, &edit, |id| {
+            let mut writes = rows::writes(&self.list, &edit, |id| {
                 Some(&entries.get(id)?.as_ref()?.body)
             })?;
+            writes.extend(tracked);
             shard
                 .common
                 .ledger

@@ -11,7 +11,7 @@ use crate::{model::Refused, records::Rows};
 
 const FORMAT: u8 = 1;
 const HEAD: char = 'h';
-const REVISION: char = 'r';
+pub(super) const REVISION: char = 'r';
 const BODY: char = 'b';
 /// Lists of a shard. A head stays when its last entry goes, because devices remember its version.
 pub(super) const LISTS_MAX: usize = 1_000;

@@ -153,6 +153,13 @@ fn what_nodes_say_about_heartbeats_keeps_its_bytes() {
             said: Some("{}".to_owned()),
         },
         Ask::Last(device("d")),
+        Ask::Announce(
+            device("d"),
+            umbel_core::device::Announcement {
+                is_online: true,
+                through: Some(umbel_core::ids::SessionEpoch(5)),
+            },
+        ),
     ];
     let configuration = Configuration {
         version: Some("v1".to_owned()),
@@ -167,13 +174,14 @@ fn what_nodes_say_about_heartbeats_keeps_its_bytes() {
             at: Timestamp::from_millis(5),
             said: "{}".to_owned(),
         })),
+        Told::Announced,
     ];
     assert_eq!(
         asks.map(|ask| hex(&ask)),
-        ["000164017001690201027b7d", "010164"]
+        ["000164017001690201027b7d", "010164", "020164010105"]
     );
     assert_eq!(
         told.map(|told| hex(&told)),
-        ["0001010276310101", "010105027b7d"]
+        ["0001010276310101", "010105027b7d", "02"]
     );
 }

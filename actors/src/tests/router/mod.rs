@@ -5,6 +5,7 @@ mod certificates;
 mod configurations;
 mod heartbeats;
 mod index;
+mod kv;
 mod large_shards;
 mod net;
 mod presence;

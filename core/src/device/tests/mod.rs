@@ -10,6 +10,7 @@ mod names;
 mod online;
 mod shadows;
 mod wills;
+mod words;
 
 use std::{sync::Arc, time::Duration};
 

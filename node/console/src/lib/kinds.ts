@@ -25,6 +25,17 @@ export const KINDS: Record<string, Kind> = {
     columns: ['topics'],
     example: { topics: ['plant/{device}/climate'] },
   },
+  profiles: {
+    label: 'Profiles',
+    singular: 'profile',
+    about: 'A profile says how devices of somebody else speak, and how they are given commands.',
+    columns: ['description'],
+    example: {
+      messages: [{ topics: ['plugs/{device}/state'], metrics: [{ pointer: '/watts' }], shadow: { on: '{/on}' } }],
+      commands: { switch: { topic: 'plugs/{device}/set', parameters: { on: { type: 'boolean' } }, text: '{on}' } },
+    },
+    command: 'umbel ctl profile apply hive-cam',
+  },
   sinks: {
     label: 'Sinks',
     singular: 'sink',

@@ -22,6 +22,7 @@ const REASONS: Record<string, [text: string, blame?: Blame]> = {
   SERVER_INITIATED_DISCONNECT: ['closed by the node', 'cluster'],
   THROTTLED: ['sent too much', 'device'],
   HEARTBEAT_LATE: ['heartbeats stopped', 'network'],
+  SITE_AWAY: ['its site does not sync', 'network'],
   MQTT_KEEP_ALIVE_TIMEOUT: ['keep-alive timeout', 'network'],
   CONNECTION_LOST: ['connection lost', 'network'],
   CLIENT_INITIATED_DISCONNECT: ['said goodbye', 'device'],

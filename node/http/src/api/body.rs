@@ -60,7 +60,8 @@ pub(super) fn exact_shape<T: DeserializeOwned>(
     shaped(&mut serde_json::Deserializer::from_str(&text))
 }
 
-fn shaped<'a, T: DeserializeOwned>(
+/// Reads JSON of a known shape.
+pub(super) fn shaped<'a, T: DeserializeOwned>(
     json: impl Deserializer<'a, Error = serde_json::Error>,
 ) -> Result<T, Problem> {
     serde_path_to_error::deserialize(json).map_err(|error| {

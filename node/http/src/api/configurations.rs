@@ -12,6 +12,7 @@ use umbel_actors::{DeviceView, Refused};
 use umbel_core::{
     access::{Area, Reach, Verb},
     configuration::{Held, Origin, Plan, Step, VERSION, Wanted, step},
+    device::Evidence,
     ids::DeviceId,
     json::{Json as Value, Members},
     shadow::{self, Reply, Request, ShadowKind},
@@ -216,6 +217,10 @@ async fn settled(
     let plan = backend.configurations();
     for _ in 0..ATTEMPTS {
         let held = held(backend, &plan, id).await?;
+        if device.record.evidence == Evidence::Site && !held.desired.is_empty() {
+            // Its site brings it.
+            return Ok((held, None));
+        }
         let wanted = match plan.wanted(&device.record.attributes) {
             Ok(wanted) => wanted,
             // It keeps what it has.

@@ -80,6 +80,7 @@ pub(super) async fn send(
             "heartbeats are taken once every node of the cluster runs release 0.2 or later";
         return Err(Problem::new(Kind::NotOwner).with_detail(detail));
     }
+    let body = super::faces::wire::unwrapped(body);
     let words = Value::Object(body::object(&headers, &body, body::JSON)?);
     let said = said(&words)?;
     let own = asker.caller().filter(|caller| caller.device == id);

@@ -132,7 +132,7 @@ pub(super) struct Paging {
 }
 
 /// Variable segments of a path.
-pub(super) struct Segments<T>(pub(super) T);
+pub(crate) struct Segments<T>(pub(crate) T);
 
 impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Segments<T> {
     type Rejection = Problem;
@@ -172,11 +172,15 @@ impl<S: Send + Sync> FromRequestParts<S> for Parameters {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Problem> {
-        match Query::try_from_uri(&parts.uri) {
-            Ok(Query(pairs)) => Ok(Self {
-                uri: parts.uri.clone(),
-                pairs,
-            }),
+        match Query::<Vec<(String, String)>>::try_from_uri(&parts.uri) {
+            Ok(Query(mut pairs)) => {
+                // The pages of dashboards add these to get past caches.
+                if super::cameras::is_route(parts.uri.path()) {
+                    pairs.retain(|(name, _)| name != "_" && name != "t");
+                }
+                let uri = parts.uri.clone();
+                Ok(Self { uri, pairs })
+            },
             Err(error) => Err(Problem::invalid("query", "malformed", error.body_text())),
         }
     }

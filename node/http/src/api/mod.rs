@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use axum::{
     Router,
-    extract::Request,
+    extract::{Request, State},
     http::{HeaderValue, Method, Uri, header},
     middleware,
     response::IntoResponse,
@@ -29,19 +29,23 @@ use crate::{
 mod alerts;
 mod audit;
 mod body;
+mod cameras;
 mod catalog;
 mod certificate_policies;
 mod certificates;
 mod clients;
 mod cluster;
 mod configurations;
+mod controllers;
 mod device_certificates;
+mod device_events;
 mod devices;
 mod diagnostics;
 mod docs;
 mod enrolment;
 mod events;
 mod executions;
+mod faces;
 mod fleet;
 mod health;
 mod heartbeat;
@@ -51,6 +55,7 @@ mod list_sync;
 mod login;
 mod login_link;
 mod operations;
+mod profiles;
 mod provider;
 mod quarantine;
 mod revocation_list;
@@ -59,6 +64,7 @@ mod security;
 mod sessions;
 mod shadows;
 mod sinks;
+mod site_links;
 mod streams;
 mod waiting;
 mod zones;
@@ -66,6 +72,8 @@ mod zones;
 pub(crate) use body::members;
 pub(crate) use enrolment::assign::assign;
 pub use enrolment::claim::{Declined, claim};
+pub(crate) use faces::errors::Dialect;
+pub(crate) use input::Segments;
 use operations::Operations;
 use security::Proofs;
 
@@ -88,6 +96,8 @@ struct Context {
     summaries: Arc<fleet::Summaries>,
     /// Rollouts as they were when somebody listed them last.
     rollouts: Arc<rollouts::all::Parsed>,
+    /// The room for bodies that their handlers read.
+    large: device_events::large::Budget,
     /// One permit per event stream.
     streams: Arc<Semaphore>,
     /// Becomes true when the server stops: streams end, for nothing else would end them.
@@ -103,7 +113,7 @@ struct Context {
         license(name = "Apache-2.0", identifier = "Apache-2.0"),
         contact(name = "Umbel")
     ),
-    components(schemas(ProblemBody, crate::model::Event, crate::model::Digest)),
+    components(schemas(ProblemBody, crate::model::Event, crate::model::Digest, faces::errors::FaceError)),
     modifiers(&Proofs),
     // On the machine of a node nothing has to be shown.
     security((), ("token" = []), ("session" = [], "csrf" = [])),
@@ -111,7 +121,11 @@ struct Context {
         (name = "devices", description = "The registry and who is there"),
         (name = "shadows", description = "What devices are and should be"),
         (name = "history", description = "What devices measured, and what happened to them"),
+        (name = "events", description = "What devices saw and heard, with pictures and recordings"),
         (name = "enrollments", description = "Lists that the devices of a site hold: faces, badges, number plates"),
+        (name = "cameras", description = "The dashboard of hive-cam cameras: events, playback and control"),
+        (name = "controllers", description = "F2 controllers: which sensor is at which pin, and what its frames mean"),
+        (name = "sites", description = "Sites that run a cluster of their own, and sync with the cloud's"),
         (name = "clients", description = "MQTT sessions"),
         (name = "certificates", description = "Certificates of devices, and who is refused"),
         (name = "catalog", description = "What people define: sites, groups, types, policies, roles, users, tokens and authorities"),
@@ -139,6 +153,7 @@ pub fn router(
         is_secure: guard.role() == Role::SecureApi,
         refusals: Arc::new(Rates::new(enrolment::visit::REFUSALS_PER_MINUTE)),
         summaries: Arc::default(),
+        large: device_events::large::Budget::default(),
         rollouts: Arc::default(),
         streams: Arc::new(Semaphore::new(limits.streams_max)),
         limits: Arc::new(limits.clone()),
@@ -153,18 +168,19 @@ pub fn router(
         operations::check,
     ));
     let role = guard.role();
-    let est = match role {
+    let with_tls = match role {
         Role::SecureApi => guard
             .recognising(
                 enrolment::est::routes(),
                 Arc::clone(&audit),
                 Arc::clone(&backend),
             )
-            .route_layer(middleware::map_response(enrolment::est::in_plain_text)),
-        Role::Api | Role::Aws => Router::new(),
+            .route_layer(middleware::map_response(enrolment::est::in_plain_text))
+            .merge(site_links::exchange()),
+        Role::Api | Role::Camera | Role::Aws | Role::F2Certificates => Router::new(),
     };
     let router = guard
-        .before(router, audit, backend)
+        .before(router.merge(faces::undescribed()), audit, backend)
         .route(
             "/api/openapi.json",
             get(async move || {
@@ -173,20 +189,27 @@ pub fn router(
             }),
         )
         .route("/api/problems/{slug}", get(docs::explain))
-        .merge(est)
+        .merge(with_tls)
         .merge(crate::console::routes(role))
         .with_state(context);
     let router = edge::around(router, role, limits);
+    let prefix: Arc<str> = limits.faces_prefix.as_str().into();
     // Before the routes are looked at.
     Router::new()
         .fallback_service(router)
-        .layer(middleware::map_request(rewrite))
+        .layer(middleware::map_request_with_state(prefix, rewrite))
 }
 
 /// A device may have the name of a route: only what the route needs means the route. And some routes have a second path.
-async fn rewrite(mut request: Request) -> Request {
+async fn rewrite(State(prefix): State<Arc<str>>, mut request: Request) -> Request {
     let device = device_called_like_a_route(&request).map(|name| format!("{DEVICES}{name}"));
-    if let Some(path) = device.or_else(|| alias(request.uri().path())) {
+    let (alias, dialect) =
+        faces::paths::route(request.method(), request.uri().path(), &prefix).unzip();
+    let of_cameras = cameras::is_route(request.uri().path()).then_some(Dialect::Camera);
+    if let Some(dialect) = dialect.or(of_cameras) {
+        request.extensions_mut().insert(dialect);
+    }
+    if let Some(path) = device.or(alias).filter(|path| path != request.uri().path()) {
         let query = request.uri().query();
         let query = query.map_or_else(String::new, |query| format!("?{query}"));
         let mut parts = request.uri().clone().into_parts();
@@ -196,17 +219,6 @@ async fn rewrite(mut request: Request) -> Request {
         }
     }
     request
-}
-
-/// The route that face-recognition devices of a later generation mean by a path.
-fn alias(path: &str) -> Option<String> {
-    let route = match path.strip_prefix("/data/")? {
-        "enrollment/publish" => "enrollments/publish",
-        route @ "enrollments/sync" => route,
-        route if route.starts_with("devices/") && route.ends_with("/heartbeat") => route,
-        _ => return None,
-    };
-    Some(format!("/api/v1/{route}"))
 }
 
 /// The device that a request means, with its first letter escaped, so that it is a name and no route.
@@ -256,12 +268,17 @@ fn described() -> OpenApiRouter<Context> {
         .merge(of_new_and_broken_devices())
         .merge(of_the_fleet())
         .merge(catalog::routes())
+        .merge(cameras::routes())
+        .merge(controllers::routes())
         .merge(sinks::routes())
         .merge(streams::routes())
+        .merge(profiles::routes())
         .merge(rollouts::routes())
         .merge(executions::routes())
         .merge(alerts::routes())
         .merge(history::routes())
+        .merge(device_events::routes())
+        .merge(faces::routes())
         .merge(of_certificates())
         .merge(of_configurations())
         .merge(of_the_cluster())
@@ -298,6 +315,7 @@ fn of_the_fleet() -> OpenApiRouter<Context> {
 
 fn of_sites() -> OpenApiRouter<Context> {
     list_sync::routes()
+        .merge(site_links::routes())
         .routes(routes!(zones::list))
         .routes(routes!(devices::map::get))
 }

@@ -96,6 +96,15 @@ const SPECIAL: &[(&str, &str, &str)] = &[
     ),
     ("POST /api/v1/devices/{id}/trace", "trace", "start"),
     ("DELETE /api/v1/devices/{id}/trace", "trace", "stop"),
+    ("POST /api/control/mode/{id}/{mode}", "mode", "change"),
+    ("POST /api/control/settings/{id}", "camera", "configure"),
+    ("POST /api/control/reboot/{id}", "camera", "reboot"),
+    ("POST /api/admin/cleanup", "event", "purge"),
+    (
+        "POST /api/v1/controller-metadata",
+        "controller-metadata",
+        "import",
+    ),
     ("POST /api/v1/messages", "message", "publish"),
     ("DELETE /api/v1/clients/{id}", "client", "disconnect"),
     ("DELETE /api/v1/quarantine/{id}", "device", "release"),
@@ -111,6 +120,14 @@ const SPECIAL: &[(&str, &str, &str)] = &[
         "shard",
         "transfer",
     ),
+    (
+        "POST /api/v1/sites/{name}/link/token",
+        "site-token",
+        "create",
+    ),
+    ("POST /api/v1/sites/{name}/link/sync", "site-link", "sync"),
+    ("PATCH /api/v1/sites/{name}/link", "site-link", "change"),
+    ("DELETE /api/v1/sites/{name}/link", "site-link", "delete"),
     ("POST /api/v1/cluster/tokens", "join-token", "create"),
     (
         "POST /api/v1/cluster/gossip-key/rotate",
@@ -125,6 +142,7 @@ const SPECIAL: &[(&str, &str, &str)] = &[
     // Nothing changes, and whoever has a backup has everything.
     ("GET /api/v1/cluster/backup", "cluster", "backup"),
     ("POST /api/v1/cluster/backup", "cluster", "backup"),
+    ("POST /api/v1/profiles/{name}/test", "profile", "test"),
     ("POST /api/v1/streams/{name}/test", "stream", "test"),
     ("POST /api/v1/templates/{name}/test", "template", "test"),
     ("POST /api/v1/devices/{id}/heartbeat", "device", "heartbeat"),
@@ -133,6 +151,9 @@ const SPECIAL: &[(&str, &str, &str)] = &[
         "enrollment",
         "change",
     ),
+    ("POST /heartbeat", "device", "heartbeat"),
+    ("POST /api/v1/events/media", "attachment", "create"),
+    ("DELETE /api/v1/persons/{person}/events", "person", "purge"),
     ("POST /api/v1/enrollments/publish", "enrollment", "publish"),
     ("POST /api/v1/login", "session", "create"),
     ("POST /api/v1/login/link", "session", "create"),
@@ -181,11 +202,15 @@ impl Act {
             .find(|(name, _)| *name == "id" && is_of_device);
         // A version is part of its policy or template.
         let named = segments.iter().find(|(name, _)| *name == "name");
+        let name = match segments {
+            [("table", table), ("row", row)] => Some(format!("{table}/{row}")),
+            _ => named.or_else(|| segments.last()).map(text),
+        };
         Some(Self {
             verb,
             kind,
             door: None,
-            name: named.or_else(|| segments.last()).map(text),
+            name,
             device: id.filter(|(_, id)| DeviceId::parse(id).is_ok()).map(text),
             is_trial: form_urlencoded::parse(query.as_bytes())
                 .any(|(name, value)| name == "dry_run" && value == "true"),
@@ -209,14 +234,13 @@ impl Act {
             StatusCode::CREATED if self.verb == "change" => "create",
             _ => self.verb,
         };
+        let about = answer.extensions().get::<About>();
+        let about = about.map(|About(device)| device.as_str().to_owned());
         let entry = Entry {
             verb: verb.to_owned(),
             kind: self.kind.clone(),
             name: self.name.clone().or_else(|| made(answer)),
-            device: self.device.clone().or_else(|| {
-                let About(device) = answer.extensions().get::<About>()?;
-                Some(device.as_str().to_owned())
-            }),
+            device: about.or_else(|| self.device.clone()),
             status: status.as_u16(),
             before: difference.before,
             after: difference.after,

@@ -7,7 +7,7 @@ use umbel_core::{
     json::{Json, Members},
 };
 
-/// The device that an answer is about, where the request does not name it in its path.
+/// The device that an answer is about, where the request does not name it in its path, or spells it otherwise.
 #[derive(Clone, Debug)]
 pub(crate) struct About(pub(crate) DeviceId);
 

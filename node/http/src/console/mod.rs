@@ -20,14 +20,17 @@ use crate::{
 
 /// How the paths of pages begin, as in `node/console/src/shell/routes.ts`. Any other path stays "not found", so that a
 /// program with a wrong address is not answered with a page.
-const PAGES: [&str; 14] = [
+const PAGES: &[&str] = &[
     "account",
     "admin",
     "alerts",
+    "cameras",
     "catalog",
     "cluster",
     "configurations",
+    "controllers",
     "devices",
+    "events",
     "login",
     "map",
     "provisioning",
@@ -38,8 +41,8 @@ const PAGES: [&str; 14] = [
 ];
 const INDEX: &str = "index.html";
 /// Nothing from anywhere else, and nothing inline.
-const POLICY: &str = "default-src 'self'; img-src 'self' data: blob:; object-src 'none'; base-uri 'none'; \
-                      form-action 'self'; frame-ancestors 'none'";
+const POLICY: &str = "default-src 'self'; img-src 'self' data: blob:; media-src 'self' blob:; object-src 'none'; \
+                      base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 /// The name of an asset has the hash of its content in it.
 const FOR_EVER: &str = "public, max-age=31536000, immutable";
 
@@ -54,7 +57,7 @@ pub(crate) fn routes<S: Clone + Send + Sync + 'static>(role: Role) -> Router<S> 
         .route("/assets/{name}", file.clone())
         .route("/favicon.svg", file.clone())
         .route("/licenses.txt", file);
-    PAGES.into_iter().fold(router, |router, first| {
+    PAGES.iter().fold(router, |router, first| {
         router
             .route(&format!("/{first}"), page.clone())
             .route(&format!("/{first}/"), page.clone())

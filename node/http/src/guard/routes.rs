@@ -1,5 +1,7 @@
 //! What each route needs: one table. A route that is not in it opens to nobody, and a test finds it.
 
+mod site_links;
+
 use umbel_core::{
     access::{Area, Verb},
     catalog::Kind,
@@ -22,7 +24,7 @@ pub(crate) enum Need {
     Enrolment,
 }
 
-use Area::{Certificates, Clients, Cluster, Devices, Enrollments, Shadows};
+use Area::{Certificates, Clients, Cluster, Devices, Enrollments, Events, Shadows};
 use Need::{Device, Login, Nothing, Right};
 use Verb::{Delete, Read, Write};
 
@@ -124,6 +126,29 @@ const MORE: &[Route] = &[
             ("post", Right(Clients, Write)),
         ],
     ),
+    (
+        "/api/v1/devices/{id}/wiring",
+        &[("get", Device(Devices, Read))],
+    ),
+    (
+        "/api/v1/controller-metadata",
+        &[
+            ("get", Right(Devices, Read)),
+            ("post", Right(Devices, Write)),
+        ],
+    ),
+    (
+        "/api/v1/controller-metadata/{table}",
+        &[("get", Right(Devices, Read))],
+    ),
+    (
+        "/api/v1/controller-metadata/{table}/{row}",
+        &[
+            ("get", Right(Devices, Read)),
+            ("put", Right(Devices, Write)),
+            ("delete", Right(Devices, Delete)),
+        ],
+    ),
     ("/api/v1/retained", &[("get", Right(Clients, Write))]),
     ("/api/v1/slow-consumers", &[("get", Right(Clients, Read))]),
     ("/api/v1/devices/count", &[("get", Right(Devices, Read))]),
@@ -139,6 +164,14 @@ const MORE: &[Route] = &[
     (
         "/api/v1/stream-status",
         &[("get", Right(Area::Catalog(Kind::Stream), Read))],
+    ),
+    (
+        "/api/v1/profiles/{name}/test",
+        &[("post", Right(Area::Catalog(Kind::Profile), Read))],
+    ),
+    (
+        "/api/v1/devices/{id}/profile",
+        &[("get", Device(Devices, Read))],
     ),
     (
         "/api/v1/streams/{name}/test",
@@ -330,9 +363,75 @@ const MORE: &[Route] = &[
     ),
 ];
 
+/// Events of devices. Boxes name their device in a header or the body, so there the handler judges.
+const EVENTS: &[Route] = &[
+    ("/api/v1/device-events", &[("get", Right(Events, Read))]),
+    (
+        "/api/v1/devices/{id}/events",
+        &[
+            ("get", Device(Events, Read)),
+            ("post", Need::Own(Events, Write)),
+        ],
+    ),
+    (
+        "/api/v1/devices/{id}/event-count",
+        &[("get", Device(Events, Read))],
+    ),
+    (
+        "/api/v1/devices/{id}/events/{event}",
+        &[
+            ("get", Device(Events, Read)),
+            ("delete", Device(Events, Delete)),
+        ],
+    ),
+    (
+        "/api/v1/devices/{id}/events/{event}/attachments/{name}",
+        &[
+            ("get", Device(Events, Read)),
+            ("put", Need::Own(Events, Write)),
+        ],
+    ),
+    (
+        "/api/v1/persons/{person}",
+        &[("delete", Right(Events, Delete))],
+    ),
+    (
+        "/api/v1/persons/{person}/events",
+        &[("delete", Right(Events, Delete))],
+    ),
+    ("/api/v1/events", &[("post", Login)]),
+    ("/api/v1/events/media", &[("post", Login)]),
+    ("/heartbeat", &[("post", Login)]),
+];
+
+/// The dashboard of cameras. Its ids come in any case, so its handlers judge how far a right reaches.
+const CAMERAS: &[Route] = &[
+    ("/api/cameras", &[("get", Right(Devices, Read))]),
+    ("/api/events", SEE),
+    ("/api/admin/cleanup", &[("post", Right(Events, Delete))]),
+    ("/api/control/mode/{id}/{mode}", ORDER),
+    ("/api/control/reboot/{id}", ORDER),
+    (
+        "/api/control/settings/{id}",
+        &[
+            ("get", Right(Shadows, Read)),
+            ("post", Right(Devices, Write)),
+        ],
+    ),
+    ("/api/media/thumbnail/{event}", SEE),
+    ("/api/media/playlist/{event}", SEE),
+    ("/api/media/key/{event}", SEE),
+    ("/api/media/segment/{event}/{segment}", SEE),
+];
+const SEE: &[(&str, Need)] = &[("get", Right(Events, Read))];
+const ORDER: &[(&str, Need)] = &[("post", Right(Devices, Write))];
+
 /// What a route needs, by its method in small letters; `None` if nobody has said it.
 pub(crate) fn need(method: &str, path: &str) -> Option<Need> {
     let said = find(OPEN, method, path).or_else(|| find(MORE, method, path));
+    let said = said.or_else(|| find(EVENTS, method, path));
+    let said = said.or_else(|| find(CAMERAS, method, path));
+    let said = said.or_else(|| find(site_links::LINKS, method, path));
     said.or_else(|| of_catalog(method, path))
 }
 
@@ -381,7 +480,7 @@ mod tests {
             .collect();
         assert!(missing.is_empty(), "not in guard/routes.rs: {missing:?}");
         // And none is kept for a route that is gone.
-        for (path, methods) in OPEN.iter().chain(MORE) {
+        for (path, methods) in OPEN.iter().chain(MORE).chain(CAMERAS) {
             for (method, _) in *methods {
                 let is_there = routes
                     .iter()

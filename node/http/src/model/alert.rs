@@ -18,7 +18,7 @@ pub(crate) struct Alert {
     severity: &'static str,
     /// `pending`, `firing`, `acknowledged`, `silenced` or `resolved`.
     state: &'static str,
-    /// What `group` is a value of: a field of devices, `rollout`, `stream` or `sink`.
+    /// What `group` is a value of: a field of devices, `rollout`, `stream`, `sink` or `site`.
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<String>,
     /// Which region, site, rollout or the like.
@@ -224,7 +224,7 @@ pub(crate) struct Deliveries {
 pub(crate) struct AlertRuleSpec {
     /// What is looked at. The first four count devices.
     #[schema(
-        pattern = "^(offline|query|metric|absent|stream|rollout|certificate|node|sink)$",
+        pattern = "^(offline|query|metric|absent|stream|rollout|certificate|node|sink|site)$",
         example = "offline"
     )]
     r#type: String,
@@ -292,7 +292,7 @@ pub(crate) struct AlertRuleSpec {
     /// Of `certificate`: how soon they end.
     #[schema(required = false, default = "14d")]
     within: String,
-    /// Of `sink`: how far it may be behind.
+    /// Of `sink` and `site`: how far it may be behind.
     #[schema(required = false, default = "10m")]
     max_lag: String,
 }
@@ -361,6 +361,10 @@ pub(crate) struct ChannelSpec {
     /// Of `telegram`: where the Bot API is.
     #[schema(required = false, default = "https://api.telegram.org")]
     base_url: String,
+    /// Of `telegram`: what it is told of cameras. `false` for nothing, or switches for `motion`, `person`, `sound` and
+    /// `connection`; without it all but sound, or nothing with `only_named`.
+    #[schema(required = false, example = json!({"sound": true}))]
+    cameras: Value,
     /// Whether `http://` may be spoken to another machine.
     #[schema(required = false, default = false)]
     allow_http: bool,

@@ -366,6 +366,9 @@ pub(crate) struct AuthoritySpec {
     /// Whether it is trusted only while `tls.ca` has it.
     #[schema(required = false, default = false)]
     signs_only: bool,
+    /// Whether its certificates are good only for devices that are known to be at `site`.
+    #[schema(required = false, default = false)]
+    only_site: bool,
     /// The keys that are made for devices that ask it for a certificate and have none: `p-256`, `p-384` or `rsa-2048`.
     #[schema(required = false, default = "p-256", example = "rsa-2048")]
     device_keys: String,

@@ -156,9 +156,11 @@ fn ended_why(record: Option<&DeviceRecord>) -> Option<String> {
     match record?.reason {
         Reason::Disconnected(reason) => Some(reason.as_str().to_owned()),
         Reason::GatewayLost => Some("UNKNOWN".to_owned()),
-        Reason::NeverConnected | Reason::Connected | Reason::HeardAgain | Reason::HeartbeatLate => {
-            None
-        },
+        Reason::NeverConnected
+        | Reason::Connected
+        | Reason::HeardAgain
+        | Reason::HeartbeatLate
+        | Reason::SiteAway => None,
     }
 }
 

@@ -68,6 +68,10 @@ impl From<&FleetEvent> for Event {
                 status: (*status).to_owned(),
                 reason: reason.clone(),
             },
+            FleetEventKind::Event { id, name } => Change::Event {
+                id: id.to_string(),
+                name: name.clone(),
+            },
             FleetEventKind::Deleted => Change::Deleted,
             FleetEventKind::Quarantined => Change::Quarantined,
             FleetEventKind::Released => Change::Released,
@@ -128,6 +132,13 @@ pub enum Change {
         /// Why.
         reason: Option<String>,
     },
+    /// The device reported an event: `/api/v1/devices/{id}/events/{event}` has the rest.
+    Event {
+        /// As the device calls it.
+        id: String,
+        /// Its kind.
+        name: String,
+    },
     /// The device was deleted.
     Deleted,
     /// The device's actor failed too often.
@@ -137,12 +148,13 @@ pub enum Change {
 }
 
 /// The names of [`Change`].
-pub const CHANGES: [&str; 8] = [
+pub const CHANGES: [&str; 9] = [
     "presence",
     "shadow",
     "attributes",
     "expiring",
     "execution",
+    "event",
     "deleted",
     "quarantined",
     "released",
@@ -157,6 +169,7 @@ impl Change {
             Self::Attributes { .. } => "attributes",
             Self::Expiring { .. } => "expiring",
             Self::Execution { .. } => "execution",
+            Self::Event { .. } => "event",
             Self::Deleted => "deleted",
             Self::Quarantined => "quarantined",
             Self::Released => "released",

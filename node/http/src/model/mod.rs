@@ -13,6 +13,7 @@ mod fleet;
 pub(crate) mod history;
 mod inventory;
 mod people;
+mod profile;
 mod provisioning;
 mod rollout;
 mod setting;
@@ -45,6 +46,7 @@ pub use event::{CHANGES, Change, Event};
 pub(crate) use fleet::{Digest, FleetSummary, PlaceCounts, StateCounts};
 pub use inventory::Inventory;
 pub(crate) use people::{LoginSession, LoginSessions, Me, UserSessions};
+pub(crate) use profile::ProfileSpec;
 pub(crate) use provisioning::{ProvisioningEntry, ProvisioningLog};
 pub(crate) use rollout::{
     CommandSpec, Execution, Executions, NewCommand, RolloutOrder, RolloutSpec, RolloutStatus,

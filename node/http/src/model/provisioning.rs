@@ -24,7 +24,7 @@ pub(crate) struct ProvisioningLog {
 pub(crate) struct ProvisioningEntry {
     /// When.
     at: Moment,
-    /// Where: `claim`, `first-connect`, `est` or `register`.
+    /// Where: `claim`, `first-connect`, `est`, `register` or `f2`.
     door: Option<String>,
     /// Who: a client id, `bootstrap:…`, `device:…`, `token:…` or a person.
     by: String,
@@ -34,7 +34,7 @@ pub(crate) struct ProvisioningEntry {
     address: Option<String>,
     /// The device, if it came as far as a name.
     device: Option<String>,
-    /// `accepted`, `waiting`, or the code of the refusal.
+    /// `accepted`, `waiting`, `repeated` (it got what it had), or the code of the refusal.
     #[schema(example = "ResourceConflict")]
     outcome: String,
     /// The cause of a refusal, and what to do.

@@ -173,6 +173,7 @@ pub(crate) struct NewCommand {
     #[schema(example = "reboot")]
     pub(crate) name: String,
     /// What the device gets. Without it, the payload of the catalog's command of this name, or `{"command": NAME}`.
+    /// For a device with a profile: the parameters of that profile's command.
     #[expect(
         dead_code,
         reason = "read by itself, so that its numbers keep every digit"
@@ -215,7 +216,7 @@ pub(crate) struct Execution {
     /// The device's `reasonCode`.
     #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<String>,
-    /// The device's `statusDetails`.
+    /// The device's `statusDetails`. Of a command through a profile: its `topic`, and the answer that it `awaits`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     details: BTreeMap<String, String>,
     /// The device's `result`.

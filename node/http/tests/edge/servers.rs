@@ -290,7 +290,7 @@ async fn secured() -> Tls {
 
 impl Tls {
     fn client(&self, device: Option<&str>, alpn: &[&[u8]]) -> ClientConfig {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = umbel_pki::provider();
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")

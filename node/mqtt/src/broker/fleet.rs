@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Weak};
 
-use umbel_actors::{Executions, Refused, Tapped, ports::BoxFuture};
+use umbel_actors::{Committed, Executions, Refused, Tapped, ports::BoxFuture};
 use umbel_core::{
     device::{Connect, DisconnectReason},
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
@@ -10,6 +10,7 @@ use umbel_core::{
     shadow,
     stream::Author,
     time::Tick,
+    topic::Filter,
 };
 
 /// What came of opening a session.
@@ -125,6 +126,16 @@ pub trait FleetPort: Send + Sync + 'static {
         Tapped::default()
     }
 
+    /// Has a profile commit what it makes of a message that is tried again.
+    fn interpret_again(&self, _message: &Message, _author: Author<'_>) -> Option<Committed> {
+        None
+    }
+
+    /// Has a profile note under which name a device listens for its commands.
+    fn subscribed(&self, _client: &ClientId, _filters: &[Filter]) -> Option<Committed> {
+        None
+    }
+
     /// Jobs and commands, if the cluster has them.
     fn executions(&self) -> Option<Executions> {
         None
@@ -217,6 +228,14 @@ impl<T: FleetPort> FleetPort for Weak<T> {
     fn tap(&self, message: &Message, author: Author<'_>) -> Tapped {
         let tapped = self.upgrade().map(|fleet| fleet.tap(message, author));
         tapped.unwrap_or_default()
+    }
+
+    fn interpret_again(&self, message: &Message, author: Author<'_>) -> Option<Committed> {
+        self.upgrade()?.interpret_again(message, author)
+    }
+
+    fn subscribed(&self, client: &ClientId, filters: &[Filter]) -> Option<Committed> {
+        self.upgrade()?.subscribed(client, filters)
     }
 
     fn executions(&self) -> Option<Executions> {

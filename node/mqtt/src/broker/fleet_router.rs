@@ -1,12 +1,13 @@
 //! The fleet of the whole cluster, as the broker uses it.
 
-use umbel_actors::{Executions, FleetRouter, Superseded, Tapped, ports::BoxFuture};
+use umbel_actors::{Committed, Executions, FleetRouter, Superseded, Tapped, ports::BoxFuture};
 use umbel_core::{
     device::Connect,
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
     message::Message,
     shadow,
     stream::Author,
+    topic::Filter,
 };
 
 use super::fleet::{End, FleetError, FleetPort, Known, Opened, Pulse, answered};
@@ -77,6 +78,14 @@ impl FleetPort for FleetRouter {
 
     fn tap(&self, message: &Message, author: Author<'_>) -> Tapped {
         Self::tap(self, message, author)
+    }
+
+    fn interpret_again(&self, message: &Message, author: Author<'_>) -> Option<Committed> {
+        Self::interpret_again(self, message, author)
+    }
+
+    fn subscribed(&self, client: &ClientId, filters: &[Filter]) -> Option<Committed> {
+        Self::subscribed(self, client, filters)
     }
 
     fn executions(&self) -> Option<Executions> {

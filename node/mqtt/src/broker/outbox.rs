@@ -75,6 +75,14 @@ impl Outbox for Broker {
         Box::pin(self.connections.catch_up(client, epoch))
     }
 
+    fn is_deaf_to(&self, client: &ClientId, topic: &str) -> bool {
+        let subscriptions = self.subscriptions(client);
+        subscriptions.is_some_and(|all| {
+            !all.iter()
+                .any(|one| umbel_core::topic::matches(&one.filter, topic))
+        })
+    }
+
     fn end_session(&self, client: &ClientId, epoch: SessionEpoch) {
         self.connections.end(client, epoch);
     }

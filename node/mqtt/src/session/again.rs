@@ -17,6 +17,7 @@ use std::{
 use tokio::time::{Instant, Sleep, sleep};
 use umbel_core::{
     message::Message,
+    stream::Author,
     topic::aws::{self, AwsTopic},
 };
 
@@ -108,10 +109,16 @@ impl Session {
             if let What::PubRec(id) = reply.what {
                 // exactly once: neither what was done nor what is under way is begun again
                 if is_missing {
-                    reply.after = self.begin_exactly_once(message, id, Attempt::Again)?;
+                    reply.after = self.begin_exactly_once(
+                        message,
+                        id,
+                        Attempt::Again(Author::Client(&self.policy)),
+                    )?;
                 }
             } else {
-                reply.after = self.broker.accept(message, Attempt::Again, true);
+                reply.after =
+                    self.broker
+                        .accept(message, Attempt::Again(Author::Client(&self.policy)), true);
             }
         }
         self.replies = replies;

@@ -148,7 +148,8 @@ impl Database {
             .retention
             .is_some_and(|kept| now.since(report.at) > kept);
         let ids = self.target.ids.as_ref();
-        let is_unknown = ids.is_some_and(|ids| f2::points(report, topic, ids).is_empty());
+        let is_unknown = ids
+            .is_some_and(|ids| f2::points(report, topic, item.record.ids.as_ref(), ids).is_empty());
         (is_expired || is_unknown).then_some(Outcome::Skipped)
     }
 

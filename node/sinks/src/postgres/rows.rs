@@ -78,7 +78,9 @@ impl Database {
                 );
             };
             if let Some(ids) = &self.target.ids {
-                f2::points(report, topic, ids).into_iter().for_each(add);
+                f2::points(report, topic, record.ids.as_ref(), ids)
+                    .into_iter()
+                    .for_each(add);
             } else if let Some(device) = self.devices.get(report.device.as_str()) {
                 for (name, value) in report.readings.iter() {
                     if let Some(metric) = self.metrics.get(name) {

@@ -17,9 +17,9 @@ use crate::output::complain;
 const ENDINGS: [&str; 4] = ["yaml", "yml", "json", "toml"];
 
 /// A resource and the file it stands in.
-pub(super) struct Found {
-    pub(super) document: Document,
-    pub(super) file: String,
+pub(in crate::ctl) struct Found {
+    pub(in crate::ctl) document: Document,
+    pub(in crate::ctl) file: String,
 }
 
 /// The resources of all files, in an order in which each finds what it needs.

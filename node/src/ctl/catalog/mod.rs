@@ -119,7 +119,16 @@ pub(super) async fn apply(
     files: &Files,
     style: Style,
 ) -> Result<Printed, Failure> {
-    let plan = Plan::of(client, files::read(&files.files)?).await?;
+    apply_found(client, files::read(&files.files)?, style).await
+}
+
+/// The same for resources that are read already.
+pub(super) async fn apply_found(
+    client: &Client,
+    found: Vec<files::Found>,
+    style: Style,
+) -> Result<Printed, Failure> {
+    let plan = Plan::of(client, found).await?;
     let mut done = Vec::new();
     let mut refused = Vec::new();
     // Told this once; standard output may be a table, or JSON.

@@ -24,11 +24,12 @@ use crate::{
 /// A command, and who gets it.
 #[derive(Clone, Debug, Args)]
 #[command(
-    override_usage = "umbel ctl command [OPTIONS] <DEVICE> <NAME>\n       umbel ctl command [OPTIONS] --query <QUERY> <NAME>"
+    override_usage = "umbel ctl command [OPTIONS] <DEVICE> <NAME> [PARAMETER=VALUE]...\n       umbel ctl command [OPTIONS] --query <QUERY> <NAME> [PARAMETER=VALUE]..."
 )]
 pub struct CommandArgs {
-    /// The device, unless there is a query; then the name of the command, like `reboot`.
-    #[arg(required = true, num_args = 1..=2, value_name = "DEVICE NAME")]
+    /// The device, unless there is a query; then the name of the command, like `reboot`; then its parameters, like
+    /// `period=3`, which become the texts of a JSON object.
+    #[arg(required = true, num_args = 1.., value_name = "DEVICE NAME")]
     words: Vec<String>,
     /// All devices of this query get it, as a rollout.
     #[arg(short, long)]
@@ -91,15 +92,15 @@ pub(super) async fn command(
     args: CommandArgs,
     style: Style,
 ) -> Result<Printed, Failure> {
-    let payload = (
-        "payload",
-        args.payload.map(|text| text.read("payload")).transpose()?,
-    );
-    let name = ("name", args.words.last().map(|name| word(name)));
+    let named = if args.query.is_some() { 1 } else { 2 };
+    let (words, parameters) = args.words.split_at(named.min(args.words.len()));
+    let given = args.payload.map(|text| text.read("payload")).transpose()?;
+    let payload = ("payload", with_parameters(given, parameters)?);
+    let name = ("name", words.last().map(|name| word(name)));
     let serial = ("serial", args.serial.then_some(Json::Bool(true)));
     let expires = ("expires", Some(word(&args.expires)));
     let timeout = ("timeout", Some(word(&args.timeout)));
-    match (args.words.as_slice(), &args.query) {
+    match (words, &args.query) {
         ([_], Some(query)) => {
             let action = object([("command", Some(object([name, payload, serial])))]);
             let spec = object([targets(query), ("action", Some(action)), expires, timeout]);
@@ -110,10 +111,31 @@ pub(super) async fn command(
             let body = object([name, payload, serial, expires, timeout, id]);
             to_device(client, device, &body, args.manner.wait, style).await
         },
-        _ => Err(Failure::Usage(
-            "name a device or a query, and the command: `command door-7 reboot`, `command -q site:hq reboot`".to_owned(),
-        )),
+        _ => Err(usage()),
     }
+}
+
+fn usage() -> Failure {
+    let usage = "name a device or a query, and the command: `command door-7 reboot`, `command -q site:hq reboot`, \
+                 `command door-7 open seconds=3`";
+    Failure::Usage(usage.to_owned())
+}
+
+/// A payload with each `NAME=VALUE` as a member.
+fn with_parameters(payload: Option<Json>, parameters: &[String]) -> Result<Option<Json>, Failure> {
+    if parameters.is_empty() {
+        return Ok(payload);
+    }
+    let mut members = payload
+        .as_ref()
+        .and_then(Json::members)
+        .cloned()
+        .unwrap_or_default();
+    for parameter in parameters {
+        let (name, value) = parameter.split_once('=').ok_or_else(usage)?;
+        members.insert(name, word(value));
+    }
+    Ok(Some(Json::Object(members)))
 }
 
 async fn to_device(

@@ -394,3 +394,21 @@ fn what_histories_answer_keeps_its_bytes() {
     );
     keeps(&Answer::History(Box::new(answer)), &format!("0c{golden}"));
 }
+
+#[test]
+fn questions_about_media_keep_their_bytes() {
+    use umbel_core::event::{FileId, MediaFile, Place};
+
+    let id = FileId::parse(&format!("{:016x}{:016x}", 1, 2)).expect("a name");
+    let place = Place::Node(NodeId(3));
+    let read = MediaAsk::Read {
+        file: MediaFile { id, place },
+        offset: 4,
+        bytes: 5,
+    };
+    keeps(&Ask::Media(read), "1000010200030405");
+    keeps(&Ask::Media(MediaAsk::Collect), "1001");
+    keeps(&Answer::Media(MediaAnswer::Chunk("a".into())), "0d000161");
+    keeps(&Answer::Media(MediaAnswer::Gone), "0d01");
+    keeps(&Answer::Media(MediaAnswer::Collected), "0d02");
+}

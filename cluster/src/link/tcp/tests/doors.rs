@@ -174,6 +174,7 @@ async fn another_certificate_is_shown_to_who_comes_next_and_breaks_no_link() {
 }
 
 fn resolver(credentials: &Credentials) -> Arc<rustls::sign::SingleCertAndKey> {
+    #[expect(deprecated, reason = "a peer without post-quantum key exchange")]
     let provider = rustls::crypto::ring::default_provider();
     let key = credentials.key.clone_key();
     let certified = rustls::sign::CertifiedKey::from_der(credentials.chain.clone(), key, &provider);

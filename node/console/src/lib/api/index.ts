@@ -51,12 +51,14 @@ export async function raw(method: string, path: string, options: RequestOptions 
   for (const [name, value] of Object.entries(options.query ?? {})) {
     if (value != null && value !== '') url.searchParams.set(name, String(value));
   }
-  const hasBody = options.body !== undefined;
+  // The browser names the type of a form itself, with its boundary.
+  const form = options.body instanceof FormData ? options.body : undefined;
+  const isJson = options.body !== undefined && !form;
   const response = await send(
     new Request(url, {
       method,
-      body: hasBody ? JSON.stringify(options.body) : undefined,
-      headers: { ...(hasBody && { 'Content-Type': 'application/json' }), ...options.headers },
+      body: isJson ? JSON.stringify(options.body) : form,
+      headers: { ...(isJson && { 'Content-Type': 'application/json' }), ...options.headers },
       signal: options.signal,
     }),
   );

@@ -8,6 +8,7 @@
   import { link } from '$lib/router.svelte';
   import { Card, Loaded, Time } from '$lib/ui';
 
+  const OF_PROFILE = 'profile:';
   const streams = load((signal) => ok(api.GET('/api/v1/stream-status', { signal })), { on: ['catalog'], every: 5 });
 </script>
 
@@ -32,6 +33,10 @@
             <tr>
               <th scope="row">
                 {#if stream.built_in}{stream.name} <span class="chip">built in</span>
+                {:else if stream.name.startsWith(OF_PROFILE)}
+                  <a class="truncate" href={link.resource('profiles', stream.name.slice(OF_PROFILE.length))}>
+                    {stream.name}
+                  </a>
                 {:else}<a class="truncate" href={link.resource('streams', stream.name)}>{stream.name}</a>{/if}
               </th>
               <td class="muted wide-only"><Time at={stream.last_message_at} /></td>

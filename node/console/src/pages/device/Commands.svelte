@@ -16,7 +16,7 @@
   const OPEN = ['waiting', 'queued', 'sent', 'in_progress'];
   const SHOWN_MAX = 100;
   const list = $props.id();
-  let form = $state({ name: '', payload: '', expires: '1h' });
+  let form = $state({ name: '', payload: '', expires: '1h', parameters: {} as Record<string, string> });
   /** Stays the same until the node has answered, so that trying again sends nothing twice. */
   let attempt: { said: string; id: string } | undefined;
   const mayWrite = $derived(session.may('devices', 'write'));
@@ -39,7 +39,17 @@
       : [],
   );
 
+  const profile = load((signal) => ok(api.GET('/api/v1/devices/{id}/profile', { params: { path: { id } }, signal })), {
+    on: ['catalog'],
+  });
+  const ofProfile = $derived(profile.value?.commands ?? []);
+  const chosen = $derived(ofProfile.find(({ name }) => name === form.name));
+
   function payload(): unknown {
+    if (chosen) {
+      const given = chosen.parameters.map(({ name }) => [name, form.parameters[name]?.trim()] as const);
+      return Object.fromEntries(given.filter(([, value]) => value));
+    }
     try {
       return form.payload.trim() ? parseExact(form.payload) : undefined;
     } catch (error) {
@@ -78,19 +88,44 @@
         void send.run();
       }}
     >
-      <div class="fields">
-        <Field label="Name">
-          <input required {list} placeholder="reboot" autocomplete="off" autocapitalize="off" bind:value={form.name} />
-        </Field>
-        <Field label="Payload (optional)">
-          <input class="mono" placeholder={'{"mode": "night"}'} spellcheck="false" bind:value={form.payload} />
-        </Field>
-        <Field label="Wait for the device">
-          <select bind:value={form.expires}>
-            <option value="1m">1 minute</option><option value="1h">1 hour</option><option value="24h">24 hours</option>
-          </select>
-        </Field>
-      </div>
+      {#if ofProfile.length > 0}
+        <div class="fields">
+          <Field label="Name">
+            <select required bind:value={form.name}>
+              {#each ofProfile as { name } (name)}<option value={name}>{name}</option>{/each}
+            </select>
+          </Field>
+          {#each chosen?.parameters ?? [] as { name, expected } (name)}
+            <Field label={name} hint={expected}>
+              <input autocomplete="off" autocapitalize="off" spellcheck="false" bind:value={form.parameters[name]} />
+            </Field>
+          {/each}
+        </div>
+        {#if chosen?.description}<p class="muted">{chosen.description}</p>{/if}
+      {:else}
+        <div class="fields">
+          <Field label="Name">
+            <input
+              required
+              {list}
+              placeholder="reboot"
+              autocomplete="off"
+              autocapitalize="off"
+              bind:value={form.name}
+            />
+          </Field>
+          <Field label="Payload (optional)">
+            <input class="mono" placeholder={'{"mode": "night"}'} spellcheck="false" bind:value={form.payload} />
+          </Field>
+          <Field label="Wait for the device">
+            <select bind:value={form.expires}>
+              <option value="1m">1 minute</option><option value="1h">1 hour</option><option value="24h">
+                24 hours
+              </option>
+            </select>
+          </Field>
+        </div>
+      {/if}
       <datalist id={list}>
         {#each defined.value ?? [] as { name } (name)}<option value={name}></option>{/each}
       </datalist>

@@ -28,6 +28,7 @@
       { key: '', label: 'Overview', isOffered: true },
       { key: 'shadows', label: 'Shadows', isOffered: session.may('shadows') },
       { key: 'commands', label: 'Commands', isOffered: true },
+      { key: 'events', label: 'Events', isOffered: session.may('events') },
       { key: 'trace', label: 'Trace', isOffered: mayTrace },
       { key: 'certificates', label: 'Certificates', isOffered: session.may('certificates') },
     ].filter((part) => part.isOffered),
@@ -67,6 +68,8 @@
             <Shadows {id} />
           {:else if tab === 'commands'}
             <Commands {id} />
+          {:else if tab === 'events'}
+            {#await import('$lib/parts/EventList.svelte') then { default: EventList }}<EventList device={id} />{/await}
           {:else if tab === 'trace'}
             <Trace {id} />
           {:else if tab === 'certificates'}

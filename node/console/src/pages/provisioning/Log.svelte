@@ -19,7 +19,8 @@
     },
     { every: 10 },
   );
-  const tone = (outcome: string) => (outcome === 'accepted' ? 'ok' : outcome === 'waiting' ? 'warn' : 'bad');
+  const tone = (outcome: string) =>
+    ['accepted', 'repeated'].includes(outcome) ? 'ok' : outcome === 'waiting' ? 'warn' : 'bad';
 </script>
 
 <Missing shards={log.value?.missing_shards} />

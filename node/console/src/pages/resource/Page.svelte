@@ -53,7 +53,7 @@
         <Editor bind:this={editor} {kinds} {resource} onchange={found.reload} />
         <div class="stack">
           {#if kinds === 'sinks'}<SinkState {name} />{/if}
-          {#if kinds === 'streams' || kinds === 'templates' || (kinds === 'channels' && mayWrite)}<Trial
+          {#if kinds === 'streams' || kinds === 'profiles' || kinds === 'templates' || (kinds === 'channels' && mayWrite)}<Trial
               {kinds}
               {name}
             />{/if}

@@ -1,11 +1,11 @@
-<!-- @component Tries a stream, a template or a channel, and shows the node's answer. Only a channel really sends something. -->
+<!-- @component Tries a stream, a profile, a template or a channel, and shows the node's answer. Only a channel really sends something. -->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { api, ok } from '$lib/api';
   import { parseObject, pretty } from '$lib/json';
   import { Button, Card, Field, Problem } from '$lib/ui';
 
-  let { kinds, name }: { kinds: 'streams' | 'templates' | 'channels'; name: string } = $props();
+  let { kinds, name }: { kinds: 'streams' | 'profiles' | 'templates' | 'channels'; name: string } = $props();
 
   let topic = $state('');
   let text = $state('');
@@ -17,6 +17,10 @@
     if (kinds === 'streams') {
       answer = await ok(
         api.POST('/api/v1/streams/{name}/test', { params, body: { topic: topic.trim() || undefined, payload: text } }),
+      );
+    } else if (kinds === 'profiles') {
+      answer = await ok(
+        api.POST('/api/v1/profiles/{name}/test', { params, body: { topic: topic.trim(), payload: text } }),
       );
     } else if (kinds === 'templates') {
       const parameters = parseObject(text || '{}', 'the parameters') as Record<string, string>;
@@ -35,7 +39,7 @@
       void trial.run();
     }}
   >
-    {#if kinds === 'streams'}
+    {#if kinds === 'streams' || kinds === 'profiles'}
       <Field label="Topic"><input bind:value={topic} class="mono" spellcheck="false" /></Field>
       <Field label="Payload"><textarea bind:value={text} rows="3" class="mono" spellcheck="false"></textarea></Field>
     {:else if kinds === 'templates'}

@@ -15,6 +15,7 @@
   import { link } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Bar, Button, Card, Empty, Loaded, Page, Presence, Status, Time } from '$lib/ui';
+  import Link from './Link.svelte';
 
   let { name }: { name: string } = $props();
 
@@ -112,6 +113,8 @@
           />
         </Card>
       {/if}
+
+      {#if session.may('sites')}<Link {name} />{/if}
 
       <div class="grid">
         {#if gone.length > 0}

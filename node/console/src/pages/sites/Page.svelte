@@ -10,6 +10,7 @@
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Card, Empty, Loaded, Page, Tabs } from '$lib/ui';
+  import Links from './Links.svelte';
 
   const SHOWN_MAX = 300;
   const NOBODY = { online: 0, stale: 0, offline: 0, never: 0, maintenance: 0 };
@@ -56,6 +57,7 @@
     ]}
   />
   <Missing shards={fleet.value?.missing_shards} />
+  {#if !isRegions && session.may('sites')}<Links />{/if}
   <Card flush>
     <Loaded of={fleet}>
       {#if places.length === 0}

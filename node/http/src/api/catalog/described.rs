@@ -15,9 +15,9 @@ use utoipa_axum::{
 
 use super::super::Context;
 use crate::model::{
-    AuthoritySpec, CommandSpec, ConfigurationSpec, GroupSpec, PolicySpec, RoleSpec, RolloutSpec,
-    SessionSpec, SettingSpec, SinkSpec, SiteSpec, StreamSpec, TemplateSpec, TokenSpec, TypeSpec,
-    UserSpec, alert,
+    AuthoritySpec, CommandSpec, ConfigurationSpec, GroupSpec, PolicySpec, ProfileSpec, RoleSpec,
+    RolloutSpec, SessionSpec, SettingSpec, SinkSpec, SiteSpec, StreamSpec, TemplateSpec, TokenSpec,
+    TypeSpec, UserSpec, alert,
 };
 
 type Schemas = Vec<(String, RefOr<Schema>)>;
@@ -87,6 +87,7 @@ fn spec(kind: Kind) -> Schemas {
         Kind::Setting => with_parts::<SettingSpec>(),
         Kind::Authority => with_parts::<AuthoritySpec>(),
         Kind::Template => with_parts::<TemplateSpec>(),
+        Kind::Profile => with_parts::<ProfileSpec>(),
         Kind::Stream => with_parts::<StreamSpec>(),
         Kind::Type => with_parts::<TypeSpec>(),
         Kind::Configuration => with_parts::<ConfigurationSpec>(),

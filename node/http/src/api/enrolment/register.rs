@@ -122,6 +122,7 @@ pub(in crate::api) async fn register(
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
+    let body = crate::api::faces::wire::unwrapped(body);
     let outcome = provision(&mut visit, scope, headers, body).await;
     visit.end(outcome)
 }

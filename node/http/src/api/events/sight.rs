@@ -69,6 +69,7 @@ async fn judge(next: Feed, reader: Reader, backend: Arc<dyn Backend>) -> (Feed, 
         Change::Presence { .. }
         | Change::Attributes { .. }
         | Change::Execution { .. }
+        | Change::Event { .. }
         | Change::Deleted
         | Change::Quarantined
         | Change::Released => Area::Devices,

@@ -70,7 +70,7 @@ pub(super) struct Cursor {
     cursor: String,
 }
 
-pub(super) fn time(
+pub(in crate::api) fn time(
     parameters: &Parameters,
     name: &str,
     now: Timestamp,

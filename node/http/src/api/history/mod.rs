@@ -2,7 +2,7 @@
 
 mod export;
 mod heartbeats;
-mod input;
+pub(super) mod input;
 mod presence;
 mod series;
 mod targets;

@@ -15,6 +15,7 @@ use umbel_core::{
 };
 use utoipa_axum::{router::OpenApiRouter, routes};
 
+pub(super) use self::status::is_in_dev_mode;
 use super::{
     Context,
     input::{Parameters, Segments, SitePath},

@@ -190,15 +190,17 @@ pub(super) fn source(device: &DeviceView, model: Option<String>) -> Result<Sourc
             device.id
         ))
     })?;
-    let dev_mode = said
-        .free
-        .get(DEV_MODE)
-        .is_some_and(|mode| mode.eq_ignore_ascii_case("true"));
     Ok(Source {
         site,
         model,
-        dev_mode,
+        dev_mode: is_in_dev_mode(device),
     })
+}
+
+/// Whether names of people may go to a device, and be kept of what it says.
+pub(in crate::api) fn is_in_dev_mode(device: &DeviceView) -> bool {
+    let mode = device.record.attributes.free.get(DEV_MODE);
+    mode.is_some_and(|mode| mode.eq_ignore_ascii_case("true"))
 }
 
 /// What a device was told last; nothing, if its shadow does not say.

@@ -10,6 +10,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
+pub(super) use self::trial::{decode_frame, payload as trial_payload};
 use super::{
     Context,
     docs::OnDevice,

@@ -7,7 +7,7 @@ use axum::{Extension, Json, extract::State};
 use serde::Serialize;
 use umbel_core::{
     access::{Area, Reach, Verb},
-    stream::{Failure, HEARTBEATS, TELEMETRY},
+    stream::{F2_SENSORS, Failure, HEARTBEATS, TELEMETRY},
 };
 use utoipa::ToSchema;
 
@@ -29,7 +29,7 @@ pub(super) struct StreamStatuses {
 /// What a stream did. Each node counts from its start.
 #[derive(Serialize, ToSchema)]
 pub(super) struct StreamStatus {
-    /// Its name.
+    /// Its name; `profile:NAME` for what a profile takes.
     name: String,
     /// Whether it is there also without a resource.
     built_in: bool,
@@ -126,7 +126,7 @@ pub(super) async fn list(
         let status = counted.streams.remove(&*stream.name).unwrap_or_default();
         StreamStatus {
             name: stream.name.as_ref().to_owned(),
-            built_in: [TELEMETRY, HEARTBEATS].contains(&&*stream.name),
+            built_in: [TELEMETRY, HEARTBEATS, F2_SENSORS].contains(&&*stream.name),
             disabled: stream.is_disabled,
             messages: status.messages,
             reports: status.reports,
@@ -140,7 +140,10 @@ pub(super) async fn list(
         }
     });
     Json(StreamStatuses {
-        items: items.collect(),
+        // Most fleets have no controllers.
+        items: items
+            .filter(|one| one.name != F2_SENSORS || one.messages > 0 || one.disabled)
+            .collect(),
         missing_nodes: counted.missing.iter().map(|node| node.0).collect(),
     })
 }

@@ -9,16 +9,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use umbel_core::{
     catalog::Name,
+    controller::{self, SensorTopic},
     ids::ClientId,
     message::{Message, Qos},
-    stream::{Author, DecodeError, Decoded, Report, Stream},
+    stream::{Author, DecodeError, Decoded, F2_SENSORS, Report, Stream},
     time::Timestamp,
     topic::device_scope,
 };
 use utoipa::ToSchema;
 
 use crate::{
-    api::{Context, body, docs::OnChange, input::Segments},
+    api::{Context, body, controllers, docs::OnChange, input::Segments},
     audit::Change,
     problem::Problem,
     time::Moment,
@@ -147,7 +148,13 @@ pub(super) async fn attempt(
         .catalog()
         .read(&mut |catalog| found = catalog.stream(&name));
     let stream = found.ok_or_else(|| Problem::not_found("stream", name.as_str()))?;
-    let tried = trial.decode(&stream, context.backend.now());
+    let tried = match trial.message(&stream, context.backend.now()) {
+        Ok(message) if name.as_str() == F2_SENSORS => {
+            decode_frame(&context, &stream, &message).await?
+        },
+        Ok(message) => decode(&stream, &message),
+        Err(why) => Err(why),
+    };
     let tried = tried.map_or_else(
         |why| StreamTried {
             error: Some(why),
@@ -159,22 +166,13 @@ pub(super) async fn attempt(
 }
 
 impl StreamTrial {
-    fn decode(self, stream: &Stream, now: Timestamp) -> Result<Decoded, String> {
-        let payload = match (self.payload, self.payload_base64) {
-            (Some(_), Some(_)) => {
-                return Err("`payload` and `payload_base64` exclude each other".to_owned());
-            },
-            (None, Some(encoded)) => {
-                let decoded = STANDARD.decode(encoded);
-                decoded.map_err(|error| format!("`payload_base64` is no base64: {error}"))?
-            },
-            (text, None) => text.unwrap_or_default().into_bytes(),
-        };
+    fn message(self, stream: &Stream, now: Timestamp) -> Result<Message, String> {
+        let payload = payload(self.payload, self.payload_base64)?;
         let client = ClientId::parse(self.client.as_deref().unwrap_or(CLIENT));
         let client = client.map_err(|error| error.to_string())?;
         let examples = stream.example_topics(client.as_str());
         let topic = self.topic.or_else(|| examples.first().cloned());
-        let message = Message {
+        Ok(Message {
             publisher: Some(client),
             ..Message::from_cluster(
                 topic.unwrap_or_default(),
@@ -182,17 +180,56 @@ impl StreamTrial {
                 Qos::AtMostOnce,
                 now,
             )
-        };
-        let is_heartbeat = stream.takes_heartbeats() && message.topic.ends_with("/heartbeat");
-        let decoded = match device_scope(&message.topic).filter(|_| is_heartbeat) {
-            Some(device) => Some(stream.take_heartbeat(&device, &message)),
-            None => stream.take(&message, Author::Trusted),
-        };
-        decoded.ok_or_else(|| {
-            format!(
-                "the stream does not take this topic; it takes such as `{}`",
-                examples.join("`, `")
-            )
         })
     }
+}
+
+/// The payload of a message that is tried.
+pub(in crate::api) fn payload(
+    text: Option<String>,
+    encoded: Option<String>,
+) -> Result<Vec<u8>, String> {
+    match (text, encoded) {
+        (Some(_), Some(_)) => Err("`payload` and `payload_base64` exclude each other".to_owned()),
+        (None, Some(encoded)) => {
+            let decoded = STANDARD.decode(encoded);
+            decoded.map_err(|error| format!("`payload_base64` is no base64: {error}"))
+        },
+        (text, None) => Ok(text.unwrap_or_default().into_bytes()),
+    }
+}
+
+/// By the metadata of controllers as it is now.
+pub(in crate::api) async fn decode_frame(
+    context: &Context,
+    stream: &Stream,
+    message: &Message,
+) -> Result<Result<Decoded, String>, Problem> {
+    let Some(topic) = SensorTopic::parse(&message.topic) else {
+        let example = "tele/f2-02005e1000a1/sensor-mode/J1/sensor-1";
+        return Ok(Err(format!(
+            "the stream does not take this topic; it takes such as `{example}`"
+        )));
+    };
+    let store = controllers::store(context)?;
+    let frame = store.look(|snapshot| {
+        controller::decode(snapshot, stream, topic, message).map_err(|key| vec![key])
+    });
+    Ok(Ok(frame.await?.decoded))
+}
+
+fn decode(stream: &Stream, message: &Message) -> Result<Decoded, String> {
+    let is_heartbeat = stream.takes_heartbeats() && message.topic.ends_with("/heartbeat");
+    let decoded = match device_scope(&message.topic).filter(|_| is_heartbeat) {
+        Some(device) => Some(stream.take_heartbeat(&device, message)),
+        None => stream.take(message, Author::Trusted),
+    };
+    decoded.ok_or_else(|| {
+        format!(
+            "the stream does not take this topic; it takes such as `{}`",
+            stream
+                .example_topics(message.publisher.as_ref().map_or(CLIENT, ClientId::as_str))
+                .join("`, `")
+        )
+    })
 }

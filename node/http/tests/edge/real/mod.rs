@@ -137,6 +137,7 @@ impl World {
             certificates: Arc::new(Drawer::default()),
             enrolment: None,
             channels: None,
+            site_links: None,
             operator: Arc::new(Paper::default()),
             elsewhere: Arc::new(Nowhere),
         };
@@ -180,6 +181,7 @@ impl World {
         let client = ClientId::from(id.clone());
         let identity = Identity {
             until: None,
+            profile: None,
             kind: Kind::Device,
             device: Some(id),
             principal: "certificate-7".to_owned(),

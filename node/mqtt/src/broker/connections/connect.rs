@@ -257,7 +257,10 @@ impl Connections {
             will,
             principal: identity.principal.clone(),
             ip: peer.address.ip().to_string(),
-            listener: peer.listener.to_string(),
+            listener: match identity.profile.as_ref().filter(|by| by.is_shared) {
+                Some(by) => format!("{}{}{}", peer.listener, device::SHARED_MARK, by.name),
+                None => peer.listener.to_string(),
+            },
             gateway: self.common.nodes.me(),
             gateway_boot: self.common.nodes.boot().0,
         }

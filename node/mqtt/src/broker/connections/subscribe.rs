@@ -13,7 +13,7 @@ use crate::broker::{
     mailbox::Mailbox,
     patience::Patience,
     sessions::Asked,
-    ticket::{Outcome, Pending},
+    ticket::{Outcome, Pending, start},
 };
 
 impl Connections {
@@ -37,6 +37,10 @@ impl Connections {
         };
         let (connections, mailbox) = (Arc::clone(self), Arc::clone(mailbox));
         let filters: Vec<_> = asked.iter().map(|one| one.filter.clone()).collect();
+        let noted = self
+            .common
+            .fleet()
+            .and_then(|fleet| fleet.subscribed(mailbox.client(), &filters));
         let granted = Arc::clone(&verdicts);
         let kept = kept.then(move |outcome| {
             if outcome.is_done() {
@@ -46,7 +50,16 @@ impl Connections {
             }
             outcome
         });
-        Some((verdicts, kept))
+        let Some(noted) = noted else {
+            return Some((verdicts, kept));
+        };
+        let noted = start(Box::pin(async move {
+            if let Err(error) = noted.await {
+                tracing::debug!(%error, "how a device spells its name is not noted");
+            }
+            Outcome::Done
+        }));
+        Some((verdicts, kept.and(noted)))
     }
 
     /// Removes subscriptions; done when a restart will not bring them back. `None`: another connection speaks for the

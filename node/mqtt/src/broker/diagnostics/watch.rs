@@ -55,6 +55,7 @@ impl Broker {
             policy: Policy::open().compile(&Context::new(client.clone())),
             client,
             until: None,
+            profile: None,
         };
         let peer = Peer {
             address: SocketAddr::from(([0, 0, 0, 0], 0)),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use umbel_actors::{Committed, Refused, Tapped};
 use umbel_core::{
     message::{Message, Qos},
     stream::Author,
@@ -18,8 +19,8 @@ use crate::broker::{
 pub(crate) enum Attempt<'a> {
     /// It is, and this is who stands behind it.
     First(Author<'a>),
-    /// Some subscriber could not take it before. Streams and sinks have it.
-    Again,
+    /// A subscriber or an owner could not take it before. Streams and sinks have it.
+    Again(Author<'a>),
 }
 
 impl Routing {
@@ -28,24 +29,29 @@ impl Routing {
         self.route_from(message, Attempt::First(Author::Unproven), patience)
     }
 
-    /// Done when it is in the spools of its sinks, and [its subscribers](Self::route_to_subscribers) have it.
+    /// Done when it is in the spools of its sinks, what a profile makes of it is committed, and [its subscribers](Self::route_to_subscribers) have it.
     pub(crate) fn route_from(
         self: &Arc<Self>,
         message: Message,
         attempt: Attempt<'_>,
         patience: Patience,
     ) -> Pending {
-        let (Attempt::First(author), Some(fleet)) = (attempt, self.common.fleet()) else {
-            return self.route_to_subscribers(message, patience);
+        let tapped = match (attempt, self.common.fleet()) {
+            (Attempt::First(author), Some(fleet)) => fleet.tap(&message, author),
+            (Attempt::Again(author), Some(fleet)) => Tapped {
+                committed: fleet.interpret_again(&message, author),
+                ..Tapped::default()
+            },
+            (_, None) => Tapped::default(),
         };
-        let tapped = fleet.tap(&message, author);
-        let is_awaited = !tapped.spooled.is_empty() && message.qos > Qos::AtMostOnce;
+        let has_work = !tapped.spooled.is_empty() || tapped.committed.is_some();
+        let is_awaited = has_work && message.qos > Qos::AtMostOnce;
         let spooled = if is_awaited {
             start(Box::pin(async move {
                 for spooled in tapped.spooled {
                     spooled.await;
                 }
-                Outcome::Done
+                outcome_of(tapped.committed).await
             }))
         } else if tapped.is_taken {
             Pending::Ready(Outcome::Done)
@@ -61,5 +67,18 @@ impl Routing {
             },
             (routed, spooled) => routed.and(spooled),
         }
+    }
+}
+
+async fn outcome_of(committed: Option<Committed>) -> Outcome {
+    let Some(committed) = committed else {
+        return Outcome::Done;
+    };
+    match committed.await {
+        Ok(()) => Outcome::Done,
+        Err(Refused::Overloaded | Refused::TooManyInFlight | Refused::StorageFull) => {
+            Outcome::QuotaExceeded
+        },
+        Err(_) => Outcome::Unavailable,
     }
 }

@@ -91,6 +91,7 @@ impl Node {
         let client = ClientId::parse(&hello.name).expect("valid");
         let identity = Identity {
             until: None,
+            profile: None,
             kind: Kind::Device,
             device: DeviceId::parse(&hello.name).ok(),
             principal: "tester".to_owned(),

@@ -42,6 +42,7 @@ impl Authenticator for Anyone {
             let client = ClientId::parse(shown.client_id).map_err(|_bad| AuthError::ClientId)?;
             Ok(Identity {
                 until: None,
+                profile: None,
                 kind: Kind::Device,
                 device: DeviceId::parse(shown.client_id).ok(),
                 principal: "anyone".to_owned(),

@@ -5,7 +5,6 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustls::{
     ClientConfig, HandshakeKind, RootCertStore,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName},
 };
 use tokio::{
@@ -60,7 +59,7 @@ impl Authority {
     }
 
     pub(super) fn client(&self, name: Option<&str>, alpn: &[&[u8]]) -> TlsConnector {
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let builder = ClientConfig::builder_with_provider(umbel_pki::provider())
             .with_safe_default_protocol_versions()
             .expect("versions")
             .with_root_certificates(Arc::clone(&self.roots));
@@ -124,7 +123,7 @@ async fn without_or_with_a_foreign_certificate_nobody_comes_in() {
     let wire = Wire::Tls(authority.handle(clients, Inside::Mqtt));
     let running = run(wire, false, Limits::default());
     let foreign = Authority::new().issue("device-1");
-    let foreign = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let foreign = ClientConfig::builder_with_provider(umbel_pki::provider())
         .with_safe_default_protocol_versions()
         .expect("versions")
         .with_root_certificates(Arc::clone(&authority.roots))

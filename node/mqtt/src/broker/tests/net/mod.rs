@@ -220,6 +220,7 @@ impl Net {
         let client = ClientId::parse(&hello.name).expect("valid client id");
         let identity = Identity {
             until: None,
+            profile: None,
             kind: umbel_core::device::Kind::App,
             device: None,
             principal: "tester".to_owned(),

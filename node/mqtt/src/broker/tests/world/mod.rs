@@ -156,6 +156,7 @@ impl World {
         };
         let identity = Identity {
             until: None,
+            profile: None,
             kind: Kind::App,
             device: None,
             principal: "tester".to_owned(),

@@ -1,0 +1,95 @@
+//! The record and the shadows that an actor has at hand.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use umbel_core::{
+    device::DeviceRecord,
+    ids::Term,
+    shadow::{Shadow, ShadowKind},
+};
+
+use crate::{
+    model::Refused,
+    shard::{Shard, slot::Slot},
+};
+
+/// What an awake actor knows. It was committed, in the term it belongs to.
+#[derive(Default)]
+pub(crate) struct Hot {
+    term: Option<Term>,
+    pub(super) record: Loaded,
+    pub(super) shadows: BTreeMap<ShadowKind, Shadow>,
+}
+
+#[derive(Default)]
+pub(super) enum Loaded {
+    #[default]
+    NotYet,
+    Missing,
+    Record(Arc<DeviceRecord>),
+}
+
+impl Hot {
+    /// Whether sleeping would cost reading a document again.
+    pub(crate) fn is_hot(&self) -> bool {
+        !self.shadows.is_empty()
+    }
+
+    /// What was known under another term may be old.
+    pub(super) fn enter(&mut self, term: Term) {
+        if self.term != Some(term) {
+            *self = Self {
+                term: Some(term),
+                ..Self::default()
+            };
+        }
+    }
+
+    pub(super) fn forget(&mut self) {
+        *self = Self::default();
+    }
+
+    pub(super) fn record(&self) -> Option<&DeviceRecord> {
+        match &self.record {
+            Loaded::Record(record) => Some(record),
+            Loaded::NotYet | Loaded::Missing => None,
+        }
+    }
+
+    pub(super) fn load_record(&mut self, shard: &Shard, slot: &Slot) -> Result<(), Refused> {
+        if matches!(self.record, Loaded::NotYet) {
+            self.record = match shard.load_device(slot.id())? {
+                Some(record) => Loaded::Record(record),
+                None => Loaded::Missing,
+            };
+        }
+        Ok(())
+    }
+
+    pub(super) fn load_shadow(
+        &mut self,
+        shard: &Shard,
+        slot: &Slot,
+        kind: &ShadowKind,
+    ) -> Result<Shadow, Refused> {
+        if let Some(shadow) = self.shadows.get(kind) {
+            return Ok(shadow.clone());
+        }
+        let shadow = shard.rows().shadow(slot.id(), kind)?;
+        if shadow.exists() {
+            self.keep_shadow(
+                kind.clone(),
+                shadow.clone(),
+                shard.common.config.hot_shadows_max,
+            );
+        }
+        Ok(shadow)
+    }
+
+    pub(super) fn keep_shadow(&mut self, kind: ShadowKind, shadow: Shadow, max: usize) {
+        if self.shadows.len() >= max.max(1) && !self.shadows.contains_key(&kind) {
+            self.shadows.pop_first();
+        }
+        self.shadows.insert(kind, shadow);
+    }
+}

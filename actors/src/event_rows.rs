@@ -1,0 +1,299 @@
+//! The rows of events. An event is one row under its number; all others lead to it, or count.
+//!
+//! | key | value |
+//! | --- | --- |
+//! | `e` number | the event |
+//! | `n` device, id | its number |
+//! | `a` device, number · `c` revision | order of arrival · its number, in the order of changes |
+//! | `t` · `d` device · `i` id · `p` person · `k` kind, each with a position | lists, the latest first |
+//! | `l` · `s` · `o` device · `h` device, hour | the last number given · events of the shard · of a device · in an hour |
+//! | `x` device | it was deleted, and its events have to follow |
+//! | `z` hour, device, id | an event about a person was deleted in that hour |
+//! | media: `h` file · `g` place, file | the number of the event that holds it · garbage, until whoever has it deleted it |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Serialize, de::DeserializeOwned};
+use umbel_core::{
+    device::RecordWrite,
+    event::{Event, EventId, FileId, MediaFile, Place, Position},
+    ids::{ClientId, DeviceId, NodeId},
+    time::Timestamp,
+};
+use umbel_storage::{
+    codec,
+    table::{Table, Write},
+};
+
+use crate::{model::Refused, records::Rows};
+
+const FORMAT: u8 = 1;
+pub(crate) const HOUR_MILLIS: u64 = 3_600_000;
+
+pub(crate) const EVENT: u8 = b'e';
+const NAMED: u8 = b'n';
+pub(crate) const ARRIVAL: u8 = b'a';
+pub(crate) const CHANGE: u8 = b'c';
+pub(crate) const BY_TIME: u8 = b't';
+pub(crate) const BY_DEVICE: u8 = b'd';
+pub(crate) const BY_ID: u8 = b'i';
+pub(crate) const BY_PERSON: u8 = b'p';
+pub(crate) const BY_KIND: u8 = b'k';
+pub(crate) const LAST: u8 = b'l';
+pub(crate) const OF_SHARD: u8 = b's';
+pub(crate) const OF_DEVICE: u8 = b'o';
+pub(crate) const OF_HOUR: u8 = b'h';
+pub(crate) const PURGE: u8 = b'x';
+pub(crate) const DELETED: u8 = b'z';
+pub(crate) const HELD: u8 = b'h';
+pub(crate) const GARBAGE: u8 = b'g';
+
+/// A key, or the beginning of several. No name holds a 0.
+pub(crate) fn key(kind: u8, name: impl AsRef<str>, rest: &[u8]) -> Vec<u8> {
+    [&[kind], name.as_ref().as_bytes(), &[0], rest].concat()
+}
+
+pub(crate) fn numbered(kind: u8, number: u64) -> Vec<u8> {
+    [&[kind][..], &number.to_be_bytes()].concat()
+}
+
+/// The number with which a key ends.
+pub(crate) fn number_in(key: &[u8]) -> Result<u64, Refused> {
+    let last = key.last_chunk().ok_or(Refused::Unreadable)?;
+    Ok(u64::from_be_bytes(*last))
+}
+
+/// The file with which a key ends.
+pub(crate) fn file_in(key: &[u8]) -> Result<FileId, Refused> {
+    let last = key.last_chunk::<16>();
+    let file = last.and_then(|last| FileId::from_bytes(last));
+    file.ok_or(Refused::Unreadable)
+}
+
+pub(crate) fn held(file: FileId) -> Vec<u8> {
+    [&[HELD][..], &file.to_bytes()].concat()
+}
+
+pub(crate) fn garbage_at(place: Place) -> Vec<u8> {
+    let node = match place {
+        Place::Node(NodeId(node)) => node,
+        Place::Bucket => u64::MAX,
+    };
+    numbered(GARBAGE, node)
+}
+
+pub(crate) fn garbage(file: MediaFile) -> Vec<u8> {
+    [garbage_at(file.place), file.id.to_bytes().to_vec()].concat()
+}
+
+/// A write that changes nothing: no row has this key.
+pub(crate) fn barrier() -> Write {
+    Write::delete(Table::Event, [0])
+}
+
+/// What has the events of a device follow it, in the commit that deletes it. They may be too many for that commit itself.
+pub(crate) fn purge_of(
+    rows: Rows<'_>,
+    client: &ClientId,
+    writes: &[RecordWrite],
+) -> Result<Option<Write>, Refused> {
+    let is_removal = |write: &RecordWrite| matches!(write, RecordWrite::RemoveRecord);
+    if !writes.iter().any(is_removal) {
+        return Ok(None);
+    }
+    let count = rows.get(Table::Event, &key(OF_DEVICE, client, &[]))?;
+    Ok(count.map(|_| Write::put(Table::Event, key(PURGE, client, &[]), Vec::new())))
+}
+
+/// The keys that lead to an event and have no value.
+fn indexes(event: &Event) -> BTreeSet<Vec<u8>> {
+    let (known, position) = (&event.known, Position::of(event).key());
+    let mut keys = BTreeSet::from([
+        key(ARRIVAL, &event.device, &event.number.to_be_bytes()),
+        key(BY_TIME, "", &position),
+        key(BY_DEVICE, &event.device, &position),
+        key(BY_ID, &known.id, &position),
+    ]);
+    keys.extend(known.person.iter().map(|id| key(BY_PERSON, id, &position)));
+    keys.extend(known.kind.iter().map(|kind| key(BY_KIND, kind, &position)));
+    keys
+}
+
+pub(crate) fn of_hour(device: &DeviceId, time: Timestamp) -> Vec<u8> {
+    let hour = time.millis() / HOUR_MILLIS;
+    key(OF_HOUR, device, &hour.to_be_bytes())
+}
+
+/// The rows of a shard as they will be after a commit.
+pub(crate) struct Batch<'a> {
+    pub(crate) rows: Rows<'a>,
+    changes: BTreeMap<(Table, Vec<u8>), Option<Vec<u8>>>,
+    bytes: usize,
+}
+
+impl<'a> Batch<'a> {
+    /// A log entry has a megabyte at most, and one more event a fifth of that.
+    const BYTES_MAX: usize = 512 << 10;
+
+    pub(crate) fn new(rows: Rows<'a>) -> Self {
+        Self {
+            rows,
+            changes: BTreeMap::new(),
+            bytes: 0,
+        }
+    }
+
+    /// Whether it has to be committed before more is added.
+    pub(crate) const fn is_full(&self) -> bool {
+        self.bytes >= Self::BYTES_MAX
+    }
+
+    /// What is to be committed; it begins anew.
+    pub(crate) fn take(&mut self) -> Vec<Write> {
+        self.bytes = 0;
+        let changes = std::mem::take(&mut self.changes).into_iter();
+        let writes = changes.map(|((table, key), value)| match value {
+            Some(value) => Write::put(table, key, value),
+            None => Write::delete(table, key),
+        });
+        writes.collect()
+    }
+
+    pub(crate) fn has(&self, table: Table, key: Vec<u8>) -> Result<bool, Refused> {
+        Ok(self.raw(table, key)?.is_some())
+    }
+
+    fn raw(&self, table: Table, key: Vec<u8>) -> Result<Option<Vec<u8>>, Refused> {
+        let row = (table, key);
+        match self.changes.get(&row) {
+            Some(changed) => Ok(changed.clone()),
+            None => self.rows.get(table, &row.1),
+        }
+    }
+
+    pub(crate) fn decode<T: DeserializeOwned>(&self, value: &[u8]) -> Result<T, Refused> {
+        codec::decode(FORMAT, value).map_err(|why| self.rows.unreadable(&why))
+    }
+
+    fn get<T: DeserializeOwned>(&self, key: Vec<u8>) -> Result<Option<T>, Refused> {
+        let value = self.raw(Table::Event, key)?;
+        value.map(|value| self.decode(&value)).transpose()
+    }
+
+    pub(crate) fn count(&self, key: Vec<u8>) -> Result<u64, Refused> {
+        Ok(self.get(key)?.unwrap_or_default())
+    }
+
+    pub(crate) fn event(&self, number: u64) -> Result<Option<Event>, Refused> {
+        self.get(numbered(EVENT, number))
+    }
+
+    pub(crate) fn named(&self, device: &DeviceId, id: &EventId) -> Result<Option<Event>, Refused> {
+        let number = self.get(key(NAMED, device, id.as_str().as_bytes()))?;
+        number.map_or(Ok(None), |number| self.event(number))
+    }
+
+    /// Whether the events of this name are of a device that was deleted.
+    pub(crate) fn is_purged(&self, device: &DeviceId) -> Result<bool, Refused> {
+        self.has(Table::Event, key(PURGE, device, &[]))
+    }
+
+    /// Notes that an event is deleted, for an hour at least.
+    pub(crate) fn note_deleted(&mut self, event: &Event, now: Timestamp) {
+        let key = deleted(now.millis() / HOUR_MILLIS, &event.device, &event.known.id);
+        self.set(Table::Event, key, Some(Vec::new()));
+    }
+
+    pub(crate) fn was_deleted(
+        &self,
+        device: &DeviceId,
+        id: &EventId,
+        now: Timestamp,
+    ) -> Result<bool, Refused> {
+        let hour = now.millis() / HOUR_MILLIS;
+        let within = |hour| self.has(Table::Event, deleted(hour, device, id));
+        Ok(within(hour)? || within(hour.saturating_sub(1))?)
+    }
+
+    fn set(&mut self, table: Table, key: Vec<u8>, value: Option<Vec<u8>>) {
+        self.bytes += key.len() + value.as_ref().map_or(0, Vec::len) + 16;
+        self.changes.insert((table, key), value);
+    }
+
+    pub(crate) fn delete(&mut self, table: Table, key: Vec<u8>) {
+        self.set(table, key, None);
+    }
+
+    fn put(&mut self, table: Table, key: Vec<u8>, value: &impl Serialize) -> Result<(), Refused> {
+        let value = codec::encode(FORMAT, value).map_err(|_large| Refused::TooLarge)?;
+        self.set(table, key, Some(value));
+        Ok(())
+    }
+
+    fn add(&mut self, key: Vec<u8>, more: i64) -> Result<(), Refused> {
+        let count = self.count(key.clone())?.saturating_add_signed(more);
+        if count > 0 {
+            return self.put(Table::Event, key, &count);
+        }
+        self.delete(Table::Event, key);
+        Ok(())
+    }
+
+    /// Puts an event in the place of what it was, or takes one away, with all rows that lead to it or count it.
+    pub(crate) fn replace(
+        &mut self,
+        before: Option<&Event>,
+        after: Option<&Event>,
+    ) -> Result<(), Refused> {
+        let [old, new] = [before, after].map(|event| event.map(indexes).unwrap_or_default());
+        for key in old.difference(&new) {
+            self.delete(Table::Event, key.clone());
+        }
+        for key in new.difference(&old) {
+            self.set(Table::Event, key.clone(), Some(Vec::new()));
+        }
+        let [old, new] = [before, after].map(|event| event.map(Event::files).unwrap_or_default());
+        for file in old.difference(&new) {
+            self.delete(Table::Media, held(file.id));
+            self.set(Table::Media, garbage(*file), Some(Vec::new()));
+        }
+        if let Some(event) = before {
+            self.delete(Table::Event, numbered(EVENT, event.number));
+            self.delete(Table::Event, numbered(CHANGE, event.revision));
+            self.delete(Table::Event, name_of(event));
+            self.tally(event, -1)?;
+        }
+        let Some(event) = after else { return Ok(()) };
+        for file in new.difference(&old) {
+            self.put(Table::Media, held(file.id), &event.number)?;
+        }
+        self.put(Table::Event, numbered(EVENT, event.number), event)?;
+        self.put(
+            Table::Event,
+            numbered(CHANGE, event.revision),
+            &event.number,
+        )?;
+        self.put(Table::Event, name_of(event), &event.number)?;
+        let last = self.count(vec![LAST])?.max(event.revision);
+        self.put(Table::Event, vec![LAST], &last)?;
+        self.tally(event, 1)
+    }
+
+    fn tally(&mut self, event: &Event, more: i64) -> Result<(), Refused> {
+        self.add(vec![OF_SHARD], more)?;
+        self.add(key(OF_DEVICE, &event.device, &[]), more)?;
+        self.add(of_hour(&event.device, event.time()), more)
+    }
+}
+
+fn deleted(hour: u64, device: &DeviceId, id: &EventId) -> Vec<u8> {
+    [
+        numbered(DELETED, hour),
+        key(NAMED, device, id.as_str().as_bytes()),
+    ]
+    .concat()
+}
+
+fn name_of(event: &Event) -> Vec<u8> {
+    key(NAMED, &event.device, event.known.id.as_str().as_bytes())
+}

@@ -1,0 +1,122 @@
+//! What goes unasked: events and files whose time is over, and the events of deleted devices. Time counts from arrival, for the
+//! clock of a device may say anything.
+
+use std::time::Duration;
+
+use umbel_core::{event::Place, ids::DeviceId};
+use umbel_storage::table::Table;
+
+use super::writer::{REMOVALS_MAX, Writer};
+use crate::{
+    event_rows::{
+        Batch, DELETED, EVENT, GARBAGE, HELD, HOUR_MILLIS, LAST, PURGE, file_in, garbage_at,
+        numbered,
+    },
+    fleet::LocalFleet,
+    model::Refused,
+    shard::Shard,
+};
+
+/// So long after their time a node that is there has deleted its files unasked. One that was removed will never say so.
+const GARBAGE_WAITS: Duration = Duration::from_hours(48);
+
+/// How long events, and their files, are kept.
+#[derive(Clone, Copy)]
+struct Retention {
+    events: Duration,
+    files: Duration,
+}
+
+impl LocalFleet {
+    /// Removes from the shards of this node some of the events and files that are older than this; whether there may be more.
+    /// A shard that never had an event costs one read.
+    pub async fn expire_events(&self, events: Duration, files: Duration) -> bool {
+        let mut has_more = false;
+        for shard in self.shards.iter().filter(|shard| shard.term().is_ok()) {
+            match Box::pin(expire(shard, Retention { events, files })).await {
+                Ok(more) => has_more |= more,
+                Err(why) => tracing::debug!(shard = %shard.id, error = %why, "events expire later"),
+            }
+        }
+        has_more
+    }
+}
+
+async fn expire(shard: &Shard, keep: Retention) -> Result<bool, Refused> {
+    let rows = shard.rows();
+    if rows.get(Table::Event, &[LAST])?.is_none() {
+        return Ok(false);
+    }
+    let mut writer = Writer::of(shard).await?;
+    let now = shard.common.clock.shared();
+    let has_purged = purge_one(&mut writer).await?;
+    let numbers = oldest(&writer.batch, Table::Event, EVENT, |batch, _, value| {
+        let event: umbel_core::event::Event = batch.decode(value)?;
+        Ok((now.since(event.received_at) >= keep.events).then_some(event.number))
+    })?;
+    let expired = numbers.len();
+    writer.delete(numbers).await?;
+    let files = oldest(&writer.batch, Table::Media, HELD, |batch, key, value| {
+        let (file, number): (_, u64) = (file_in(key)?, batch.decode(value)?);
+        Ok((now.since(file.at) >= keep.files).then_some((file, number)))
+    })?;
+    for (file, number) in &files {
+        let before = writer.batch.event(*number)?;
+        let after = before.clone().map(|event| event.without_file(*file));
+        writer.batch.replace(before.as_ref(), after.as_ref())?;
+        writer.commit_if_full().await?;
+    }
+    let bucket = garbage_at(Place::Bucket);
+    let unclaimed = oldest(&writer.batch, Table::Media, GARBAGE, |_, key, _| {
+        let is_over = now.since(file_in(key)?.at) >= keep.files.saturating_add(GARBAGE_WAITS);
+        Ok((is_over && !key.starts_with(&bucket)).then(|| key.to_vec()))
+    })?;
+    for key in unclaimed {
+        writer.batch.delete(Table::Media, key);
+    }
+    let last_hour = numbered(DELETED, (now.millis() / HOUR_MILLIS).saturating_sub(1));
+    let notes = oldest(&writer.batch, Table::Event, DELETED, |_, key, _| {
+        Ok((key < last_hour.as_slice()).then(|| key.to_vec()))
+    })?;
+    for key in notes {
+        writer.batch.delete(Table::Event, key);
+    }
+    writer.commit().await?;
+    Ok(has_purged || expired.max(files.len()) >= REMOVALS_MAX)
+}
+
+/// Whether there was a deleted device.
+async fn purge_one(writer: &mut Writer<'_>) -> Result<bool, Refused> {
+    let marks = writer.batch.rows.scan(Table::Event, &[PURGE], None, 1)?;
+    let Some((key, _)) = marks.first() else {
+        return Ok(false);
+    };
+    let name = key
+        .strip_prefix(&[PURGE])
+        .and_then(|key| key.strip_suffix(&[0]));
+    let device = name.and_then(|name| DeviceId::parse(str::from_utf8(name).ok()?).ok());
+    writer.purge(&device.ok_or(Refused::Unreadable)?).await?;
+    Ok(true)
+}
+
+/// The first rows of a kind, as long as they are over. Mostly none is, and then one is read.
+fn oldest<T>(
+    batch: &Batch<'_>,
+    table: Table,
+    kind: u8,
+    if_over: impl Fn(&Batch<'_>, &[u8], &[u8]) -> Result<Option<T>, Refused>,
+) -> Result<Vec<T>, Refused> {
+    let (mut over, mut after) = (Vec::new(), None::<Vec<u8>>);
+    while over.len() < REMOVALS_MAX {
+        let mut next = batch.rows.scan(table, &[kind], after.as_deref(), 1)?;
+        let Some((key, value)) = next.pop() else {
+            break;
+        };
+        let Some(one) = if_over(batch, &key, &value)? else {
+            break;
+        };
+        over.push(one);
+        after = Some(key);
+    }
+    Ok(over)
+}

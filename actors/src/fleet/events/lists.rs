@@ -1,0 +1,287 @@
+//! Reads of events. A list goes along the narrowest index that its filter has.
+
+use std::{
+    collections::{BTreeMap, BinaryHeap, VecDeque},
+    sync::Arc,
+};
+
+use umbel_core::{
+    event::{Event, FileId, Filter, Place, Position},
+    ids::{DeviceId, ShardId},
+    time::Timestamp,
+};
+use umbel_storage::table::Table;
+
+use super::EVENTS_MAX;
+use crate::{
+    event_rows::{
+        ARRIVAL, BY_DEVICE, BY_ID, BY_KIND, BY_PERSON, BY_TIME, Batch, CHANGE, HOUR_MILLIS,
+        OF_HOUR, file_in, garbage_at, key, number_in, numbered, of_hour,
+    },
+    fleet::query,
+    model::{self, Refused},
+    remote::events::EventPage,
+    shard::Shard,
+};
+
+/// Most events looked at for one page: with several conditions a page may be short or empty and still have a next one.
+const LOOKS_MAX: usize = 10_000;
+/// What a page weighs at most when it goes to another node.
+const PAGE_BYTES_MAX: usize = 2 << 20;
+/// If a query finds no more devices in a shard, the events of each are looked up; else those of all are looked through.
+const DEVICES_MAX: usize = 64;
+/// Keys read from an index at once: at first few, for most of many indexes give none to a page.
+const KEYS: std::ops::RangeInclusive<usize> = 2..=256;
+/// Files that a shard names at once.
+const GARBAGE_MAX: usize = 256;
+
+/// An index of one shard, read some keys at a time.
+struct Source<'a> {
+    shard: &'a Shard,
+    prefix: Vec<u8>,
+    positions: VecDeque<Position>,
+    /// The key to go on after; none once there are no more.
+    after: Option<Vec<u8>>,
+    at_once: usize,
+}
+
+impl<'a> Source<'a> {
+    fn new(shard: &'a Shard, prefix: Vec<u8>, before: Option<Position>) -> Self {
+        let rest = before.map(Position::key).unwrap_or_default();
+        Self {
+            shard,
+            after: Some([prefix.clone(), rest].concat()),
+            prefix,
+            positions: VecDeque::new(),
+            at_once: *KEYS.start(),
+        }
+    }
+
+    fn next(&mut self) -> Result<Option<Position>, Refused> {
+        if self.positions.is_empty()
+            && let Some(after) = self.after.take()
+        {
+            let rows = self.shard.rows();
+            let keys = rows.scan(Table::Event, &self.prefix, Some(&after), self.at_once)?;
+            if keys.len() == self.at_once {
+                self.after = keys.last().map(|(key, _)| key.clone());
+            }
+            self.at_once = (self.at_once * 4).min(*KEYS.end());
+            for (key, _) in keys {
+                let position = key.get(self.prefix.len()..).and_then(Position::from_key);
+                self.positions
+                    .push_back(position.ok_or(Refused::Unreadable)?);
+            }
+        }
+        Ok(self.positions.pop_front())
+    }
+}
+
+/// The indexes of a shard that have all events which a filter wants.
+fn prefixes(shard: &Shard, filter: &Filter, devices: &model::Filter) -> Vec<Vec<u8>> {
+    if let Some(device) = &filter.device
+        && !is_of(shard, device)
+    {
+        return Vec::new();
+    }
+    let id = filter.id.as_ref().map(|id| key(BY_ID, id, &[]));
+    let person = filter.person.as_ref().map(|id| key(BY_PERSON, id, &[]));
+    let device = filter.device.as_ref().map(|id| key(BY_DEVICE, id, &[]));
+    if let Some(narrowest) = id.or(person).or(device) {
+        return vec![narrowest];
+    }
+    if devices.query.is_some() {
+        let index = shard.index.read();
+        let found = devices.find(shard, &index).page(None, DEVICES_MAX + 1);
+        if found.len() <= DEVICES_MAX {
+            return found.iter().map(|id| key(BY_DEVICE, id, &[])).collect();
+        }
+    }
+    let kind = filter.kind.as_ref().map(|kind| key(BY_KIND, kind, &[]));
+    vec![kind.unwrap_or_else(|| key(BY_TIME, "", &[]))]
+}
+
+fn is_of(shard: &Shard, device: &DeviceId) -> bool {
+    ShardId::of(device.as_str(), shard.common.ledger.shards()) == shard.id
+}
+
+/// Which devices a list shows, each judged once.
+struct Shown {
+    wanted: model::Filter,
+    judged: BTreeMap<DeviceId, bool>,
+}
+
+impl Shown {
+    fn has(&mut self, shard: &Shard, device: &DeviceId) -> Result<bool, Refused> {
+        if let Some(is_shown) = self.judged.get(device) {
+            return Ok(*is_shown);
+        }
+        let mut is_shown = !Batch::new(shard.rows()).is_purged(device)?;
+        if is_shown && self.wanted.query.is_some() {
+            let view = query::device(shard, &device.clone().into())?;
+            is_shown = view.is_some_and(|view| self.wanted.takes(shard, &view));
+        }
+        self.judged.insert(device.clone(), is_shown);
+        Ok(is_shown)
+    }
+}
+
+pub(super) fn page(
+    shards: &[Arc<Shard>],
+    filter: &Filter,
+    before: Option<Position>,
+    limit: usize,
+) -> Result<EventPage, Refused> {
+    let limit = limit.clamp(1, EVENTS_MAX);
+    let until = filter.until.map(Position::start_of);
+    let before = before.into_iter().chain(until).min();
+    let mut shown = Shown {
+        wanted: model::Filter {
+            query: filter.devices.clone(),
+            ..model::Filter::default()
+        },
+        judged: BTreeMap::new(),
+    };
+    let (mut sources, mut heads) = (Vec::new(), BinaryHeap::new());
+    for shard in shards {
+        for prefix in prefixes(shard, filter, &shown.wanted) {
+            let mut source = Source::new(shard, prefix, before);
+            heads.extend(source.next()?.map(|first| (first, sources.len())));
+            sources.push(source);
+        }
+    }
+    let (mut page, mut bytes) = (EventPage::default(), 0);
+    for _ in 0..LOOKS_MAX {
+        let head = heads.pop();
+        let head = head.filter(|(next, _)| filter.since.is_none_or(|since| next.time >= since));
+        let Some((position, which)) = head else {
+            page.next = None;
+            break;
+        };
+        if page.events.len() >= limit || bytes > PAGE_BYTES_MAX {
+            break;
+        }
+        let source = sources.get_mut(which).ok_or(Refused::Unreadable)?;
+        heads.extend(source.next()?.map(|next| (next, which)));
+        page.next = Some(position);
+        // It may have gone, or moved in time, since its key was read.
+        if let Some(event) = Batch::new(source.shard.rows()).event(position.number)?
+            && Position::of(&event) == position
+            && filter.matches(&event)
+            && shown.has(source.shard, &event.device)?
+        {
+            bytes += event.known.weight();
+            page.events.push(event);
+        }
+    }
+    Ok(page)
+}
+
+pub(super) fn arrivals(
+    batch: &Batch<'_>,
+    device: &DeviceId,
+    after: u64,
+    limit: u32,
+) -> Result<Vec<Event>, Refused> {
+    if batch.is_purged(device)? {
+        return Ok(Vec::new());
+    }
+    let after = key(ARRIVAL, device, &after.to_be_bytes());
+    along(batch, &key(ARRIVAL, device, &[]), after, limit, |key, _| {
+        batch.event(number_in(key)?)
+    })
+}
+
+pub(super) fn changes(batch: &Batch<'_>, after: u64, limit: u32) -> Result<Vec<Event>, Refused> {
+    let after = numbered(CHANGE, after);
+    along(batch, &[CHANGE], after, limit, |key, value| {
+        let Some(event) = batch.event(batch.decode(value)?)? else {
+            return Ok(None);
+        };
+        // One that changed since its key was read comes in its new place.
+        let is_due = event.revision == number_in(key)? && !batch.is_purged(&event.device)?;
+        Ok(is_due.then_some(event))
+    })
+}
+
+/// Events in the order of some keys. Few may mean that they are large; none means that there are no more.
+fn along(
+    batch: &Batch<'_>,
+    prefix: &[u8],
+    mut after: Vec<u8>,
+    limit: u32,
+    event: impl Fn(&[u8], &[u8]) -> Result<Option<Event>, Refused>,
+) -> Result<Vec<Event>, Refused> {
+    let limit = (limit as usize).clamp(1, EVENTS_MAX);
+    let (mut events, mut bytes) = (Vec::new(), 0);
+    loop {
+        let keys = batch.rows.scan(Table::Event, prefix, Some(&after), limit)?;
+        if keys.is_empty() {
+            return Ok(events);
+        }
+        for (key, value) in keys {
+            if let Some(event) = event(&key, &value)? {
+                bytes += event.known.weight();
+                events.push(event);
+            }
+            if events.len() >= limit || bytes > PAGE_BYTES_MAX {
+                return Ok(events);
+            }
+            after = key;
+        }
+    }
+}
+
+pub(super) fn counts(
+    shards: &[Arc<Shard>],
+    devices: Vec<DeviceId>,
+    since: Timestamp,
+) -> Result<Vec<(DeviceId, u64)>, Refused> {
+    let mut counts = Vec::new();
+    for device in devices {
+        if let Some(shard) = shards.iter().find(|shard| is_of(shard, &device)) {
+            let count = count(shard, &device, since)?;
+            counts.push((device, count));
+        }
+    }
+    Ok(counts)
+}
+
+/// Whole hours are counted already; of the first, the keys are.
+fn count(shard: &Shard, device: &DeviceId, since: Timestamp) -> Result<u64, Refused> {
+    let batch = Batch::new(shard.rows());
+    if batch.is_purged(device)? {
+        return Ok(0);
+    }
+    let next_hour = (since.millis() / HOUR_MILLIS + 1).saturating_mul(HOUR_MILLIS);
+    let before = Position::start_of(Timestamp::from_millis(next_hour));
+    let mut first_hour = Source::new(shard, key(BY_DEVICE, device, &[]), Some(before));
+    let mut count = 0;
+    while first_hour.next()?.is_some_and(|next| next.time >= since) {
+        count += 1;
+    }
+    let (all, mut after) = (key(OF_HOUR, device, &[]), of_hour(device, since));
+    loop {
+        let hours = batch.rows.scan(Table::Event, &all, Some(&after), 256)?;
+        if hours.is_empty() {
+            return Ok(count);
+        }
+        for (key, value) in hours {
+            count += batch.decode::<u64>(&value)?;
+            after = key;
+        }
+    }
+}
+
+pub(super) fn garbage(
+    shards: &[Arc<Shard>],
+    place: Place,
+) -> Result<Vec<(ShardId, FileId)>, Refused> {
+    let (mut files, all) = (Vec::new(), garbage_at(place));
+    for shard in shards {
+        for (key, _) in shard.rows().scan(Table::Media, &all, None, GARBAGE_MAX)? {
+            files.push((shard.id, file_in(&key)?));
+        }
+    }
+    Ok(files)
+}

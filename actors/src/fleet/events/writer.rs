@@ -1,0 +1,212 @@
+//! The one who changes the events of a shard: decide, commit, then tell.
+
+use metrics::counter;
+use tokio::sync::MutexGuard;
+use umbel_core::{
+    device::Kind,
+    event::{self, Event, FileId, MediaFile, Outcome, Part},
+    ids::{DeviceId, Term},
+};
+use umbel_storage::{
+    ledger::Refusal,
+    table::{Table, Write},
+};
+
+use crate::{
+    event_rows::{self, ARRIVAL, Batch, LAST, OF_DEVICE, OF_SHARD, PURGE, key, number_in},
+    feed::FleetEventKind,
+    metrics::DEVICE_EVENTS,
+    model::Refused,
+    remote::events::Written,
+    shard::Shard,
+};
+
+/// Events or files that go in one turn, so that devices get theirs in between.
+pub(super) const REMOVALS_MAX: usize = 500;
+
+/// A turn at the events of a shard.
+pub(super) struct Writer<'a> {
+    shard: &'a Shard,
+    term: Term,
+    is_in_doubt: MutexGuard<'a, bool>,
+    pub(super) batch: Batch<'a>,
+    /// Events before and after what is not committed yet.
+    merged: Vec<(Option<Event>, Event)>,
+}
+
+impl<'a> Writer<'a> {
+    pub(super) async fn of(shard: &'a Shard) -> Result<Self, Refused> {
+        let is_in_doubt = shard.events.enter().await?;
+        let mut writer = Self {
+            shard,
+            term: shard.term()?,
+            is_in_doubt,
+            batch: Batch::new(shard.rows()),
+            merged: Vec::new(),
+        };
+        if *writer.is_in_doubt {
+            // What is committed after it settles it.
+            writer.propose(vec![event_rows::barrier()]).await?;
+        }
+        Ok(writer)
+    }
+
+    async fn propose(&mut self, writes: Vec<Write>) -> Result<(), Refused> {
+        // It stays set if the asker goes away during the commit.
+        let was_in_doubt = std::mem::replace(&mut *self.is_in_doubt, true);
+        let ledger = &self.shard.common.ledger;
+        let outcome = ledger.propose(self.shard.id, self.term, writes).await;
+        *self.is_in_doubt = outcome.is_err_and(|why| was_in_doubt || why == Refusal::Unknown);
+        Ok(outcome?)
+    }
+
+    pub(super) async fn commit(&mut self) -> Result<(), Refused> {
+        let writes = self.batch.take();
+        if writes.is_empty() {
+            // A read is only true if this node is still the owner after it was made.
+            return self.shard.still(self.term);
+        }
+        self.propose(writes).await?;
+        let common = &self.shard.common;
+        let observers = common.feed.event_observers.read();
+        for (before, after) in self.merged.drain(..) {
+            if let Some(name) = after.newly_named(before.as_ref()) {
+                let (id, name) = (after.known.id.clone(), name.to_owned());
+                let (device, kind) = (after.device.clone(), FleetEventKind::Event { id, name });
+                common.feed.tell(common.clock.shared(), device.into(), kind);
+            }
+            for observer in observers.iter() {
+                observer.merged(before.as_ref(), &after);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn commit_if_full(&mut self) -> Result<(), Refused> {
+        if self.batch.is_full() {
+            self.commit().await?;
+        }
+        Ok(())
+    }
+
+    /// `None` if there is no such device.
+    pub(super) async fn write(
+        mut self,
+        device: &DeviceId,
+        parts: Vec<Part>,
+    ) -> Result<Option<Written>, Refused> {
+        let record = self.batch.rows.device(&device.clone().into())?;
+        if record.is_none_or(|record| record.kind != Kind::Device) {
+            return self.shard.still(self.term).map(|()| None);
+        }
+        // A new device does not inherit the events of one that had its name.
+        if self.batch.is_purged(device)? && self.purge(device).await? {
+            return Err(Refused::Overloaded);
+        }
+        let files = parts.iter().flat_map(Part::files);
+        let files = files.map(|file| file.id).collect();
+        let mut outcomes = Vec::with_capacity(parts.len());
+        for part in parts {
+            outcomes.push(self.merge(device, part)?);
+            self.commit_if_full().await?;
+        }
+        self.commit().await?;
+        for outcome in &outcomes {
+            counter!(DEVICE_EVENTS, "outcome" => label(*outcome)).increment(1);
+        }
+        let held = self.held(files)?;
+        Ok(Some(Written { outcomes, held }))
+    }
+
+    fn merge(&mut self, device: &DeviceId, part: Part) -> Result<Outcome, Refused> {
+        let (common, batch) = (&self.shard.common, &mut self.batch);
+        let before = batch.named(device, &part.id)?;
+        let now = common.clock.shared();
+        if before.is_none() {
+            // A picture that comes after its person was deleted would be nobody's, and out of the reach of any deletion.
+            if part.kind.is_none() && batch.was_deleted(device, &part.id, now)? {
+                return Ok(Outcome::Unchanged);
+            }
+            let of_device = batch.count(key(OF_DEVICE, device, &[]))?;
+            let of_shard = batch.count(vec![OF_SHARD])?;
+            if let Err(full) = common.config.events.admit(of_device, of_shard) {
+                return Ok(Outcome::Rejected(full));
+            }
+        }
+        let number = event::next_number(batch.count(vec![LAST])?, now);
+        let after = match event::merge(before.as_ref(), part, device, (number, now)) {
+            Ok(Some(after)) => after,
+            Ok(None) => return Ok(Outcome::Unchanged),
+            Err(why) => return Ok(Outcome::Rejected(why)),
+        };
+        batch.replace(before.as_ref(), Some(&after))?;
+        let outcome = before
+            .as_ref()
+            .map_or(Outcome::Created, |_| Outcome::Merged);
+        self.merged.push((before, after));
+        Ok(outcome)
+    }
+
+    /// Deletes events because somebody asks for it.
+    pub(super) async fn erase(&mut self, numbers: Vec<u64>) -> Result<(), Refused> {
+        let now = self.shard.common.clock.shared();
+        for number in &numbers {
+            if let Some(event) = self.batch.event(*number)?
+                && event.known.person.is_some()
+            {
+                self.batch.note_deleted(&event, now);
+            }
+        }
+        self.delete(numbers).await
+    }
+
+    pub(super) async fn delete(&mut self, numbers: Vec<u64>) -> Result<(), Refused> {
+        for number in numbers {
+            let event = self.batch.event(number)?;
+            self.batch.replace(event.as_ref(), None)?;
+            self.commit_if_full().await?;
+        }
+        self.commit().await
+    }
+
+    /// Deletes some events of a device that was deleted; whether there may be more.
+    pub(super) async fn purge(&mut self, device: &DeviceId) -> Result<bool, Refused> {
+        let (rows, all) = (self.batch.rows, key(ARRIVAL, device, &[]));
+        let some = rows.scan(Table::Event, &all, None, REMOVALS_MAX)?;
+        let numbers = some.iter().map(|(key, _)| number_in(key));
+        let numbers = numbers.collect::<Result<_, _>>()?;
+        self.delete(numbers).await?;
+        if some.len() == REMOVALS_MAX {
+            return Ok(true);
+        }
+        self.batch.delete(Table::Event, key(PURGE, device, &[]));
+        self.commit().await.map(|()| false)
+    }
+
+    pub(super) fn held(&self, files: Vec<FileId>) -> Result<Vec<FileId>, Refused> {
+        let mut held = Vec::new();
+        for file in files {
+            if self.batch.has(Table::Media, event_rows::held(file))? {
+                held.push(file);
+            }
+        }
+        self.shard.still(self.term).map(|()| held)
+    }
+
+    pub(super) async fn collected(mut self, files: Vec<MediaFile>) -> Result<(), Refused> {
+        for file in files {
+            self.batch.delete(Table::Media, event_rows::garbage(file));
+        }
+        self.commit().await
+    }
+}
+
+const fn label(outcome: Outcome) -> &'static str {
+    match outcome {
+        Outcome::Created => "created",
+        Outcome::Merged => "merged",
+        Outcome::Unchanged => "unchanged",
+        Outcome::Rejected(why) if why.is_full() => "full",
+        Outcome::Rejected(_) => "invalid",
+    }
+}

@@ -1,0 +1,88 @@
+//! The owner's part of values that expire. A value has two rows: one by its key, and an empty one by its end, so that each write
+//! can take some of those along that have ended.
+
+use serde::{Deserialize, Serialize};
+use umbel_core::time::Timestamp;
+use umbel_storage::{
+    codec,
+    table::{Table, Write},
+};
+
+use super::LocalFleet;
+use crate::{model::Refused, records::Rows, remote::kv::Ask};
+
+/// Format of a row.
+const FORMAT: u8 = 1;
+const BY_KEY: u8 = b'k';
+const BY_END: u8 = b'e';
+/// Values that a write removes at most. More than one, so that they go faster than they come.
+const SWEPT_MAX: usize = 8;
+
+#[derive(Serialize, Deserialize)]
+struct Row {
+    value: String,
+    until: Timestamp,
+}
+
+pub(super) async fn serve(fleet: &LocalFleet, ask: Ask) -> Result<Option<String>, Refused> {
+    let shard = fleet.shard_of_key(ask.key());
+    let _alone = shard.kv.lock().await;
+    let (term, now) = (shard.term()?, shard.common.clock.shared());
+    let stored = read(shard.rows(), ask.key())?;
+    let ends_at = stored.as_ref().map(|row| row.until);
+    let current = stored.filter(|row| row.until > now).map(|row| row.value);
+    match ask {
+        Ask::Swap {
+            key,
+            expected,
+            value,
+            until,
+        } if expected == current => {
+            // Before the new rows: the key itself may be among those that have ended.
+            let mut writes = ended(shard.rows(), now)?;
+            writes.extend(ends_at.map(|end| Write::delete(Table::Kv, by_end(end, &key))));
+            writes.extend(rows(&key, &value, until)?);
+            shard.common.ledger.propose(shard.id, term, writes).await?;
+            Ok(Some(value))
+        },
+        Ask::Get(_) | Ask::Swap { .. } => shard.still(term).map(|()| current),
+    }
+}
+
+fn read(rows: Rows<'_>, key: &str) -> Result<Option<Row>, Refused> {
+    let bytes = rows.get(Table::Kv, &by_key(key.as_bytes()))?;
+    let row = bytes.map(|bytes| codec::decode(FORMAT, &bytes)).transpose();
+    row.map_err(|why| rows.unreadable(&why))
+}
+
+pub(crate) fn rows(key: &str, value: &str, until: Timestamp) -> Result<[Write; 2], Refused> {
+    let value = value.to_owned();
+    let row = codec::encode(FORMAT, &Row { value, until });
+    let row = row.map_err(|_too_large| Refused::TooLarge)?;
+    Ok([
+        Write::put(Table::Kv, by_key(key.as_bytes()), row),
+        Write::put(Table::Kv, by_end(until, key), Vec::new()),
+    ])
+}
+
+/// What removes some of the values that have ended.
+fn ended(rows: Rows<'_>, now: Timestamp) -> Result<Vec<Write>, Refused> {
+    let bound = by_end(now, "");
+    let oldest = rows.scan(Table::Kv, &[BY_END], None, SWEPT_MAX)?;
+    let ended = oldest.into_iter().take_while(|(end, _)| *end < bound);
+    let keys = ended.flat_map(|(end, _)| [by_key(end.get(bound.len()..).unwrap_or_default()), end]);
+    Ok(keys.map(|key| Write::delete(Table::Kv, key)).collect())
+}
+
+fn by_key(key: &[u8]) -> Vec<u8> {
+    [&[BY_KEY], key].concat()
+}
+
+fn by_end(end: Timestamp, key: &str) -> Vec<u8> {
+    [
+        [BY_END].as_slice(),
+        &end.millis().to_be_bytes(),
+        key.as_bytes(),
+    ]
+    .concat()
+}

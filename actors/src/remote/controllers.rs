@@ -1,0 +1,87 @@
+//! What nodes say to each other about the metadata and certificates of F2 controllers.
+
+use serde::{Deserialize, Serialize};
+use umbel_core::{
+    controller::{Change, Group, Id, Key, Record, Table},
+    ids::ShardId,
+};
+
+/// A question to owners. The order is part of the format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ask {
+    /// These records, which lie in these shards.
+    Read(Vec<ShardId>, Vec<Key>),
+    /// All of these changes of one shard, or none. One that was made already counts as made.
+    Write(ShardId, Vec<Change>),
+    /// The groups of a root table in one shard, in the order of their ids.
+    Scan {
+        /// Which shard.
+        shard: ShardId,
+        /// Which table.
+        table: Table,
+        /// After this one.
+        after: Option<Id>,
+        /// At most so many.
+        limit: u32,
+    },
+}
+
+/// An answer. The order is part of the format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Told {
+    /// Of each key that was asked for.
+    Records(Vec<(Key, Option<Record>)>),
+    /// Whether all was as expected, and is committed.
+    Written(bool),
+    /// A page.
+    Groups(Vec<Group>),
+}
+
+#[cfg(test)]
+mod tests {
+    use umbel_core::controller::{Edit, Import, IssuedCertificate, Mac, Planned, Snapshot, plan};
+    use umbel_storage::codec;
+
+    use super::*;
+
+    #[test]
+    fn records_and_questions_keep_their_bytes() {
+        let mut import = Import::default();
+        import.add_file("types", b"devicetypeid,typename,issensor\n1,a,t");
+        let key = Key::Row(Table::DeviceTypes, 1);
+        let Planned::Ready(plan) = plan(&Snapshot([(key, None)].into()), Edit::Import(&import))
+        else {
+            panic!("nothing is missing");
+        };
+        let write = Ask::Write(ShardId(3), plan.stages.concat());
+        let golden = [
+            1, 1, 3, 1, 0, 0, 2, 0, 1, 0, 2, 1, 0, 2, 0, 4, 1, 0, 2, 1, 1, 1, b'a', 1, 2, 1, 0,
+        ];
+        assert_eq!(codec::encode(1, &write).unwrap(), golden);
+        let mac = Mac::parse("010203040506").unwrap();
+        let issued = IssuedCertificate {
+            certificate: "c".to_owned(),
+            sealed_key: "k".to_owned(),
+            issuer: vec![9],
+        };
+        let records = vec![
+            (Key::Mac(mac), Some(Record::Index([1].into()))),
+            (Key::Certificate(mac), Some(Record::Certificate(issued))),
+            (Key::Sensor(1), None),
+        ];
+        let keys: Vec<_> = records
+            .iter()
+            .map(|(key, _)| key.text())
+            .chain([key.text()])
+            .collect();
+        assert_eq!(
+            keys,
+            ["m010203040506", "c010203040506", "s1", "r00000000001"]
+        );
+        let golden = [
+            1, 0, 3, 1, 1, 2, 3, 4, 5, 6, 1, 1, 1, 2, 3, 1, 2, 3, 4, 5, 6, 1, 2, 1, b'c', 1, b'k',
+            1, 9, 2, 2, 0,
+        ];
+        assert_eq!(codec::encode(1, &Told::Records(records)).unwrap(), golden);
+    }
+}

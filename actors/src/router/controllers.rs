@@ -1,0 +1,320 @@
+//! The metadata of F2 controllers, wherever its records lie. Nothing is cached: each question reads what is committed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+};
+
+use futures_util::{StreamExt as _, TryStreamExt as _, future::try_join_all, stream};
+use tokio::task::spawn_blocking;
+use umbel_core::{
+    cluster::Release,
+    controller::{
+        Change, Edit, Fault, Group, Id, Import, Key, Missing, Plan, Planned, Record, Registration,
+        Snapshot, Table, plan, sensor_device,
+    },
+    ids::ShardId,
+};
+
+use super::{FleetRouter, Inner};
+use crate::{
+    model::{EditError, Refused},
+    remote::{
+        Answer, Verb,
+        controllers::{Ask, Told},
+    },
+};
+
+/// Keys of one question. A group has some kilobytes at most, a template some dozen.
+const READ_MAX: usize = 256;
+/// Changes of one commit, which has to stay below 4 MiB.
+const WRITE_MAX: usize = 64;
+/// Commits, or changes of the registry, that one edit has under way.
+const AT_ONCE: usize = 64;
+/// How often an edit is worked out, if others change the same records meanwhile.
+const ATTEMPTS_MAX: usize = 8;
+/// Groups that a scan holds of each shard.
+const SCAN_PAGE: u32 = 64;
+
+/// The metadata and certificates of controllers. Cheap to clone.
+#[derive(Clone)]
+pub struct ControllerStore(FleetRouter);
+
+impl FleetRouter {
+    /// The metadata of controllers, once every member of the cluster can read its rows.
+    pub fn controllers(&self) -> Option<ControllerStore> {
+        (self.0.nodes.oldest_release() >= Release::V0_2).then(|| ControllerStore(self.clone()))
+    }
+}
+
+impl ControllerStore {
+    /// Reads the records that `look` asks for, until it has all.
+    pub async fn look<T>(
+        &self,
+        look: impl Fn(&Snapshot) -> Result<T, Vec<Missing>>,
+    ) -> Result<T, Refused> {
+        let mut snapshot = Snapshot::default();
+        loop {
+            let keys = match look(&snapshot) {
+                Ok(found) => return Ok(found),
+                Err(missing) => missing.into_iter().map(|Missing(key)| key).collect(),
+            };
+            self.read(&keys, &mut snapshot).await?;
+        }
+    }
+
+    /// One record.
+    pub async fn get(&self, key: Key) -> Result<Option<Record>, Refused> {
+        self.look(|snapshot| {
+            snapshot
+                .0
+                .get(&key)
+                .cloned()
+                .ok_or_else(|| vec![Missing(key)])
+        })
+        .await
+    }
+
+    /// Makes one change; `false` if somebody else was quicker.
+    pub async fn swap(&self, change: Change) -> Result<bool, Refused> {
+        self.write(vec![change]).await
+    }
+
+    /// Imports rows and registers their devices, or only says what that would do.
+    pub async fn import(
+        &self,
+        import: Import,
+        is_dry_run: bool,
+    ) -> Result<Result<Plan, Vec<Fault>>, Refused> {
+        let decide = move |snapshot: &Snapshot| plan(snapshot, Edit::Import(&import));
+        self.edit(decide, is_dry_run).await
+    }
+
+    /// Deletes a row and what belongs to it; `false` if there was nothing. A sensor leaves the registry, a controller does not.
+    pub async fn delete(&self, table: Table, id: Id) -> Result<bool, Refused> {
+        let decide = move |snapshot: &Snapshot| plan(snapshot, Edit::Delete(table, id));
+        let planned = self.edit(decide, false).await?;
+        if table == Table::Devices
+            && let Err(EditError::Refused(why)) =
+                self.0.delete_device(&sensor_device(id), None).await
+        {
+            return Err(why);
+        }
+        Ok(planned.is_ok_and(|plan| plan.stages.iter().any(|stage| !stage.is_empty())))
+    }
+
+    /// The groups that hold the rows of a table, in the order of their ids.
+    pub fn scan(&self, table: Table, after: Option<Id>) -> GroupScan {
+        let lane = |shard| Lane {
+            shard,
+            after,
+            groups: VecDeque::new(),
+            is_over: false,
+        };
+        GroupScan {
+            store: self.clone(),
+            table: table.root(),
+            lanes: self
+                .0
+                .0
+                .fleet
+                .shards
+                .iter()
+                .map(|shard| lane(shard.id))
+                .collect(),
+        }
+    }
+
+    async fn edit(
+        &self,
+        decide: impl Fn(&Snapshot) -> Planned + Send + Sync + 'static,
+        is_dry_run: bool,
+    ) -> Result<Result<Plan, Vec<Fault>>, Refused> {
+        let decide = Arc::new(decide);
+        // Edits of one node would only spoil each other's attempts, and each holds all that it reads.
+        let _turn = self.0.0.metadata_edits.lock().await;
+        let (mut snapshot, mut first, mut attempts) = (Snapshot::default(), None, 0);
+        while attempts < ATTEMPTS_MAX {
+            let decide = Arc::clone(&decide);
+            let planned = spawn_blocking(move || (decide(&snapshot), snapshot)).await;
+            let (planned, read) = planned.map_err(|_panic| Refused::Unknown)?;
+            snapshot = read;
+            match planned {
+                Planned::Missing(keys) => self.read(&keys, &mut snapshot).await?,
+                Planned::Invalid(faults) => return Ok(Err(faults)),
+                Planned::Ready(plan) => {
+                    // A later one takes what the first did for unchanged.
+                    let told = first.get_or_insert_with(|| Plan::clone(&plan));
+                    if is_dry_run || Box::pin(self.carry_out(*plan)).await? {
+                        return Ok(Ok(std::mem::take(told)));
+                    }
+                    (snapshot, attempts) = (Snapshot::default(), attempts + 1);
+                },
+            }
+        }
+        Err(Refused::Overloaded)
+    }
+
+    async fn carry_out(&self, plan: Plan) -> Result<bool, Refused> {
+        for stage in plan.stages {
+            if !self.write(stage).await? {
+                return Ok(false);
+            }
+        }
+        let registered = stream::iter(plan.registrations).map(|one| self.register(one));
+        registered
+            .buffer_unordered(AT_ONCE)
+            .try_collect::<()>()
+            .await?;
+        Ok(true)
+    }
+
+    async fn read(&self, keys: &BTreeSet<Key>, into: &mut Snapshot) -> Result<(), Refused> {
+        self.0.0.read_records(keys, into).await?;
+        let has_all = keys.iter().all(|key| into.0.contains_key(key));
+        has_all.then_some(()).ok_or(Refused::Unavailable)
+    }
+
+    async fn write(&self, changes: Vec<Change>) -> Result<bool, Refused> {
+        let mut by_shard = BTreeMap::<ShardId, Vec<Change>>::new();
+        for change in changes {
+            let shard = self.0.0.fleet.shard_of_key(&change.key.text()).id;
+            by_shard.entry(shard).or_default().push(change);
+        }
+        let write = |(shard, changes)| self.write_to(shard, changes);
+        let written = stream::iter(by_shard).map(write).buffer_unordered(AT_ONCE);
+        Ok(!written.try_collect::<Vec<_>>().await?.contains(&false))
+    }
+
+    async fn write_to(&self, shard: ShardId, changes: Vec<Change>) -> Result<bool, Refused> {
+        for part in changes.chunks(WRITE_MAX) {
+            if self.ask(shard, Ask::Write(shard, part.to_vec())).await? != Told::Written(true) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// What people gave a device as its type stays.
+    async fn register(&self, wanted: Registration) -> Result<(), Refused> {
+        let router = &self.0;
+        let known = router.device(&wanted.device).await?;
+        let record = known.as_ref().map(|view| &*view.record);
+        let Some(patch) = wanted.patch(record) else {
+            return Ok(());
+        };
+        let mut edited = Err(EditError::Exists);
+        if !record.is_some_and(|record| record.listed) {
+            edited = Box::pin(router.create_device(&wanted.device, patch.clone())).await;
+        }
+        if matches!(edited, Err(EditError::Exists)) {
+            edited = Box::pin(router.set_attributes(&wanted.device, patch, None)).await;
+        }
+        match edited {
+            Err(EditError::Refused(why)) => return Err(why),
+            Err(error) => {
+                tracing::warn!(device = %wanted.device, %error, "the registry does not take what the metadata says");
+            },
+            Ok(_) => {},
+        }
+        Ok(())
+    }
+
+    async fn ask(&self, shard: ShardId, ask: Ask) -> Result<Told, Refused> {
+        let inner = &self.0.0;
+        let shard = inner.fleet.numbered(shard).ok_or(Refused::Unavailable)?;
+        let verb = Verb::Controllers(Box::new(ask));
+        told(Box::pin(inner.route_within(&shard, verb, super::route::Patience::Long)).await?)
+    }
+}
+
+/// Merges the groups of all shards. It is no snapshot: what changes meanwhile may be seen or not.
+pub struct GroupScan {
+    store: ControllerStore,
+    table: Table,
+    lanes: Vec<Lane>,
+}
+
+struct Lane {
+    shard: ShardId,
+    after: Option<Id>,
+    groups: VecDeque<Group>,
+    is_over: bool,
+}
+
+impl GroupScan {
+    /// The next group, if there is one.
+    pub async fn advance(&mut self) -> Result<Option<Group>, Refused> {
+        let empty = self
+            .lanes
+            .iter_mut()
+            .filter(|lane| lane.groups.is_empty() && !lane.is_over);
+        let fills: Vec<_> = empty
+            .map(|lane| lane.fill(&self.store, self.table))
+            .collect();
+        try_join_all(fills).await?;
+        let lanes = self.lanes.iter_mut().filter(|lane| !lane.groups.is_empty());
+        let first = lanes.min_by_key(|lane| lane.groups.front().map(|group| group.id));
+        Ok(first.and_then(|lane| lane.groups.pop_front()))
+    }
+}
+
+impl Lane {
+    async fn fill(&mut self, store: &ControllerStore, table: Table) -> Result<(), Refused> {
+        let ask = Ask::Scan {
+            shard: self.shard,
+            table,
+            after: self.after,
+            limit: SCAN_PAGE,
+        };
+        let Told::Groups(groups) = store.ask(self.shard, ask).await? else {
+            return Err(unfitting());
+        };
+        self.is_over = groups.len() < SCAN_PAGE as usize;
+        self.after = groups.last().map(|group| group.id);
+        self.groups = groups.into();
+        Ok(())
+    }
+}
+
+impl Inner {
+    /// Adds those of these records whose shards have an owner that answers.
+    pub(super) async fn read_records(
+        self: &Arc<Self>,
+        keys: &BTreeSet<Key>,
+        into: &mut Snapshot,
+    ) -> Result<(), Refused> {
+        let place = |key: &Key| (self.fleet.shard_of_key(&key.text()).id, *key);
+        let mut placed: Vec<_> = keys.iter().map(place).collect();
+        placed.sort_unstable();
+        for part in placed.chunks(READ_MAX) {
+            let mut shards: Vec<_> = part.iter().map(|(shard, _)| *shard).collect();
+            shards.dedup();
+            let ask = |shards: Vec<ShardId>| {
+                let theirs = part.iter().filter(|(shard, _)| shards.contains(shard));
+                let keys = theirs.map(|(_, key)| *key).collect();
+                Verb::Controllers(Box::new(Ask::Read(shards, keys)))
+            };
+            for answer in self.gather_from(shards, ask).await?.0 {
+                let Told::Records(records) = told(answer)? else {
+                    return Err(unfitting());
+                };
+                into.0.extend(records);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn told(answer: Answer) -> Result<Told, Refused> {
+    if let Answer::Controllers(told) = answer {
+        Ok(*told)
+    } else {
+        Err(unfitting())
+    }
+}
+
+fn unfitting() -> Refused {
+    tracing::error!("the owner of a controller's records gave an answer that does not fit");
+    Refused::Unknown
+}

@@ -1,0 +1,286 @@
+//! The events of all devices, wherever their owners are.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use futures_util::future::try_join_all;
+use umbel_core::{
+    cluster::Release,
+    event::{Event, EventId, FileId, Filter, MediaFile, Part, Place, Position},
+    ids::{DeviceId, ShardId},
+    query::Query,
+    time::Timestamp,
+};
+
+use super::FleetRouter;
+use crate::{
+    fleet::events::EVENTS_MAX,
+    model::Refused,
+    remote::{
+        Answer, Verb,
+        events::{Ask, EventPage, Request, Told, Written},
+    },
+};
+
+/// What the parts in one message to an owner weigh, about: some hundred events, which a slow machine commits within a deadline.
+const MESSAGE_BYTES_MAX: usize = 256 << 10;
+/// Events that are deleted at once, for the same reason.
+const DELETED_MAX: usize = 400;
+/// Devices whose events are counted with one question.
+const COUNTED_MAX: usize = 1_000;
+
+/// The events of all devices. Cheap to clone.
+#[derive(Clone)]
+pub struct EventStore(FleetRouter);
+
+/// What was deleted, or would be.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Deleted {
+    /// Events.
+    pub events: u64,
+    /// Their attachments.
+    pub files: u64,
+    /// The bytes of those.
+    pub bytes: u64,
+}
+
+impl FleetRouter {
+    /// The events of all devices, once every member of the cluster can read their rows.
+    pub fn event_store(&self) -> Result<EventStore, Refused> {
+        let is_known = self.0.nodes.oldest_release() >= Release::V0_2;
+        let store = is_known.then(|| EventStore(self.clone()));
+        store.ok_or(Refused::Unavailable)
+    }
+}
+
+impl EventStore {
+    /// The shard in which the events of a device lie.
+    pub fn shard_of(&self, device: &DeviceId) -> ShardId {
+        self.0.0.fleet.shard_of_key(device.as_str()).id
+    }
+
+    /// Merges parts into the events of a device, in their order; `None` if there is no such device. After a refusal the first
+    /// may be stored and the others not: all can be written again.
+    pub async fn write(
+        &self,
+        device: &DeviceId,
+        parts: Vec<Part>,
+    ) -> Result<Option<Written>, Refused> {
+        let (mut all, mut parts) = (Written::default(), parts.into_iter().peekable());
+        loop {
+            let (mut some, mut bytes) = (Vec::new(), 0);
+            while let Some(part) = parts.next_if(|_| bytes < MESSAGE_BYTES_MAX) {
+                bytes += part.weight();
+                some.push(part);
+            }
+            let request = Request::Write(device.clone(), some);
+            let Told::Written(written) = self.ask(self.shard_of(device), request).await? else {
+                return Err(unfitting());
+            };
+            let Some(written) = written else {
+                return Ok(None);
+            };
+            all.outcomes.extend(written.outcomes);
+            all.held.extend(written.held);
+            if parts.peek().is_none() {
+                return Ok(Some(all));
+            }
+        }
+    }
+
+    /// One event of a device.
+    pub async fn get(&self, device: &DeviceId, id: &EventId) -> Result<Option<Event>, Refused> {
+        let request = Request::Get(device.clone(), id.clone());
+        Ok(self.events(self.shard_of(device), request).await?.pop())
+    }
+
+    /// The events that have an id, of devices that a query finds, in the order of arrival: who uses the id of another device's
+    /// event comes after it.
+    pub async fn find(&self, id: &EventId, devices: Option<Query>) -> Result<Vec<Event>, Refused> {
+        let filter = Filter {
+            id: Some(id.clone()),
+            devices,
+            ..Filter::default()
+        };
+        let mut events = self.list(filter, None, EVENTS_MAX).await?.events;
+        events.sort_by_key(|event| (event.received_at, event.number));
+        Ok(events)
+    }
+
+    /// A page of the events of the whole cluster, the latest first.
+    pub async fn list(
+        &self,
+        filter: Filter,
+        before: Option<Position>,
+        limit: usize,
+    ) -> Result<EventPage, Refused> {
+        let limit = limit.clamp(1, EVENTS_MAX);
+        let ask = |shards| Ask::List {
+            shards,
+            filter: filter.clone(),
+            before,
+            limit: asked(limit),
+        };
+        let answers = if let Some(device) = &filter.device {
+            // It does not depend on the other shards.
+            let shard = self.shard_of(device);
+            vec![self.route(shard, ask(vec![shard])).await?]
+        } else {
+            self.ask_all(ask).await?
+        };
+        let pages = answers.into_iter().map(page);
+        Ok(merge(pages.collect::<Result<_, _>>()?, limit))
+    }
+
+    /// Events of a device in the order of their arrival, after a number. Only an empty answer says that there are no more.
+    pub async fn arrivals(
+        &self,
+        device: &DeviceId,
+        after: u64,
+        limit: usize,
+    ) -> Result<Vec<Event>, Refused> {
+        let request = Request::Arrivals(device.clone(), after, asked(limit));
+        self.events(self.shard_of(device), request).await
+    }
+
+    /// Events of a shard in the order of their last changes, after a revision. Only an empty answer says that there are no more.
+    pub async fn changes(
+        &self,
+        shard: ShardId,
+        after: u64,
+        limit: usize,
+    ) -> Result<Vec<Event>, Refused> {
+        let request = Request::Changes(after, asked(limit));
+        self.events(shard, request).await
+    }
+
+    /// How many events each of these devices has at a time or later.
+    pub async fn counts(
+        &self,
+        devices: Vec<DeviceId>,
+        since: Timestamp,
+    ) -> Result<BTreeMap<DeviceId, u64>, Refused> {
+        let mut all = BTreeMap::new();
+        for some in devices.chunks(COUNTED_MAX) {
+            let ask = |shards| Ask::Counts(shards, some.to_vec(), since);
+            for told in self.ask_all(ask).await? {
+                let Told::Counts(counts) = told else {
+                    return Err(unfitting());
+                };
+                all.extend(counts);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Deletes the events that a filter wants, or only counts them. Their files become garbage in the same commits.
+    pub async fn delete(&self, filter: Filter, is_dry_run: bool) -> Result<Deleted, Refused> {
+        let (mut deleted, mut before) = (Deleted::default(), None);
+        loop {
+            let page = self.list(filter.clone(), before, DELETED_MAX).await?;
+            let mut numbers: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
+            for event in page.events {
+                let attachments = event.known.attachments.values();
+                deleted.events += 1;
+                deleted.files += attachments.len() as u64;
+                deleted.bytes += attachments.map(|one| one.size).sum::<u64>();
+                let shard = self.shard_of(&event.device);
+                numbers.entry(shard).or_default().push(event.number);
+            }
+            if !is_dry_run {
+                let delete = |(shard, numbers)| self.ask(shard, Request::Delete(numbers));
+                try_join_all(numbers.into_iter().map(delete).collect::<Vec<_>>()).await?;
+            }
+            before = page.next;
+            if before.is_none() {
+                return Ok(deleted);
+            }
+        }
+    }
+
+    /// Those of some files that an event of a shard holds.
+    pub async fn held(&self, shard: ShardId, files: Vec<FileId>) -> Result<Vec<FileId>, Refused> {
+        let Told::Held(held) = self.ask(shard, Request::Held(files)).await? else {
+            return Err(unfitting());
+        };
+        Ok(held)
+    }
+
+    /// Some of the files at a place that are to be deleted, by the shard that says so. Shards without an owner say it later.
+    pub async fn garbage(&self, place: Place) -> Result<BTreeMap<ShardId, Vec<FileId>>, Refused> {
+        let ask = |shards| Verb::Events(Box::new(Ask::Garbage(shards, place)));
+        let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for answer in self.0.0.gather(ask).await?.0 {
+            let Told::Garbage(files) = told(answer)? else {
+                return Err(unfitting());
+            };
+            for (shard, file) in files {
+                all.entry(shard).or_default().push(file);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Tells a shard that files which it named as garbage are gone.
+    pub async fn collected(&self, shard: ShardId, files: Vec<MediaFile>) -> Result<(), Refused> {
+        self.ask(shard, Request::Collected(files)).await.map(drop)
+    }
+
+    async fn events(&self, shard: ShardId, request: Request) -> Result<Vec<Event>, Refused> {
+        Ok(page(self.ask(shard, request).await?)?.events)
+    }
+
+    async fn ask(&self, shard: ShardId, request: Request) -> Result<Told, Refused> {
+        self.route(shard, Ask::Of(shard, request)).await
+    }
+
+    async fn route(&self, shard: ShardId, ask: Ask) -> Result<Told, Refused> {
+        let Self(FleetRouter(inner)) = self;
+        let shard = inner.fleet.numbered(shard).ok_or(Refused::Unavailable)?;
+        told(Box::pin(inner.route(&shard, Verb::Events(Box::new(ask)))).await?)
+    }
+
+    async fn ask_all(&self, ask: impl Fn(Vec<ShardId>) -> Ask) -> Result<Vec<Told>, Refused> {
+        let verb = move |shards| Verb::Events(Box::new(ask(shards)));
+        let answers = self.0.0.scatter(verb).await?;
+        answers.into_iter().map(told).collect()
+    }
+}
+
+fn asked(limit: usize) -> u32 {
+    u32::try_from(limit).unwrap_or(u32::MAX)
+}
+
+/// Pages of several owners as one. What is older than the end of the shortest look is on the next page.
+fn merge(pages: Vec<EventPage>, limit: usize) -> EventPage {
+    let mut next = pages.iter().filter_map(|page| page.next).max();
+    let mut events: Vec<_> = pages.into_iter().flat_map(|page| page.events).collect();
+    events.retain(|event| next.is_none_or(|looked| Position::of(event) >= looked));
+    events.sort_by_cached_key(|event| Reverse(Position::of(event)));
+    if events.len() > limit {
+        events.truncate(limit);
+        next = events.last().map(Position::of);
+    }
+    EventPage { events, next }
+}
+
+fn told(answer: Answer) -> Result<Told, Refused> {
+    if let Answer::Events(told) = answer {
+        Ok(*told)
+    } else {
+        Err(unfitting())
+    }
+}
+
+fn page(told: Told) -> Result<EventPage, Refused> {
+    if let Told::Page(page) = told {
+        Ok(page)
+    } else {
+        Err(unfitting())
+    }
+}
+
+/// The answer itself is not logged: it may name people.
+fn unfitting() -> Refused {
+    tracing::error!("the owner of events gave an answer that does not fit");
+    Refused::Unknown
+}

@@ -1,0 +1,173 @@
+//! Commands of profiles that nodes send themselves: for a caller that wants to know what was published, and to restore desired
+//! state. Both are ordinary executions.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep};
+use umbel_core::{
+    catalog::Name,
+    execution::{Code, Command, Delivery, Invocation, Rejection, Request, Source},
+    ids::{ClientId, DeviceId},
+    json::{Json, Members},
+    profile::{Published, RESTORE},
+};
+
+use super::apply::{Job, Speaker};
+use crate::{
+    model::Refused,
+    router::{Executions, FleetRouter},
+};
+
+/// How long such a command may wait to be published, and its caller for that.
+const PUBLISHED_WITHIN: Duration = Duration::from_secs(20);
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// How long restored state waits for a device that says that it is there before it subscribes.
+const SUBSCRIBED_WITHIN: Duration = Duration::from_secs(10);
+
+fn invoke(id: Name, command: Name, parameters: &Members, by: &str) -> Request {
+    let invocation = Invocation {
+        command: Command {
+            name: command,
+            payload: Json::Object(parameters.clone()).to_text().into(),
+            content_type: "application/json".to_owned(),
+            is_serial: false,
+        },
+        delivery: Delivery::UntilAnswered,
+        expires: PUBLISHED_WITHIN,
+        timeout: None,
+        by: by.to_owned(),
+        annotations: String::new(),
+    };
+    Request::Invoke(id, Box::new(invocation))
+}
+
+impl Executions {
+    /// Sends a command of a device's profile, and returns when it is published.
+    pub async fn order(
+        &self,
+        device: &DeviceId,
+        command: &str,
+        parameters: &Members,
+        by: &str,
+    ) -> Result<Result<Published, Rejection>, Refused> {
+        let (router, client) = (&self.0, ClientId::from(device.clone()));
+        let Some(view) = router.device(device).await? else {
+            return Ok(Err(
+                Code::ResourceNotFound.because(format!("there is no device `{device}`"))
+            ));
+        };
+        let profiles = router.local().profiles();
+        let profile = profiles.of(&view.record.attributes);
+        let profile =
+            profile.ok_or_else(|| format!("the device `{device}` has no profile that is applied"));
+        if let Err(why) = profile.and_then(|profile| profile.find_command(command)) {
+            return Ok(Err(Code::InvalidRequest.because(why)));
+        }
+        let (call, now) = (router.0.call().id, router.0.fleet.common.clock.shared());
+        let id = format!(
+            "{:011x}-{:x}-{:x}",
+            now.millis(),
+            call.gateway.0,
+            call.number
+        );
+        let (Ok(id), Ok(command)) = (Name::parse(&id), Name::parse(command)) else {
+            return Ok(Err(
+                Code::InvalidRequest.because("that is no name of a command")
+            ));
+        };
+        let (mut request, began) = (invoke(id.clone(), command, parameters, by), Instant::now());
+        loop {
+            let execution = match self.request(&client, request).await? {
+                Ok(mut reply) => reply.executions.pop().ok_or(Refused::Unknown)?,
+                Err(rejection) => return Ok(Err(rejection)),
+            };
+            if let Some(published) = execution.published() {
+                return Ok(Ok(published));
+            }
+            if !execution.status.is_open() {
+                let why = execution
+                    .reason
+                    .unwrap_or_else(|| execution.status.to_string());
+                return Ok(Err(Code::InvalidRequest.because(why)));
+            }
+            if began.elapsed() > PUBLISHED_WITHIN {
+                return Err(Refused::Unknown);
+            }
+            sleep(LOOK_EVERY).await;
+            request = Request::Get(Source::Command(id.clone()));
+        }
+    }
+}
+
+impl FleetRouter {
+    /// Sends again what was ordered before. The ids name the connection, so that happens once in each.
+    pub(super) async fn restore(&self, job: &Job) -> Result<(), Refused> {
+        if job.meant.restore.is_empty() || job.speaker == Speaker::Further {
+            return Ok(());
+        }
+        let Some(view) = self.device(&job.device).await? else {
+            return Ok(());
+        };
+        let record = &view.record;
+        let stay = match job.through() {
+            Some(epoch) if epoch != record.epoch || !record.is_connected() => return Ok(()),
+            _ if record.is_connected() => record.epoch.0,
+            Some(_) | None => record.since.millis(),
+        };
+        let desired = self.section(&job.device, "desired").await?;
+        let now = self.0.fleet.common.clock.shared();
+        let due = job.meant.restore.iter().filter_map(|name| {
+            let rule = job.profile.command(name.as_str())?;
+            let is_stored = !rule.stored(&desired).is_empty();
+            let all = rule
+                .complete(&Members::default(), &desired)
+                .ok()
+                .filter(|_| is_stored)?;
+            let topic = job
+                .profile
+                .render(rule, (&job.device, &record.attributes), &all, "", now)
+                .ok()?
+                .topic;
+            let id = Name::parse(&format!("{RESTORE}{stay:x}_{name}")).ok()?;
+            Some((
+                topic,
+                invoke(id, name.clone(), &Members::default(), "$umbel"),
+            ))
+        });
+        let (topics, requests): (Vec<_>, Vec<_>) = due.unzip();
+        let (client, executions) = (ClientId::from(job.device.clone()), self.executions()?);
+        let (outbox, listener) = (Arc::clone(&self.0.fleet.common.outbox), client.clone());
+        let is_deaf = move || {
+            topics
+                .iter()
+                .any(|topic| outbox.is_deaf_to(&listener, topic))
+        };
+        if job.speaker != Speaker::Itself || !is_deaf() {
+            return send_all(&executions, &client, requests).await;
+        }
+        // Not in the device's queue: it may subscribe only when this message is acknowledged.
+        tokio::spawn(async move {
+            let began = Instant::now();
+            while is_deaf() && began.elapsed() < SUBSCRIBED_WITHIN {
+                sleep(LOOK_EVERY * 5).await;
+            }
+            if let Err(error) = send_all(&executions, &client, requests).await {
+                tracing::warn!(device = %client, %error, "desired state is not restored");
+            }
+        });
+        Ok(())
+    }
+}
+
+async fn send_all(
+    executions: &Executions,
+    device: &ClientId,
+    requests: Vec<Request>,
+) -> Result<(), Refused> {
+    for request in requests {
+        if let Err(rejection) = executions.request(device, request).await? {
+            tracing::warn!(%device, why = rejection.message, "desired state is not restored");
+        }
+    }
+    Ok(())
+}

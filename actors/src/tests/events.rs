@@ -1,0 +1,335 @@
+//! Events of devices: nothing twice, nothing lost, and nothing left behind.
+
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use umbel_core::{
+    event::{
+        Attachment, Confidence, EventId, FileId, Filter, Invalid, Limits, MediaFile, Outcome, Part,
+        PersonId, Place, Position,
+    },
+    ids::{NodeId, ShardId},
+    query::Query,
+    time::Timestamp,
+};
+use umbel_storage::{ledger::Ledger as _, table::Table};
+
+use super::{World, device, eventually, quick, wire::hex};
+use crate::{
+    Config, EventPage, EventStore, Written,
+    ports::Clock as _,
+    remote::events::{Ask, Request, Told},
+};
+
+const HOUR: Duration = Duration::from_hours(1);
+const HERE: Place = Place::Node(NodeId(1));
+
+fn part(id: &str, minute: u64) -> Part {
+    Part {
+        kind: Some("k".to_owned()),
+        at: Some(Timestamp::from_millis(minute * 60_000)),
+        person: PersonId::parse("p").ok(),
+        ..Part::new(EventId::parse(id).unwrap())
+    }
+}
+
+fn picture(id: &str, at: Timestamp, nonce: u64) -> Part {
+    let file = MediaFile {
+        id: FileId { at, nonce },
+        place: HERE,
+    };
+    let attachment = Attachment {
+        file,
+        offset: 2,
+        size: 3,
+        content_type: "t".to_owned(),
+    };
+    Part {
+        attachments: [("i".to_owned(), attachment)].into(),
+        ..Part::new(EventId::parse(id).unwrap())
+    }
+}
+
+impl World {
+    async fn with_devices(config: Config, names: &[&str]) -> Self {
+        let world = Self::new(config).await;
+        for name in names {
+            world.add(name).await;
+        }
+        world
+    }
+
+    async fn add(&self, name: &str) {
+        let (id, record) = (device(name), format!(r#"{{"site":"{name}"}}"#));
+        self.router.create_device(&id, record.into()).await.unwrap();
+    }
+
+    fn store(&self) -> EventStore {
+        self.router.event_store().unwrap()
+    }
+
+    async fn write(&self, name: &str, parts: Vec<Part>) -> Written {
+        let written = self.store().write(&device(name), parts).await;
+        written.unwrap().unwrap()
+    }
+
+    /// As `device/id`, read in small pages.
+    async fn listed(&self, filter: Filter) -> Vec<String> {
+        let (mut all, mut before) = (Vec::new(), None);
+        loop {
+            let page = self.store().list(filter.clone(), before, 2).await.unwrap();
+            let events = page.events.iter();
+            all.extend(events.map(|event| format!("{}/{}", event.device, event.known.id)));
+            before = page.next;
+            if before.is_none() {
+                return all;
+            }
+        }
+    }
+
+    fn rows(&self, table: Table) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let shards = (0..self.ledger.shards()).map(ShardId);
+        let rows = |shard| self.ledger.scan(shard, table, &[], None, 99_999).unwrap();
+        shards.flat_map(rows).collect()
+    }
+}
+
+#[tokio::test]
+async fn a_batch_is_one_commit_and_its_repetition_none() {
+    let world = World::with_devices(quick(), &["a"]).await;
+    let batch: Vec<_> = (0..300).map(|n| part(&n.to_string(), 300 - n)).collect();
+    let before = world.ledger.proposals();
+    assert_eq!(
+        world.write("a", batch.clone()).await.outcomes,
+        [Outcome::Created; 300]
+    );
+    assert_eq!(
+        world.write("a", batch.clone()).await.outcomes,
+        [Outcome::Unchanged; 300]
+    );
+    assert_eq!(world.ledger.proposals(), before + 1);
+    let world = world.crashed(quick()).await;
+    let arrived = world.store().arrivals(&device("a"), 0, 999).await.unwrap();
+    assert!(arrived.into_iter().map(|event| event.known).eq(batch));
+    let since = Timestamp::from_millis(50 * 60_000);
+    let counts = world
+        .store()
+        .counts(vec![device("a")], since)
+        .await
+        .unwrap();
+    assert_eq!(counts[&device("a")], 251);
+    assert_eq!(world.store().write(&device("b"), vec![]).await, Ok(None));
+}
+
+#[tokio::test]
+async fn a_part_waits_for_a_commit_whose_asker_is_gone() {
+    let world = World::with_devices(quick(), &["a"]).await;
+    world.ledger.hold();
+    assert!(
+        world
+            .write("a", vec![part("e", 1)])
+            .now_or_never()
+            .is_none()
+    );
+    let release = async {
+        eventually("it waits behind the first", || world.ledger.held() == 2).await;
+        world.ledger.release();
+    };
+    let upload = vec![picture("e", world.clock.shared(), 1)];
+    let (written, ()) = tokio::join!(world.write("a", upload), release);
+    assert_eq!(
+        (written.outcomes, written.held.len()),
+        (vec![Outcome::Merged], 1)
+    );
+    let double = world
+        .write("a", vec![picture("e", world.clock.shared(), 2)])
+        .await;
+    assert_eq!(double.held, []);
+}
+
+#[tokio::test]
+async fn lists_have_the_latest_first_and_an_id_stays_with_who_had_it_first() {
+    let world = World::with_devices(quick(), &["a", "b", "c"]).await;
+    // Until its start comes it has the time of its arrival.
+    world
+        .write("a", vec![picture("1", world.clock.shared(), 1)])
+        .await;
+    world.write("a", vec![part("1", 1), part("4", 4)]).await;
+    world.clock.advance(HOUR);
+    world.write("b", vec![part("2", 2), part("1", 5)]).await;
+    let stranger = Part {
+        kind: Some("other".to_owned()),
+        person: None,
+        ..part("3", 3)
+    };
+    world.write("c", vec![stranger]).await;
+    let minute = |minute: u64| Some(Timestamp::from_millis(minute * 60_000));
+    let any = Filter::default;
+    for (filter, expected) in [
+        (any(), "b/1 a/4 c/3 b/2 a/1"),
+        (
+            Filter {
+                person: PersonId::parse("p").ok(),
+                ..any()
+            },
+            "b/1 a/4 b/2 a/1",
+        ),
+        (
+            Filter {
+                kind: Some("other".to_owned()),
+                ..any()
+            },
+            "c/3",
+        ),
+        (
+            Filter {
+                device: Some(device("a")),
+                ..any()
+            },
+            "a/4 a/1",
+        ),
+        (
+            Filter {
+                since: minute(2),
+                until: minute(4),
+                ..any()
+            },
+            "c/3 b/2",
+        ),
+        (
+            Filter {
+                devices: Query::parse("site:b OR site:c").ok(),
+                ..any()
+            },
+            "b/1 c/3 b/2",
+        ),
+    ] {
+        assert_eq!(world.listed(filter).await.join(" "), expected);
+    }
+    let id = EventId::parse("1").unwrap();
+    let found = world.store().find(&id, None).await.unwrap();
+    assert!(
+        found
+            .iter()
+            .map(|event| event.device.as_str())
+            .eq(["a", "b"])
+    );
+    let found = world.store().find(&id, Query::parse("site:b").ok()).await;
+    assert_eq!(found.unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn an_event_outlives_its_files_and_then_leaves_no_row() {
+    let config = Config {
+        events: Limits {
+            per_device: 1,
+            per_shard: 9,
+        },
+        ..quick()
+    };
+    let world = World::with_devices(config, &["a"]).await;
+    let (store, now, a) = (world.store(), world.clock.shared(), device("a"));
+    let written = world
+        .write("a", vec![part("e", 1), part("f", 1), picture("e", now, 1)])
+        .await;
+    let full = Outcome::Rejected(Invalid::DeviceFull(1));
+    assert_eq!(written.outcomes, [Outcome::Created, full, Outcome::Merged]);
+    for files in [Some(1), Some(0), None] {
+        world.router.local().expire_events(HOUR * 2, HOUR).await;
+        let event = store.get(&a, &EventId::parse("e").unwrap()).await.unwrap();
+        assert_eq!(event.map(|event| event.files().len()), files);
+        world.clock.advance(HOUR);
+    }
+    let (shard, id) = (store.shard_of(&a), written.held[0]);
+    assert_eq!(store.garbage(HERE).await, Ok([(shard, vec![id])].into()));
+    store
+        .collected(shard, vec![MediaFile { id, place: HERE }])
+        .await
+        .unwrap();
+    // Only the last number stays.
+    assert_eq!(
+        [Table::Event, Table::Media].map(|table| world.rows(table).len()),
+        [1, 0]
+    );
+    assert_eq!(
+        world.write("a", vec![part("f", 1)]).await.outcomes,
+        [Outcome::Created]
+    );
+}
+
+#[tokio::test]
+async fn events_go_with_their_device_also_across_a_crash() {
+    let world = World::with_devices(quick(), &["a"]).await;
+    world
+        .write("a", (0..600).map(|n| part(&n.to_string(), n)).collect())
+        .await;
+    world
+        .router
+        .delete_device(&device("a"), None)
+        .await
+        .unwrap();
+    let world = world.crashed(quick()).await;
+    world.add("a").await;
+    assert_eq!(world.listed(Filter::default()).await, [""; 0]);
+    while world.router.local().expire_events(HOUR, HOUR).await {}
+    assert_eq!(world.rows(Table::Event).len(), 1);
+    assert_eq!(
+        world.write("a", vec![part("0", 0)]).await.outcomes,
+        [Outcome::Created]
+    );
+}
+
+#[tokio::test]
+async fn rows_and_messages_keep_their_bytes() {
+    let world = World::with_devices(quick(), &["a"]).await;
+    let (a, at, shard) = (device("a"), Timestamp::from_millis(5), ShardId(4));
+    let whole = Part {
+        ended_at: Some(at),
+        confidence: Confidence::new(0.5),
+        attachments: picture("e", at, 6).attachments,
+        ..part("e", 1)
+    };
+    let written = world.write("a", vec![whole.clone()]).await;
+    let events = world.store().arrivals(&a, 0, 1).await.unwrap();
+    let (file, next) = (
+        whole.attachments["i"].file,
+        events.first().map(Position::of),
+    );
+    let requests = [
+        Request::Write(a.clone(), vec![whole.clone()]),
+        Request::Get(a.clone(), whole.id),
+        Request::Arrivals(a.clone(), 1, 2),
+        Request::Changes(1, 2),
+        Request::Delete(vec![1]),
+        Request::Held(vec![file.id]),
+        Request::Collected(vec![file]),
+    ];
+    let asks = requests.map(|request| Ask::Of(shard, request)).into_iter();
+    let asks = asks.chain([
+        Ask::List {
+            shards: vec![shard],
+            filter: Filter::default(),
+            before: next,
+            limit: 9,
+        },
+        Ask::Counts(vec![shard], vec![a.clone()], at),
+        Ask::Garbage(vec![shard], Place::Bucket),
+    ]);
+    let told = [
+        Told::Done,
+        Told::Written(Some(written)),
+        Told::Page(EventPage { events, next: None }),
+        Told::Counts(vec![(a, 1)]),
+        Told::Held(vec![file.id]),
+        Told::Garbage(vec![(shard, file.id)]),
+    ];
+    let rows = [Table::Event, Table::Media]
+        .map(|table| world.rows(table))
+        .concat();
+    let all = rows.iter().map(hex).chain(asks.map(|ask| hex(&ask)));
+    let all: Vec<_> = all.chain(told.iter().map(hex)).collect();
+    assert_eq!(
+        all,
+        include_str!("events.golden").lines().collect::<Vec<_>>()
+    );
+}

@@ -1,0 +1,68 @@
+//! Values that expire: one winner through any node, and no rows left of those that ended.
+
+use std::time::Duration;
+
+use umbel_core::{ids::ShardId, time::Timestamp};
+use umbel_storage::{
+    ledger::Ledger as _,
+    table::{Operation, Table},
+};
+
+use super::{
+    super::wire::hex,
+    net::{Net, SHARDS},
+};
+use crate::{
+    fleet::kv::rows,
+    ports::Clock as _,
+    remote::{Answer, Verb, kv::Ask},
+};
+
+#[tokio::test]
+async fn the_first_to_swap_wins_through_whichever_node() {
+    let net = Net::new(2).await;
+    let until = net.clock.shared() + Duration::from_hours(1);
+    let [one, other] = [1, 2].map(|node| net.router(node).kv().expect("of this release"));
+    let value = |text: &str| Ok(Some(text.to_owned()));
+    assert_eq!(one.get("k").await, Ok(None));
+    assert_eq!(one.swap("k", None, "a".into(), until).await, value("a"));
+    assert_eq!(other.swap("k", None, "b".into(), until).await, value("a"));
+    let swapped = other.swap("k", Some("a".into()), "c".into(), until).await;
+    assert_eq!(swapped, value("c"));
+    assert_eq!(one.get("k").await, value("c"));
+}
+
+#[tokio::test]
+async fn what_has_ended_is_not_read_and_goes_with_later_writes() {
+    let net = Net::new(1).await;
+    let store = net.router(1).kv().expect("of this release");
+    for n in 0..100 {
+        let (key, past) = (format!("k{n}"), Timestamp::from_millis(1));
+        let swapped = store.swap(&key, None, "a".into(), past).await;
+        swapped.expect("durable");
+        assert_eq!(store.get(&key).await, Ok(None));
+    }
+    for shard in 0..SHARDS {
+        let left = net.ledger.scan(ShardId(shard), Table::Kv, &[], None, 1000);
+        assert!(left.expect("readable").len() <= 2, "only the last one");
+    }
+}
+
+#[test]
+fn rows_and_messages_keep_their_bytes() {
+    let until = Timestamp::from_millis(5);
+    let [value, end] = rows("a", "v", until).expect("small");
+    assert_eq!(value.key, b"ka");
+    assert_eq!(value.operation, Operation::Put(vec![1, 1, b'v', 5]));
+    assert_eq!(end.key, b"e\0\0\0\0\0\0\0\x05a");
+    let swap = Ask::Swap {
+        key: "a".to_owned(),
+        expected: None,
+        value: "v".to_owned(),
+        until,
+    };
+    assert_eq!(hex(&Verb::Kv(Box::new(swap))), "2001016100017605");
+    let get = Ask::Get("a".to_owned());
+    assert_eq!(hex(&Verb::Kv(Box::new(get))), "20000161");
+    assert_eq!(hex(&Answer::Kv(Some("v".to_owned()))), "1d010176");
+}

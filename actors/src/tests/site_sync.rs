@@ -1,0 +1,216 @@
+//! Golden bytes of the rows of sites, and of what nodes say to each other about them.
+
+use serde::Serialize;
+use umbel_core::{
+    certificate::CertificateId,
+    ids::ShardId,
+    shadow::ShadowKind,
+    site_sync::{
+        Backlog, Clash, Cloud, Conflict, End, Invitation, Item, Link, Replica, Role, Side, Why,
+        content,
+    },
+    time::Timestamp,
+};
+use umbel_storage::{
+    codec,
+    table::{Operation, Write},
+};
+
+use super::device;
+use crate::{
+    remote::site_sync::{
+        Ask, Change, Collected, ConflictPage, Incoming, Job, Party, Task, Ticket, Told, Verdict,
+    },
+    site_sync::{
+        marks::Mark,
+        rows::{Stored, Unsent},
+    },
+};
+
+const NOW: Timestamp = Timestamp::from_millis(5);
+
+fn digits(bytes: &[u8]) -> String {
+    bytes
+        .iter()
+        .fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
+}
+
+fn hex(value: &impl Serialize) -> String {
+    digits(&codec::encode(1, value).unwrap())
+}
+
+fn replica() -> Replica {
+    let mut replica = Replica::default();
+    replica.observe(Some(&content::of_whole(&1, None)), End::Cloud, NOW);
+    replica
+}
+
+fn conflict() -> Conflict {
+    let side = |end, value| Side {
+        end,
+        at: NOW,
+        value,
+    };
+    let clash = Clash {
+        member: "/m".to_owned(),
+        why: Why::CloudOwns,
+        kept: side(End::Cloud, Some("1".to_owned())),
+        lost: side(End::Site, None),
+    };
+    Conflict::new(&Item::Resource("k".to_owned(), "n".to_owned()), clash, NOW)
+}
+
+#[test]
+fn the_rows_of_sites_keep_their_bytes() {
+    let invitation = Some(Invitation {
+        digest: [1; 32],
+        expires_at: NOW,
+    });
+    let cloud = Cloud {
+        urls: vec!["u".to_owned()],
+        ca: None,
+        secret: "s".to_owned(),
+    };
+    let items = [
+        Item::Device(device("d")),
+        Item::Shadow(device("d"), ShadowKind::Classic),
+        Item::Presence(device("d")),
+        Item::Certificate(None, CertificateId::new([2; 32])),
+        Item::Ban(device("d")),
+        Item::Entry("l".to_owned(), "e".to_owned()),
+    ];
+    let mut all = vec![
+        hex(&Link::new(
+            Role::Cloud {
+                invitation,
+                credential: None,
+            },
+            NOW,
+        )),
+        hex(&Link::new(Role::Site(cloud), NOW)),
+        hex(&Mark {
+            end: End::Cloud,
+            filled: 3,
+            is_silent: true,
+            is_shown: false,
+        }),
+        hex(&Stored {
+            item: Item::Ban(device("d")),
+            replica: replica(),
+            queued: 6,
+        }),
+        hex(&conflict()),
+    ];
+    let others = [
+        Unsent::Review(Item::Device(device("d"))),
+        Unsent::Conflict("p".to_owned()),
+    ];
+    for unsent in items.map(Unsent::Item).iter().chain(&others) {
+        let Write {
+            key,
+            operation: Operation::Put(value),
+            ..
+        } = unsent.queue("s", 6).unwrap()
+        else {
+            panic!("an entry is put");
+        };
+        all.push(format!(
+            "{} {}",
+            digits(&key[..key.len().min(20)]),
+            digits(&value)
+        ));
+    }
+    assert_eq!(all, ROWS);
+}
+
+#[test]
+fn what_nodes_say_of_sites_keeps_its_bytes() {
+    let (site, shards) = ("s".to_owned(), vec![ShardId(4)]);
+    let party = Party {
+        site: site.clone(),
+        end: End::Cloud,
+    };
+    let (item, ticket) = (
+        Item::Ban(device("d")),
+        Ticket {
+            shard: ShardId(4),
+            key: vec![9],
+        },
+    );
+    let tasks = vec![
+        Task::Fill(1),
+        Task::Show(true),
+        Task::Forget,
+        Task::Collect(2),
+        Task::Settle(vec![(ticket.clone(), Verdict::Unknown)]),
+        Task::Conflicts(None, Some(device("d")), 3),
+    ];
+    let incoming = Incoming {
+        item: item.clone(),
+        replica: replica(),
+        version: 7,
+        guarded: ["g".to_owned()].into(),
+    };
+    let jobs = vec![
+        Job::Receive(party.clone(), Box::new(incoming)),
+        Job::Review(party.clone()),
+        Job::Show(party.clone()),
+        Job::Observe(item.clone(), content::of_whole(&1, Some(NOW))),
+    ];
+    let asks = vec![
+        Ask::Links(None),
+        Ask::Swap(site.clone(), Box::new((None, None))),
+        Ask::Backlog(shards.clone(), None, 1),
+        Ask::Each(shards, party.clone(), Task::Forget),
+        Ask::Device(device("d"), Job::Show(party.clone())),
+        Ask::Log(party.clone(), conflict(), true),
+        Ask::Loose(site.clone(), Job::Show(party)),
+    ];
+    let answers = vec![
+        Told::Links([].into(), 2),
+        Told::Done(true),
+        Told::Backlog(
+            [(
+                site,
+                Backlog {
+                    count: 1,
+                    oldest: Some(NOW),
+                },
+            )]
+            .into(),
+        ),
+        Told::Collected(Collected {
+            reviews: vec![(ticket.clone(), item)],
+            changes: vec![(ticket, Change::Conflict(conflict()))],
+            has_more: true,
+        }),
+        Told::Conflicts(ConflictPage::default()),
+        Told::Received(Verdict::Later, None),
+    ];
+    assert_eq!(
+        [hex(&tasks), hex(&jobs), hex(&asks), hex(&answers)],
+        MESSAGES
+    );
+}
+
+const ROWS: [&str; 13] = [
+    "01000101010101010101010101010101010101010101010101010101010101010101010500fb2c01000005000000000000000000000000000000010000",
+    "0101010175000173fb2c01000005000000000000000000000000000000010000",
+    "0101030100",
+    "01040164000501050105010001062f76616c756501013105010506",
+    "010506016b016e022f6d070105010131000500",
+    "7300010000000000000006646400 0101000164",
+    "730002000000000000000664640073 010101016400",
+    "730002000000000000000664640070 0101020164",
+    "7300020000000000000006633032303230323032 010103000202020202020202020202020202020202020202020202020202020202020202",
+    "730002000000000000000664640062 0101040164",
+    "7300020000000000000006656c0065 010105016c0165",
+    "7300000000000000000006646400 0100000164",
+    "73000200000000000000067870 01020170",
+];
+const MESSAGES: [&str; 4] = [
+    "010600010101020302040104010902050001016403",
+    "010400017301040164000501050105010001062f76616c75650101310501050701016701017301020173010304016401062f76616c756501310105",
+    "01070000010173000002010400010301040173010204016402017301050173010506016b016e022f6d0701050101310005000106017302017301",
+    "0106000002010102010173010105030104010904016401040109010506016b016e022f6d07010501013100050001040000050100",
+];

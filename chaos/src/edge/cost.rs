@@ -1,0 +1,82 @@
+//! `umbel-chaos edge-cost`: memory and processor time of a device that reports once a second.
+//!
+//! The reports come through `umbel-edge send`, whose time is counted too: an application that links the library spends it itself.
+
+use std::{io::Write as _, process::ExitCode, time::Duration};
+
+use anyhow::{Context as _, Result};
+use clap::Args;
+use tokio::time::{Instant, interval};
+use umbel_testbed::{until, usage};
+
+use super::{Bench, PATIENCE, Programs};
+use crate::campaign::folder;
+
+const RESIDENT_BYTES_GOAL: u64 = 10_000_000;
+const CORE_SHARE_GOAL: f64 = 0.01;
+
+/// What to measure, and for how long.
+#[derive(Args)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    programs: Programs,
+    /// Reports to send, one a second.
+    #[arg(long, default_value_t = 120)]
+    seconds: u64,
+    /// What a report is.
+    #[arg(long, default_value = "telemetry", value_parser = ["telemetry", "event", "report"])]
+    kind: String,
+}
+
+pub(crate) async fn run(options: Options) -> Result<ExitCode> {
+    let folder = folder(options.programs.folder.as_ref())?;
+    let bench = Bench::start(&options.programs, &folder, folder.join("device"))?;
+    let (agent, mut sender) = (
+        bench.spawn(&["run"])?,
+        bench.spawn(&["send", &options.kind])?,
+    );
+    let mut input = sender.0.stdin.take().context("a pipe")?;
+    let ids = sender.0.stdout.take().context("a pipe")?;
+    std::thread::spawn(move || std::io::copy(&mut { ids }, &mut std::io::sink()));
+    let mut report = |n: u64| {
+        input.write_all(format!("{{\"n\":{n},\"celsius\":21.5,\"volts\":4.9}}\n").as_bytes())
+    };
+    let delivered = |count| {
+        until(PATIENCE, "the reports are delivered", || {
+            Ok((bench.count("delivered")? >= count).then_some(()))
+        })
+    };
+    let cpu = || -> Result<Duration> { Ok(usage(agent.0.id())?.cpu + usage(sender.0.id())?.cpu) };
+
+    // Start and handshakes are paid once.
+    report(0)?;
+    delivered(1)?;
+    let (began, before, mut resident) = (Instant::now(), cpu()?, 0);
+    let mut ticks = interval(Duration::from_secs(1));
+    ticks.tick().await;
+    for n in 1..=options.seconds {
+        report(n)?;
+        ticks.tick().await;
+        resident = resident.max(usage(agent.0.id())?.resident);
+    }
+    let share = cpu()?
+        .saturating_sub(before)
+        .div_duration_f64(began.elapsed());
+    delivered(options.seconds + 1)?;
+
+    let goal = |is_met| if is_met { "met" } else { "missed" };
+    println!(
+        "edge-cost: {} reports ({}), all delivered: {} kB resident at most (goal 10 MB: {}), {:.2} % of a core (goal 1 %: {})",
+        options.seconds,
+        options.kind,
+        resident / 1000,
+        goal(resident <= RESIDENT_BYTES_GOAL),
+        share * 100.0,
+        goal(share <= CORE_SHARE_GOAL),
+    );
+    drop((agent, sender, bench));
+    if options.programs.folder.is_none() {
+        std::fs::remove_dir_all(&folder)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}

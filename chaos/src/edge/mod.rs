@@ -1,0 +1,148 @@
+//! The device's side under test: `umbel-edge` as processes, beside a node that is left in peace.
+
+pub(crate) mod cost;
+pub(crate) mod queue;
+
+use std::{
+    fs::OpenOptions,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use umbel_testbed::{Process, good, http, outcome};
+
+const DEVICE: &str = "chaos-edge";
+/// How long any state may take to come, with nothing broken.
+const PATIENCE: Duration = Duration::from_mins(2);
+
+/// Which programs, and where.
+#[derive(Args)]
+pub(crate) struct Programs {
+    /// The umbel program.
+    #[arg(long, default_value = "target/release/umbel")]
+    umbel: PathBuf,
+    /// The umbel-edge program; the one beside umbel if not given.
+    #[arg(long)]
+    edge: Option<PathBuf>,
+    /// Folder for the run's files; a temporary one, kept on failure, if not given.
+    #[arg(long)]
+    folder: Option<PathBuf>,
+}
+
+/// A node, and the folder of a device that belongs to it.
+struct Bench {
+    _node: Process,
+    http: SocketAddr,
+    edge: PathBuf,
+    dir: PathBuf,
+    log: PathBuf,
+}
+
+/// A process of the device, killed when dropped.
+struct Running(Child);
+
+impl Bench {
+    fn start(programs: &Programs, folder: &Path, dir: PathBuf) -> Result<Self> {
+        let data = folder.join("data");
+        let mut dev = Command::new(&programs.umbel);
+        dev.args(["dev", "--any-port", "--data"]).arg(&data);
+        let node = Process::start(folder, dev)?;
+        let mut issue = Command::new(&programs.umbel);
+        issue.args(["ca", "--dir"]).arg(data.join("ca"));
+        good(issue.args(["issue", DEVICE, "--out"]).arg(folder))?;
+        let (api, mqtts) = (node.at("api")?.port(), node.at("mqtts")?.port());
+        let beside = || programs.umbel.with_file_name("umbel-edge");
+        let bench = Self {
+            http: node.at("http")?,
+            _node: node,
+            edge: programs.edge.clone().unwrap_or_else(beside),
+            dir,
+            log: folder.join("edge.log"),
+        };
+        let mut provision = bench.command(&["provision", "--own"]);
+        provision.arg(format!("--server=https://localhost:{api}"));
+        provision.arg(format!("--mqtt=localhost:{mqtts}"));
+        provision.arg("--ca").arg(data.join("ca/ca.pem"));
+        provision
+            .arg("--cert")
+            .arg(folder.join(format!("{DEVICE}.pem")));
+        good(
+            provision
+                .arg("--key")
+                .arg(folder.join(format!("{DEVICE}.key"))),
+        )?;
+        Ok(bench)
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.edge);
+        command.arg("--dir").arg(&self.dir).args(arguments);
+        command
+    }
+
+    /// With pipes to its input and from its output.
+    fn spawn(&self, arguments: &[&str]) -> Result<Running> {
+        let log = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(&self.log)?;
+        let mut command = self.command(arguments);
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(log);
+        Ok(Running(
+            command.spawn().with_context(|| format!("{command:?}"))?,
+        ))
+    }
+
+    /// A count of the queue, as `umbel-edge status` has it.
+    fn count(&self, name: &str) -> Result<u64> {
+        let told = outcome(&mut self.command(&["status", "--json"]), "")?;
+        let status: Value = serde_json::from_str(&told.out).context(told.error)?;
+        let count = status.pointer(&format!("/queue/{name}"));
+        count
+            .and_then(Value::as_u64)
+            .context("a count of the queue")
+    }
+
+    /// What the node says below the device's path; `Null` while it does not know the device.
+    fn get(&self, rest: &str) -> Result<Value> {
+        let path = format!("/api/v1/devices/{DEVICE}/{rest}");
+        let answer = http::request(self.http, "GET", &path, &[], b"")?;
+        if answer.status == 404 {
+            return Ok(Value::Null);
+        }
+        ensure!(answer.status == 200, "{path}: {}", answer.text());
+        Ok(answer.json())
+    }
+}
+
+impl Running {
+    fn freeze(&self) -> Result<()> {
+        Ok(kill_process(Pid::from_child(&self.0), Signal::STOP)?)
+    }
+
+    fn ensure_alive(&mut self) -> Result<()> {
+        let ended = self.0.try_wait()?;
+        ensure!(
+            ended.is_none(),
+            "umbel-edge has ended by itself: {ended:?}; see edge.log"
+        );
+        Ok(())
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}

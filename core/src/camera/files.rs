@@ -1,0 +1,205 @@
+//! Names of uploads and of what is in them. None of them ever becomes a path: they only say what a file is.
+
+use thiserror::Error;
+
+/// The attachment that is the key of a recording.
+pub const KEY: &str = "aes.key";
+/// The attachment that is the picture of an event.
+pub const THUMBNAIL: &str = "thumbnail";
+
+/// Longest name of an upload, as file systems have it.
+const FILE_NAME_BYTES_MAX: usize = 255;
+
+/// What a camera says that an upload is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Category {
+    /// A recording.
+    Activity,
+    /// A picture.
+    Thumbnail,
+}
+
+impl Category {
+    /// In any case.
+    pub fn parse(word: &str) -> Option<Self> {
+        let all = [Self::Activity, Self::Thumbnail];
+        all.into_iter()
+            .find(|one| one.word().eq_ignore_ascii_case(word.trim()))
+    }
+
+    /// As paths have it.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Activity => "activity",
+            Self::Thumbnail => "thumbnail",
+        }
+    }
+}
+
+/// A name that would lead out of a folder, if anybody made a path of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("a name must have no `..` and no control characters")]
+pub struct UnsafeName;
+
+/// The folders and the file of a name, whichever slash is between them.
+fn parts(name: &str) -> Result<Vec<&str>, UnsafeName> {
+    let parts = name.split(['/', '\\']);
+    let parts: Vec<_> = parts.filter(|part| !["", "."].contains(part)).collect();
+    if parts.contains(&"..") || name.contains(char::is_control) {
+        return Err(UnsafeName);
+    }
+    Ok(parts)
+}
+
+/// The name of an upload without its folders; `None` if it is unsafe, empty or too long.
+pub fn file_name(said: &str) -> Option<&str> {
+    let last = parts(said).ok()?.pop()?;
+    (last.len() <= FILE_NAME_BYTES_MAX).then_some(last)
+}
+
+/// The event of a file that is called `{event}-{sequence}-{part}.zip`.
+pub fn event_of_file(name: &str) -> Option<&str> {
+    let (stem, _ending) = name.rsplit_once('.')?;
+    let is_uuid = |text: &str| text.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
+    if let Some(uuid) = stem.get(..36).filter(|begin| is_uuid(begin)) {
+        return Some(uuid);
+    }
+    let (rest, part) = stem.rsplit_once('-')?;
+    let (event, sequence) = rest.rsplit_once('-')?;
+    number(part).zip(number(sequence))?;
+    (!event.is_empty()).then_some(event)
+}
+
+fn number(digits: &str) -> Option<u64> {
+    let is_plain = digits.bytes().all(|byte| byte.is_ascii_digit());
+    digits.parse().ok().filter(|_| is_plain)
+}
+
+/// What an entry of a ZIP is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Entry {
+    /// The key of the segments.
+    Key,
+    /// About three seconds of a recording.
+    Segment {
+        /// Its resolution: 1080 for `1080p`.
+        lines: u64,
+        /// Its place in the recording.
+        number: u64,
+    },
+    /// A JPEG or PNG.
+    Picture,
+}
+
+impl Entry {
+    /// By its name; `None` for what means nothing here.
+    pub fn of(name: &str) -> Result<Option<Self>, UnsafeName> {
+        let name = name.to_ascii_lowercase();
+        let mut parts = parts(&name)?;
+        // macOS packs a `._name` beside each file.
+        let Some(file) = parts.pop().filter(|file| !file.starts_with("._")) else {
+            return Ok(None);
+        };
+        let segment = |stem| {
+            Some(Self::Segment {
+                lines: number(parts.last()?.strip_suffix('p')?)?,
+                number: number(stem)?,
+            })
+        };
+        Ok(match file.rsplit_once('.') {
+            _ if file == KEY => Some(Self::Key),
+            Some((stem, "ts")) => segment(stem),
+            Some((_, "jpg" | "jpeg" | "png")) => Some(Self::Picture),
+            Some(_) | None => None,
+        })
+    }
+
+    /// Its name among the attachments of its event.
+    pub fn attachment(self) -> String {
+        match self {
+            Self::Key => KEY.to_owned(),
+            Self::Segment { lines, number } => format!("{lines}p/{number}.ts"),
+            Self::Picture => THUMBNAIL.to_owned(),
+        }
+    }
+}
+
+/// The segments of the best resolution among some attachments, with their numbers, in the order of playing.
+pub fn segments<'a>(names: impl Iterator<Item = &'a str>) -> Vec<(u64, &'a str)> {
+    let segment = |name| match Entry::of(name) {
+        Ok(Some(Entry::Segment { lines, number })) => Some((lines, number, name)),
+        Ok(Some(Entry::Key | Entry::Picture) | None) | Err(UnsafeName) => None,
+    };
+    let mut all: Vec<_> = names.filter_map(segment).collect();
+    all.sort_unstable();
+    let best = all.last().map(|(lines, ..)| *lines);
+    let of_best = all.into_iter().filter(|(lines, ..)| Some(*lines) == best);
+    of_best.map(|(_, number, name)| (number, name)).collect()
+}
+
+/// The HLS playlist (RFC 8216) of a recording, from the addresses of its key and its segments. Cameras encrypt each segment
+/// with an IV of zeros; without the attribute a player would take the segment's number.
+pub fn playlist(key: Option<&str>, segments: impl Iterator<Item = String>) -> String {
+    let head = "#EXTM3U\n#EXT-X-VERSION:3\n#EXT-X-TARGETDURATION:3\n#EXT-X-MEDIA-SEQUENCE:0\n#EXT-X-PLAYLIST-TYPE:VOD\n";
+    let key = key.map(|key| format!("#EXT-X-KEY:METHOD=AES-128,URI=\"{key}\",IV=0x{:032}\n", 0));
+    let mut text = head.to_owned();
+    text.extend(key);
+    text.extend(segments.map(|segment| format!("#EXTINF:3.0,\n{segment}\n")));
+    text + "#EXT-X-ENDLIST\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_is_known_by_its_name_however_that_is_written() {
+        let segment = Some(Entry::Segment {
+            lines: 720,
+            number: 7,
+        });
+        for (name, meant) in [
+            ("/aes.key", Some(Entry::Key)),
+            ("/720p/7.ts", segment),
+            ("clip\\720P\\007.TS", segment),
+            ("./Tür – 玄関.JPG", Some(Entry::Picture)),
+            ("a..b.png", Some(Entry::Picture)),
+            ("__MACOSX/._a.jpg", None),
+            ("720p/+7.ts", None),
+            ("7.ts", None),
+            ("/", None),
+        ] {
+            assert_eq!(Entry::of(name), Ok(meant), "{name}");
+        }
+        for name in ["../x", "/720p/../../7.ts", "..\\x.jpg", "a\0.jpg", ".."] {
+            assert_eq!(Entry::of(name), Err(UnsafeName), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_file_names_its_event() {
+        let uuid = "0b7c2f64-91de-4c3a-a5f8-6e2d90b1c7a4";
+        for rest in ["-1-0.zip", ".zip", "_thumbnail.zip"] {
+            assert_eq!(event_of_file(&format!("{uuid}{rest}")), Some(uuid));
+        }
+        assert_eq!(event_of_file("evt_ä-b-12-1.zip"), Some("evt_ä-b"));
+        for name in ["clip.zip", "-1-0.zip", "a-b-0.zip", "a-1-0"] {
+            assert_eq!(event_of_file(name), None, "{name}");
+        }
+        assert_eq!(file_name("/tmp/up\\a.zip"), Some("a.zip"));
+        for name in ["", "/", "../a.zip", "a\n.zip", &"a".repeat(256)] {
+            assert_eq!(file_name(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn the_best_resolution_is_played_in_the_order_of_numbers() {
+        let names = ["720p/3.ts", "1080p/10.ts", KEY, "1080p/2.ts", THUMBNAIL];
+        let best = segments(names.into_iter());
+        assert_eq!(best, [(2, "1080p/2.ts"), (10, "1080p/10.ts")]);
+        assert_eq!(segments(["720p/3.ts"].into_iter()), [(3, "720p/3.ts")]);
+        let text = playlist(Some("/k"), ["/2.ts".to_owned()].into_iter());
+        let end = "URI=\"/k\",IV=0x00000000000000000000000000000000\n#EXTINF:3.0,\n/2.ts\n#EXT-X-ENDLIST\n";
+        assert!(text.ends_with(end), "{text}");
+    }
+}

@@ -1,0 +1,87 @@
+//! A large import as many small ones, each of which can be checked by itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Map, Value};
+
+use super::{Fault, Id, Import, Row, Table, import::ROW_NUMBER};
+
+type RowKey = (Table, Id);
+
+impl Import {
+    /// Most rows of one request.
+    pub const ROWS_MAX: usize = 20_000;
+
+    /// JSON documents of about so many rows. A controller is never split, and each has the rows of this import that its own
+    /// refer to. What no single one of them would show is in the error.
+    pub fn batches(&self, rows: usize) -> Result<impl Iterator<Item = Value>, Fault> {
+        self.check_addresses()?;
+        let mut batches = vec![BTreeSet::new()];
+        for unit in self.units() {
+            match batches.last_mut() {
+                Some(last) if last.len() < rows => last.extend(unit),
+                _ => batches.push(unit),
+            }
+        }
+        Ok(batches.into_iter().map(|keys| self.document(&keys)))
+    }
+
+    /// Rows that have to stay together.
+    fn units(&self) -> Vec<BTreeSet<RowKey>> {
+        let mut wirings = BTreeMap::<RowKey, BTreeSet<RowKey>>::new();
+        for (key, (_, row)) in &self.rows {
+            let connector = row
+                .whole("connectorid")
+                .and_then(|id| self.row(Table::Connectors, id));
+            let controller = connector.and_then(|connector| connector.whole("controllerid"));
+            let unit = match (controller, row.whole("connectorid")) {
+                (Some(id), _) => (Table::Devices, id),
+                (None, Some(id)) => (Table::Connectors, id),
+                (None, None) => continue,
+            };
+            let devices = controller.into_iter().chain(row.whole("deviceid"));
+            let devices = devices.map(|id| (Table::Devices, id));
+            wirings
+                .entry(unit)
+                .or_default()
+                .extend(devices.chain([*key]));
+        }
+        let wired: BTreeSet<_> = wirings.values().flatten().copied().collect();
+        let others = self.rows.keys().filter(|key| !wired.contains(key));
+        others
+            .map(|key| [*key].into())
+            .chain(wirings.into_values())
+            .collect()
+    }
+
+    fn check_addresses(&self) -> Result<(), Fault> {
+        let mut seen = BTreeMap::new();
+        for (number, row) in self.rows.values() {
+            if let Some(other) = row.mac().and_then(|mac| seen.insert(mac, row.id())) {
+                return Err(taken_address(*number, row, other));
+            }
+        }
+        Ok(())
+    }
+
+    fn document(&self, keys: &BTreeSet<RowKey>) -> Value {
+        let mut tables = Map::new();
+        for table in Table::ALL {
+            let keys = keys.range((table, Id::MIN)..=(table, Id::MAX));
+            let rows = keys
+                .filter_map(|key| self.rows.get(key))
+                .map(|(number, row)| {
+                    let mut members = row.members();
+                    members.insert(ROW_NUMBER.to_owned(), (*number).into());
+                    Value::Object(members)
+                });
+            tables.insert(table.name().to_owned(), rows.collect());
+        }
+        Value::Object(tables)
+    }
+}
+
+pub(super) fn taken_address(number: usize, row: &Row, other: Id) -> Fault {
+    let detail = format!("the device {other} has this address, too");
+    Fault::at(row.table, number, "macaddress", detail)
+}

@@ -1,0 +1,358 @@
+//! Reading the tables from files, as databases and spreadsheets export them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use serde_json::{Map, Value};
+
+use super::{
+    Id, Row, Table,
+    export::unguarded,
+    schema::{Cell, normalized},
+    wiring::encoding,
+};
+use crate::{json::shown, spelling::distance, text};
+
+/// Who has more than these mends a whole column, and needs no list.
+pub(super) const FAULTS_MAX: usize = 50;
+/// In the rows of a batch: where they stood in their file.
+pub(super) const ROW_NUMBER: &str = "_row";
+
+/// Something wrong at one place.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Fault {
+    /// In which table.
+    pub table: Option<Table>,
+    /// The line of a CSV file, or the item of a JSON list; from 1.
+    pub row: Option<usize>,
+    /// In which column.
+    pub column: Option<&'static str>,
+    /// What is wrong, for people.
+    pub detail: String,
+}
+
+impl Fault {
+    pub(super) fn at(table: Table, row: usize, column: &'static str, detail: String) -> Self {
+        Self {
+            table: Some(table),
+            row: Some(row),
+            column: Some(column),
+            detail,
+        }
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let place = [
+            self.table.map(|table| format!("table {table}")),
+            self.row.map(|row| format!("row {row}")),
+            self.column.map(|column| format!("column {column}")),
+        ];
+        let place: Vec<_> = place.into_iter().flatten().collect();
+        let colon = if place.is_empty() { "" } else { ": " };
+        write!(f, "{}{colon}{}", place.join(", "), self.detail)
+    }
+}
+
+/// The rows of some files.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Import {
+    /// Each with its number in its file.
+    pub(super) rows: BTreeMap<(Table, Id), (usize, Row)>,
+    /// The first things that are wrong. With any, the rows are not to be used.
+    pub faults: Vec<Fault>,
+    /// What was left out, or may not be meant so.
+    pub warnings: BTreeSet<String>,
+}
+
+/// Of each field of a row: which column it is.
+type Positions = Vec<Option<usize>>;
+
+impl Import {
+    /// Adds a file: JSON with a list for each table, or one table as CSV or as a JSON list. Which table that is follows from
+    /// the name, or else from the columns.
+    pub fn add_file(&mut self, name: &str, bytes: &[u8]) {
+        let read = text::decode(bytes).map_err(|why| why.to_string());
+        let read = read.and_then(|text| match text.trim_start().chars().next() {
+            None => Err("it is empty".to_owned()),
+            Some('{' | '[') => self.add_json(name, &text),
+            Some(_) => self.add_csv(name, &text),
+        });
+        if let Err(why) = read {
+            let detail = format!("{}: {why}", shown(name));
+            self.fault(Fault {
+                detail,
+                ..Fault::default()
+            });
+        }
+    }
+
+    /// Adds one row that has this id, whether it says so or not.
+    pub fn add_row(&mut self, table: Table, id: Id, mut members: Map<String, Value>) {
+        let is_key = |name: &String| table.position(&normalized(name)) == Some(0);
+        if !members.keys().any(is_key) {
+            members.insert(table.key().to_owned(), id.into());
+        }
+        self.add_object(table, 1, &members);
+        // Unlike an export of a database, it has no columns that are meant for others.
+        if let Some(foreign) = members.keys().find(|name| table.column(name).is_none()) {
+            let detail = format!("{table} has no column `{}`", shown(foreign));
+            self.fault(Fault {
+                detail,
+                ..Fault::default()
+            });
+        }
+        if self.faults.is_empty() && self.row(table, id).is_none() {
+            let detail = format!("must be {id}, or be left out");
+            self.fault(Fault::at(table, 1, table.key(), detail));
+        }
+    }
+
+    /// One of its rows.
+    pub fn row(&self, table: Table, id: Id) -> Option<&Row> {
+        self.rows.get(&(table, id)).map(|(_, row)| row)
+    }
+
+    /// How many rows there are.
+    pub fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    fn add_json(&mut self, name: &str, text: &str) -> Result<(), String> {
+        let document = serde_json::from_str(text).map_err(|why| format!("invalid JSON: {why}"))?;
+        let tables = match document {
+            Value::Object(tables) => tables,
+            list @ (Value::Array(_)
+            | Value::Null
+            | Value::Bool(_)
+            | Value::Number(_)
+            | Value::String(_)) => {
+                let first = list.get(0).and_then(Value::as_object);
+                let columns: Vec<_> = first
+                    .into_iter()
+                    .flat_map(Map::keys)
+                    .map(String::as_str)
+                    .collect();
+                Map::from_iter([(table_of(name, &columns)?.name().to_owned(), list)])
+            },
+        };
+        if !tables.keys().any(|name| Table::parse(name).is_some()) {
+            return Err(format!("it has none of the tables {}", all_tables()));
+        }
+        for (name, rows) in &tables {
+            match (Table::parse(name), rows) {
+                (None, _) => self.warn(format!("the table `{}` is left out", shown(name))),
+                // As Postgres aggregates a table without rows.
+                (Some(_), Value::Null) => {},
+                (Some(table), Value::Array(rows)) => {
+                    for (number, row) in (1..).zip(rows) {
+                        let not_one = || format!("row {number} of {table} is no object");
+                        self.add_object(table, number, row.as_object().ok_or_else(not_one)?);
+                    }
+                },
+                (Some(table), _) => return Err(format!("{table} is no list of rows")),
+            }
+        }
+        Ok(())
+    }
+
+    fn add_object(&mut self, table: Table, number: usize, members: &Map<String, Value>) {
+        let said = members.get(ROW_NUMBER).and_then(Value::as_u64);
+        let number = said.and_then(|said| said.try_into().ok()).unwrap_or(number);
+        let names: Vec<_> = members.keys().map(String::as_str).collect();
+        let Some(positions) = self.positions(table, number, &names) else {
+            return;
+        };
+        let text = |value: &Value| match value {
+            Value::Null => Ok(String::new()),
+            Value::String(text) => Ok(text.clone()),
+            Value::Bool(_) | Value::Number(_) => Ok(value.to_string()),
+            Value::Array(_) | Value::Object(_) => Err("must be a text or a number".to_owned()),
+        };
+        self.add(table, number, &positions, members.values().map(text));
+    }
+
+    fn add_csv(&mut self, name: &str, text: &str) -> Result<(), String> {
+        let first = |text: &str| {
+            text.lines()
+                .find(|line| !line.trim().is_empty())
+                .unwrap_or_default()
+                .to_owned()
+        };
+        let header = first(text);
+        let count = |delimiter: &u8| header.matches(char::from(*delimiter)).count();
+        let delimiter = b"|\t;,".iter().copied().max_by_key(count).unwrap_or(b',');
+        let mut reader = csv::ReaderBuilder::new();
+        let reader = reader
+            .has_headers(false)
+            .flexible(true)
+            .delimiter(delimiter);
+        // A line that ends in CR LF would be counted with the one before it.
+        let text = text.replace("\r\n", "\n").replace('\r', "\n");
+        let mut known: Option<(Table, Positions)> = None;
+        for record in reader.from_reader(text.as_bytes()).records() {
+            let record = record.map_err(|why| why.to_string())?;
+            let number = record
+                .position()
+                .map_or(0, |position| line_of(&text, position));
+            let fields: Vec<_> = record.iter().collect();
+            let is_hint = known.is_none() && record.as_slice().starts_with("sep=");
+            if is_hint || record.as_slice().trim().is_empty() {
+                continue;
+            }
+            let Some((table, positions)) = &known else {
+                let table = table_of(name, &fields)?;
+                let Some(positions) = self.positions(table, number, &fields) else {
+                    return Ok(());
+                };
+                known = Some((table, positions));
+                continue;
+            };
+            if fields.len() != positions.len() {
+                let (has, wanted) = (fields.len(), positions.len());
+                return Err(format!(
+                    "row {number} of {table} has {has} fields, and the header {wanted}"
+                ));
+            }
+            let fields = fields.iter().map(|field| Ok(unguarded(field).to_owned()));
+            self.add(*table, number, positions, fields);
+        }
+        Ok(())
+    }
+
+    /// `None` if the names are at fault.
+    fn positions(&mut self, table: Table, number: usize, names: &[&str]) -> Option<Positions> {
+        let positions: Positions = names
+            .iter()
+            .map(|name| table.position(&normalized(name)))
+            .collect();
+        let has = |at: usize| positions.iter().filter(|one| **one == Some(at)).count();
+        let foreign = names
+            .iter()
+            .zip(&positions)
+            .filter(|(name, at)| at.is_none() && **name != ROW_NUMBER);
+        let foreign: Vec<_> = foreign.map(|(name, _)| *name).collect();
+        for (at, column) in table.columns().iter().enumerate() {
+            let is_slip = |name: &&&str| {
+                column.name.len() > 4 && distance(&normalized(name), column.name) == 1
+            };
+            let detail = match (has(at), foreign.iter().find(is_slip)) {
+                (0, Some(slip)) => format!("is missing; is `{}` misspelt?", shown(slip)),
+                (0, None) if column.is_required => "is missing".to_owned(),
+                (0 | 1, _) => continue,
+                _ => "is there twice".to_owned(),
+            };
+            self.fault(Fault::at(table, number, column.name, detail));
+            return None;
+        }
+        for name in foreign.into_iter().filter(|name| !name.trim().is_empty()) {
+            self.warn(format!(
+                "table {table}: the column `{}` is left out",
+                shown(name)
+            ));
+        }
+        Some(positions)
+    }
+
+    fn add(
+        &mut self,
+        table: Table,
+        number: usize,
+        positions: &Positions,
+        fields: impl Iterator<Item = Result<String, String>>,
+    ) {
+        let mut cells: Vec<Option<Cell>> = vec![None; table.columns().len()];
+        let mut is_whole = true;
+        for (at, field) in positions.iter().zip(fields) {
+            let place = at.and_then(|at| table.columns().get(at).zip(cells.get_mut(at)));
+            let Some((column, cell)) = place else {
+                continue;
+            };
+            let read = field.and_then(|text| match column.cell(&text)? {
+                None if column.is_required => Err("must not be empty".to_owned()),
+                read => Ok(read),
+            });
+            match read {
+                Ok(read) => *cell = read,
+                Err(detail) => {
+                    is_whole = false;
+                    self.fault(Fault::at(table, number, column.name, detail));
+                },
+            }
+        }
+        if is_whole {
+            self.keep(number, Row { table, cells });
+        }
+    }
+
+    fn keep(&mut self, number: usize, row: Row) {
+        let (table, id) = (row.table, row.id());
+        if let Some(word) = row
+            .text("dataencoding")
+            .filter(|word| encoding(word).is_none())
+        {
+            self.warn(format!(
+                "table {table}: the encoding `{word}` is read as a whole number without a sign"
+            ));
+        }
+        match self.rows.get(&(table, id)) {
+            Some((earlier, other)) if *other != row => {
+                let detail = format!("row {earlier} has the id {id}, too");
+                self.fault(Fault::at(table, number, table.key(), detail));
+            },
+            Some(_) => {},
+            None => drop(self.rows.insert((table, id), (number, row))),
+        }
+    }
+
+    fn fault(&mut self, fault: Fault) {
+        if self.faults.len() < FAULTS_MAX {
+            self.faults.push(fault);
+        }
+    }
+
+    fn warn(&mut self, warning: String) {
+        if self.warnings.len() < FAULTS_MAX {
+            self.warnings.insert(warning);
+        }
+    }
+}
+
+/// The reader's position is that before the empty lines which it skipped.
+fn line_of(text: &str, position: &csv::Position) -> usize {
+    let from = usize::try_from(position.byte()).unwrap_or_default();
+    let skipped = text.bytes().skip(from).take_while(|byte| *byte == b'\n');
+    usize::try_from(position.line()).unwrap_or_default() + skipped.count()
+}
+
+/// The table of a file such as `export/Device_20261205.csv`; or else the last whose primary key is among the columns, since
+/// the others stand there as references.
+fn table_of(name: &str, columns: &[&str]) -> Result<Table, String> {
+    let file = name.rsplit(['/', '\\']).next().unwrap_or_default();
+    let stem = file.rsplit_once('.').map_or(file, |(stem, _)| stem);
+    let named = Table::parse(stem.trim_end_matches(|c: char| !c.is_alphabetic()));
+    let has_key = |table: &Table| {
+        columns
+            .iter()
+            .any(|column| normalized(column) == table.key())
+    };
+    let found = named.or_else(|| Table::ALL.into_iter().rfind(has_key));
+    found.ok_or_else(|| {
+        format!(
+            "neither its name nor its columns tell which of {} it is",
+            all_tables()
+        )
+    })
+}
+
+fn all_tables() -> String {
+    Table::ALL.map(Table::name).join(", ")
+}

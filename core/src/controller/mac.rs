@@ -1,0 +1,60 @@
+//! The hardware address that names a controller.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::DeviceId;
+
+/// Shown as twelve small hexadecimal digits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Mac([u8; 6]);
+
+impl Mac {
+    /// As people and programs write one: in any case, bare, with colons, dashes, dots or blanks, behind `f2-` or `0x`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let text = text.trim().to_ascii_lowercase();
+        let behind = |prefix| Self::spelled(text.strip_prefix(prefix)?);
+        // `f2-00-5e-10-00-a1` is whole as it stands.
+        Self::spelled(&text)
+            .or_else(|| behind("f2-"))
+            .or_else(|| behind("0x"))
+    }
+
+    /// Only as `02:00:5e:10:00:a1`, in any case.
+    pub fn with_colons(text: &str) -> Option<Self> {
+        let is_so = text.len() == 17 && text.split(':').all(|pair| pair.len() == 2);
+        is_so.then(|| Self::of_groups(text.split(':')))?
+    }
+
+    /// The controller's name in the registry.
+    pub fn device(self) -> DeviceId {
+        DeviceId::parse(&self.to_string()).expect("letters and digits are a name")
+    }
+
+    fn spelled(text: &str) -> Option<Self> {
+        Self::of_groups(text.split([':', '-', '.', ' ']))
+    }
+
+    fn of_groups<'a>(groups: impl Iterator<Item = &'a str> + Clone) -> Option<Self> {
+        let count = groups.clone().count();
+        let width = [1, 2, 3, 6].contains(&count).then(|| 12 / count)?;
+        let mut number = 0_u64;
+        for group in groups {
+            // Some programs leave out the zero before a single digit.
+            let fits = group.len() == width || (width, group.len()) == (2, 1);
+            if !fits || !group.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+                return None;
+            }
+            number = number << (4 * width) | u64::from_str_radix(group, 16).ok()?;
+        }
+        let [_, _, bytes @ ..] = number.to_be_bytes();
+        Some(Self(bytes))
+    }
+}
+
+impl fmt::Display for Mac {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}

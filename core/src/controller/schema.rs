@@ -1,0 +1,335 @@
+//! The six tables, their columns, and what a cell may hold.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::Mac;
+use crate::json::shown;
+
+/// The primary key of a row. Consumers keep it in an `INTEGER`.
+pub type Id = i32;
+
+/// In the order in which rows need each other. The order is part of the format on disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Table {
+    /// Kinds of devices.
+    DeviceTypes,
+    /// Models of devices.
+    DeviceTemplates,
+    /// The values in the frames of a model.
+    Datapoints,
+    /// Controllers and sensors.
+    Devices,
+    /// `J1` to `J4` of a controller.
+    Connectors,
+    /// The places of a connector.
+    Pins,
+}
+
+/// A column of a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Column {
+    /// As the later generation of the tables has it.
+    pub name: &'static str,
+    pub(super) is_required: bool,
+    kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    /// From, to.
+    Whole(i32, i32),
+    /// `1` or `J1`.
+    Connector,
+    /// Of so many bytes at most.
+    Text(usize),
+    /// Text whose blanks count, as in ` °C`.
+    Affix,
+    Flag,
+    Mac,
+}
+
+const ID: Kind = Kind::Whole(0, i32::MAX);
+const TEXT: Kind = Kind::Text(255);
+const AFFIX_BYTES_MAX: usize = 64;
+
+const fn required(name: &'static str, kind: Kind) -> Column {
+    Column {
+        name,
+        is_required: true,
+        kind,
+    }
+}
+
+const fn optional(name: &'static str, kind: Kind) -> Column {
+    Column {
+        name,
+        is_required: false,
+        kind,
+    }
+}
+
+// The primary key comes first. Rows are stored by position: a column is only ever added at the end.
+const DEVICE_TYPES: &[Column] = &[
+    required("devicetypeid", ID),
+    optional("typename", TEXT),
+    optional("issensor", Kind::Flag),
+    optional("iscontroller", Kind::Flag),
+];
+const DEVICE_TEMPLATES: &[Column] = &[
+    required("devicetemplateid", ID),
+    optional("name", TEXT),
+    optional("model", TEXT),
+    optional("devicetypeid", ID),
+];
+const DATAPOINTS: &[Column] = &[
+    required("datapointid", ID),
+    required("devicetemplateid", ID),
+    // The name of a metric, with room for an id behind it.
+    required("label", Kind::Text(100)),
+    optional("dataencoding", Kind::Text(64)),
+    optional("offset", Kind::Whole(0, 65_535)),
+    optional("length", Kind::Whole(1, 8)),
+    optional("decimals", Kind::Whole(0, 12)),
+    optional("prepend", Kind::Affix),
+    optional("append", Kind::Affix),
+    optional("realtimechart", Kind::Text(64)),
+    optional("historicalchart", Kind::Text(64)),
+];
+const DEVICES: &[Column] = &[
+    required("deviceid", ID),
+    optional("devicename", TEXT),
+    optional("devicetemplateid", ID),
+    optional("claimingcode", TEXT),
+    optional("serialnumber", TEXT),
+    optional("uuid", TEXT),
+    optional("macaddress", Kind::Mac),
+    optional("ipaddress", TEXT),
+    optional("pcbversion", TEXT),
+];
+const CONNECTORS: &[Column] = &[
+    required("connectorid", ID),
+    required("controllerid", ID),
+    required("connectornumber", Kind::Connector),
+    optional("connectortypeid", ID),
+];
+const PINS: &[Column] = &[
+    required("pinid", ID),
+    required("connectorid", ID),
+    required("position", Kind::Whole(0, 255)),
+    optional("deviceid", ID),
+];
+
+impl Table {
+    /// Every table.
+    pub const ALL: [Self; 6] = [
+        Self::DeviceTypes,
+        Self::DeviceTemplates,
+        Self::Datapoints,
+        Self::Devices,
+        Self::Connectors,
+        Self::Pins,
+    ];
+
+    /// As the later generation has it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::DeviceTypes => "devicetypes",
+            Self::DeviceTemplates => "devicetemplates",
+            Self::Datapoints => "datapoints",
+            Self::Devices => "devices",
+            Self::Connectors => "connectors",
+            Self::Pins => "pins",
+        }
+    }
+
+    /// The table of a name of either generation, such as `devices` or `"VtDevice"."Device"`.
+    pub fn parse(name: &str) -> Option<Self> {
+        let name = normalized(name);
+        let name = name.strip_suffix('s').unwrap_or(&name);
+        let is_it = |table: &Self| table.name().strip_suffix('s') == Some(name);
+        Self::ALL.into_iter().find(is_it)
+    }
+
+    /// Its columns, the primary key first.
+    pub const fn columns(self) -> &'static [Column] {
+        match self {
+            Self::DeviceTypes => DEVICE_TYPES,
+            Self::DeviceTemplates => DEVICE_TEMPLATES,
+            Self::Datapoints => DATAPOINTS,
+            Self::Devices => DEVICES,
+            Self::Connectors => CONNECTORS,
+            Self::Pins => PINS,
+        }
+    }
+
+    /// The name of its primary key.
+    pub fn key(self) -> &'static str {
+        self.columns().first().map_or("id", |column| column.name)
+    }
+
+    /// The table with whose rows its own are stored.
+    #[must_use]
+    pub const fn root(self) -> Self {
+        match self {
+            Self::DeviceTypes => Self::DeviceTypes,
+            Self::DeviceTemplates | Self::Datapoints => Self::DeviceTemplates,
+            Self::Devices | Self::Connectors | Self::Pins => Self::Devices,
+        }
+    }
+
+    /// The column of a name of either generation.
+    pub fn column(self, name: &str) -> Option<&'static Column> {
+        self.columns().get(self.position(&normalized(name))?)
+    }
+
+    /// Where the column of a [`normalized`] name stands.
+    pub(super) fn position(self, name: &str) -> Option<usize> {
+        let name = if name == "id" { self.key() } else { name };
+        self.columns().iter().position(|column| column.name == name)
+    }
+}
+
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// A name without what tells the generations and tools apart: case, quotes, underscores, and a schema or table before it.
+pub(super) fn normalized(name: &str) -> String {
+    let last = name.rsplit('.').next().unwrap_or_default();
+    let kept = last.chars().filter(|c| c.is_alphanumeric());
+    kept.map(|c| c.to_ascii_lowercase()).collect()
+}
+
+/// A value that is not null. The order is part of the format on disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Cell {
+    Whole(i32),
+    Text(String),
+    Flag(bool),
+}
+
+impl fmt::Display for Cell {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Whole(number) => number.fmt(f),
+            Self::Text(text) => text.fmt(f),
+            Self::Flag(flag) => flag.fmt(f),
+        }
+    }
+}
+
+impl Column {
+    /// What a text means in this column.
+    pub(super) fn cell(self, said: &str) -> Result<Option<Cell>, String> {
+        let text = if self.kind == Kind::Affix {
+            said
+        } else {
+            said.trim()
+        };
+        if text.is_empty() {
+            return Ok(None);
+        }
+        let cell = match self.kind {
+            Kind::Whole(min, max) => whole(text, min, max),
+            Kind::Connector => whole(text.strip_prefix(['J', 'j']).unwrap_or(text), 0, 255),
+            Kind::Text(max) => return bounded(text, max).map(Some),
+            Kind::Affix => return bounded(text, AFFIX_BYTES_MAX).map(Some),
+            Kind::Flag => match text.to_ascii_lowercase().as_str() {
+                "true" | "t" | "yes" | "y" | "1" => Ok(Cell::Flag(true)),
+                "false" | "f" | "no" | "n" | "0" => Ok(Cell::Flag(false)),
+                _ => Err("true or false".to_owned()),
+            },
+            Kind::Mac => Mac::parse(text)
+                .map(|mac| Cell::Text(mac.to_string()))
+                .ok_or_else(|| "a MAC address like 02:00:5e:10:00:a1".to_owned()),
+        };
+        let wrong = |wanted| format!("`{}` is not {wanted}", shown(text));
+        cell.map(Some).map_err(wrong)
+    }
+}
+
+fn whole(text: &str, min: i32, max: i32) -> Result<Cell, String> {
+    // Data frames write 5.0 in a column that has gaps.
+    let parts = text.split_once(['.', ',']);
+    let parts = parts.filter(|(_, rest)| matches!(*rest, "0" | "00"));
+    let number = parts.map_or(text, |(number, _)| number).parse().ok();
+    let number = number.filter(|number| (min..=max).contains(number));
+    let wanted = || format!("a whole number from {min} to {max}");
+    number.map(Cell::Whole).ok_or_else(wanted)
+}
+
+fn bounded(text: &str, max: usize) -> Result<Cell, String> {
+    if text.len() > max || text.contains(char::is_control) {
+        return Err(format!(
+            "may have {max} bytes at most, and no line breaks or other control characters"
+        ));
+    }
+    Ok(Cell::Text(text.to_owned()))
+}
+
+/// A row whose cells fit their columns.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Row {
+    /// Whose it is.
+    pub table: Table,
+    pub(super) cells: Vec<Option<Cell>>,
+}
+
+impl Row {
+    /// Its primary key.
+    pub fn id(&self) -> Id {
+        self.whole(self.table.key()).unwrap_or_default()
+    }
+
+    /// The number in a column.
+    pub fn whole(&self, column: &str) -> Option<i32> {
+        match self.cell(column)? {
+            Cell::Whole(number) => Some(*number),
+            Cell::Text(_) | Cell::Flag(_) => None,
+        }
+    }
+
+    /// The text in a column.
+    pub fn text(&self, column: &str) -> Option<&str> {
+        match self.cell(column)? {
+            Cell::Text(text) => Some(text),
+            Cell::Whole(_) | Cell::Flag(_) => None,
+        }
+    }
+
+    /// The address of a device.
+    pub fn mac(&self) -> Option<Mac> {
+        Mac::parse(self.text("macaddress")?)
+    }
+
+    /// As a JSON object, without nulls.
+    pub fn members(&self) -> Map<String, Value> {
+        let cells = self.table.columns().iter().zip(&self.cells);
+        let member = |(column, cell): (&Column, &Option<Cell>)| {
+            let value = match cell.as_ref()? {
+                Cell::Whole(number) => Value::from(*number),
+                Cell::Text(text) => Value::from(text.as_str()),
+                Cell::Flag(flag) => Value::from(*flag),
+            };
+            Some((column.name.to_owned(), value))
+        };
+        cells.filter_map(member).collect()
+    }
+
+    fn cell(&self, column: &str) -> Option<&Cell> {
+        self.cells.get(self.table.position(column)?)?.as_ref()
+    }
+
+    /// Makes a column null.
+    pub fn clear(&mut self, column: &str) {
+        let at = self.table.position(column);
+        if let Some(cell) = at.and_then(|at| self.cells.get_mut(at)) {
+            *cell = None;
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! From a name as devices spell it to the id in the registry, and back.
+//!
+//! Law: every [spelling](Naming::spellings) of a device leads back to that device, so rights on all of them reach no other.
+
+use crate::{ids::DeviceId, json::shown};
+
+/// The letter case of ids in the registry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Case {
+    #[default]
+    Keep,
+    Upper,
+    Lower,
+}
+
+/// What the names of a profile's devices look like.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Naming {
+    /// Stands before the name in the registry, and not in topics.
+    pub(crate) prefix: String,
+    pub(crate) case: Case,
+    pub(crate) hex_digits: Option<usize>,
+    /// May stand between pairs of digits.
+    pub(crate) separator: Option<char>,
+}
+
+impl Naming {
+    /// The device that is called so in a topic, a payload or a client id.
+    pub(crate) fn device(&self, spelled: &str) -> Result<DeviceId, String> {
+        let mut name = spelled.to_owned();
+        name.retain(|c| Some(c) != self.separator);
+        match self.case {
+            Case::Keep => {},
+            Case::Upper => name.make_ascii_uppercase(),
+            Case::Lower => name.make_ascii_lowercase(),
+        }
+        let wrong = |what: &str| format!("`{}` is no device id, which has {what}", shown(spelled));
+        if let Some(digits) = self.hex_digits
+            && (name.len() != digits || !name.bytes().all(|byte| byte.is_ascii_hexdigit()))
+        {
+            return Err(wrong(&format!("{digits} hexadecimal digits here")));
+        }
+        let device = DeviceId::parse(&format!("{}{name}", self.prefix)).ok();
+        let device = device.filter(|_| !name.is_empty());
+        device.ok_or_else(|| wrong("1 to 128 of a-z A-Z 0-9 : _ -"))
+    }
+
+    /// What a device is called in topics.
+    pub(crate) fn name<'a>(&self, device: &'a DeviceId) -> &'a str {
+        let id = device.as_str();
+        id.strip_prefix(&self.prefix).unwrap_or(id)
+    }
+
+    /// Whether this id is one that [`Self::device`] makes.
+    pub(crate) fn makes(&self, device: &DeviceId) -> bool {
+        let name = device.as_str().strip_prefix(&self.prefix);
+        let name = name.filter(|name| self.hex_digits.is_none_or(|digits| name.len() == digits));
+        name.is_some_and(|name| self.device(name).as_ref() == Ok(device))
+    }
+
+    /// The ways in which a device may write its name; as many for each device.
+    pub(crate) fn spellings(&self, name: &str) -> Vec<String> {
+        let mut all = vec![name.to_owned()];
+        match self.case {
+            Case::Keep => {},
+            Case::Upper => all.push(name.to_ascii_lowercase()),
+            Case::Lower => all.push(name.to_ascii_uppercase()),
+        }
+        if let Some(separator) = self.separator {
+            let paired: Vec<_> = all.iter().map(|name| in_pairs(name, separator)).collect();
+            all.extend(paired);
+        }
+        all
+    }
+}
+
+fn in_pairs(name: &str, separator: char) -> String {
+    let mut paired = String::new();
+    for (at, digit) in name.chars().enumerate() {
+        paired.extend((at > 0 && at % 2 == 0).then_some(separator));
+        paired.push(digit);
+    }
+    paired
+}

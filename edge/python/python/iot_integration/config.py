@@ -1,0 +1,135 @@
+"""The configuration file, as `config_example.json` beside this one shows it."""
+
+import difflib
+import json
+import logging
+import os
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated, Any, TypeAlias
+
+from ._model import Count, Id, NonNegative, PositiveCount, Range, Ratio, convert
+
+logger = logging.getLogger(__name__)
+
+ConfigSource: TypeAlias = str | os.PathLike[str] | Mapping[str, Any]
+
+Quality = Annotated[int, Range(1, 100)]
+BatchSize = Annotated[int, Range(1, 1000)]
+Seconds = Annotated[float, Range(0.001, 86_400)]
+Minutes = Annotated[float, Range(0.001, 525_600)]
+
+_REQUIRED = object()
+# Marks a text that names a file, relative to the folder of the configuration.
+_FILE = object()
+
+# Each key with its type and its default.
+_KEYS: dict[str, Any] = {
+    "device_id": (Id, _REQUIRED),
+    "broker_url": (str, _REQUIRED),
+    "api_key": (str, None),
+    "dev_mode": (bool, False),
+    "db_path": (_FILE, None),
+    "sync": {"interval_minutes": (Minutes, 15), "model": (str, "ArcFace")},
+    "event_validation": {
+        "confirmation_frames": (PositiveCount, 5),
+        "consistency_threshold": (Ratio, 0.8),
+        "cooldown_seconds": (NonNegative, 30),
+        "distance_threshold": (NonNegative, 0.35),
+    },
+    "image_compression": {
+        "enabled": (bool, True),
+        "quality": (Quality, 65),
+        "max_size_kb": (PositiveCount, 50),
+        "max_dimension": (PositiveCount, 320),
+    },
+    "event_queue": {
+        "max_size": (Count, 1000),
+        "batch_size": (BatchSize, 10),
+        "batch_timeout_ms": (Count, 5000),
+        "path": (_FILE, None),
+    },
+    "connection": {
+        "timeout_seconds": (Seconds, 30),
+        "max_retries": (Count, 3),
+        "retry_backoff": (NonNegative, 0.5),
+        "verify_ssl": (bool, True),
+        "ca_file": (_FILE, None),
+        "cert_file": (_FILE, None),
+        "key_file": (_FILE, None),
+    },
+}
+
+
+class ConfigError(ValueError):
+    """A configuration cannot be used; the text names the file, the key and the cause."""
+
+
+def load_config(config_path: ConfigSource) -> dict[str, Any]:
+    """The settings of a JSON file or a mapping, checked, with defaults for those left out.
+
+    The application's own keys are kept; one that looks like a slip for one of ours is logged.
+    """
+    is_file = not isinstance(config_path, Mapping)
+    try:
+        if isinstance(config_path, Mapping):
+            return _section(config_path, _KEYS, "", Path())
+        path = Path(config_path).expanduser()
+        return _section(_parse(path.read_bytes()), _KEYS, "", path.absolute().parent)
+    except ValueError as error:
+        raise ConfigError(f"{config_path}: {error}" if is_file else str(error)) from None
+
+
+def _parse(data: bytes) -> object:
+    try:
+        # Given bytes, the parser tells UTF-8 from UTF-16 and skips a byte order mark.
+        return json.loads(data, object_pairs_hook=_once_each)
+    except UnicodeDecodeError as error:
+        raise ValueError(f"byte {error.start} is neither UTF-8 nor UTF-16: save the file as UTF-8") from None
+    except json.JSONDecodeError as error:
+        raise ValueError(
+            f"line {error.lineno}, column {error.colno}: {error.msg} "
+            "(JSON has straight double quotes, no comments and no comma after the last member)"
+        ) from None
+
+
+def _once_each(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    members: dict[str, object] = {}
+    for key, value in pairs:
+        if key in members:
+            raise ValueError(f"{key} is given twice")
+        members[key] = value
+    return members
+
+
+def _section(given: object, keys: Mapping[str, Any], prefix: str, folder: Path) -> dict[str, Any]:
+    if not isinstance(given, Mapping):
+        raise ValueError(f"{prefix.rstrip('.') or 'the configuration'} has to be an object")
+    spelt = {re.sub(r"[-_ ]", "", key): key for key in keys}
+    settings = _once_each([(spelt.get(re.sub(r"[-_ ]", "", str(k).lower()), str(k)), v) for k, v in given.items()])
+    for unknown in settings.keys() - keys.keys():
+        for meant in difflib.get_close_matches(str(unknown), keys, n=1, cutoff=0.8):
+            logger.warning("the setting %s%s is not known: is %s meant?", prefix, unknown, meant)
+    for key, rule in keys.items():
+        value = settings.get(key)
+        if isinstance(rule, dict):
+            settings[key] = _section({} if value is None else value, rule, f"{prefix}{key}.", folder)
+        else:
+            settings[key] = _value(prefix + key, value, rule, folder)
+    return settings
+
+
+def _value(name: str, value: object, rule: tuple[object, object], folder: Path) -> object:
+    hint, default = rule
+    if isinstance(value, str):
+        value = value.strip() or None
+    if value is None:
+        if default is _REQUIRED:
+            raise ValueError(f"{name} is missing")
+        return default
+    if hint is _FILE:
+        return str(folder / Path(convert(name, value, str)).expanduser())
+    if isinstance(value, str) and isinstance(default, (int, float)) and re.fullmatch(r"\d+,\d\d?|0,\d+", value):
+        value = value.replace(",", ".")
+    return convert(name, value, hint)

@@ -1,0 +1,126 @@
+//! The crate's handlers, as questions that threads of Python fetch and answer.
+//!
+//! An interpreter that ends stops its other threads where they stand, by unwinding them; through frames of Rust that aborts the
+//! process. So a thread of the crate only waits here, and the handler runs in a thread that Python has made.
+
+use std::sync::mpsc::{self, Receiver, SyncSender};
+
+use pyo3::prelude::*;
+use serde_json::json;
+use umbel_edge::{ClientBuilder, Execution, Outcome};
+
+use crate::convert::invalid;
+
+/// The name of a kind of handler, and for deltas that of the shadow.
+pub(crate) type Hook = (String, Option<String>);
+
+/// One call of a handler.
+#[pyclass(frozen, module = "umbel_edge._native")]
+pub(crate) struct Call {
+    #[pyo3(get)]
+    hook: String,
+    #[pyo3(get)]
+    shadow: Option<String>,
+    #[pyo3(get)]
+    json: String,
+    #[pyo3(get)]
+    payload: Vec<u8>,
+    answers: SyncSender<Answer>,
+}
+
+#[pymethods]
+impl Call {
+    fn answer(&self, status: String, reason: String, details: Vec<(String, String)>) {
+        // Only the first answer counts.
+        drop(self.answers.try_send(Answer {
+            status,
+            reason,
+            details,
+        }));
+    }
+}
+
+struct Answer {
+    status: String,
+    reason: String,
+    details: Vec<(String, String)>,
+}
+
+impl Answer {
+    fn result(self) -> Result<(), String> {
+        (self.status == "succeeded")
+            .then_some(())
+            .ok_or(self.reason)
+    }
+
+    fn outcome(self) -> Outcome {
+        let outcome = match self.status.as_str() {
+            "succeeded" => Outcome::succeeded(),
+            "rejected" => Outcome::rejected(self.reason),
+            _ => Outcome::failed(self.reason),
+        };
+        let details = self.details.into_iter();
+        details.fold(outcome, |outcome, (name, text)| outcome.with(&name, text))
+    }
+}
+
+/// Where calls are put; `None` says that the client has stopped.
+pub(crate) type Calls = SyncSender<Option<Call>>;
+
+struct Caller {
+    hook: Hook,
+    calls: Calls,
+}
+
+impl Caller {
+    fn call(&self, json: String, payload: &[u8]) -> Answer {
+        let (answers, answer) = mpsc::sync_channel(1);
+        let (hook, shadow) = self.hook.clone();
+        let payload = payload.to_owned();
+        // A call that the end of the interpreter frees has not failed: it was interrupted, which the next start finds out.
+        let _unanswered = answers.clone();
+        drop(self.calls.send(Some(Call {
+            hook,
+            shadow,
+            json,
+            payload,
+            answers,
+        })));
+        answer.recv().expect("a sender is kept")
+    }
+
+    fn execute(&self, execution: &Execution) -> Outcome {
+        let told =
+            json!({"id": execution.id, "kind": execution.kind, "document": execution.document});
+        self.call(told.to_string(), &execution.payload).outcome()
+    }
+}
+
+/// Each caller waits for its answer, so there are no more calls than the crate has threads.
+pub(crate) fn channel() -> (Calls, Receiver<Option<Call>>) {
+    mpsc::sync_channel(1)
+}
+
+/// Lets the client call Python for this hook.
+pub(crate) fn connect(
+    builder: ClientBuilder,
+    hook: Hook,
+    calls: &Calls,
+) -> PyResult<ClientBuilder> {
+    let (name, shadow) = hook.clone();
+    let calls = calls.clone();
+    let caller = Caller { hook, calls };
+    Ok(match name.as_str() {
+        "configuration" => builder.on_configuration(move |configuration| {
+            caller.call(json!(configuration).to_string(), &[]).result()
+        }),
+        "health" => builder.health_check(move || caller.call(String::new(), &[]).result()),
+        "command" => builder.on_command(move |execution| caller.execute(execution)),
+        "job" => builder.on_job(move |execution| caller.execute(execution)),
+        "interrupted" => builder.on_interrupted(move |execution| caller.execute(execution)),
+        "delta" => builder.on_delta(shadow.as_deref(), move |delta| {
+            drop(caller.call(delta.to_string(), &[]));
+        }),
+        other => return Err(invalid(format_args!("there is no hook {other}"))),
+    })
+}

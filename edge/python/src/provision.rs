@@ -1,0 +1,139 @@
+//! How a device gets its certificate.
+
+use std::{collections::BTreeMap, ffi::OsString, path::PathBuf};
+
+use pyo3::prelude::*;
+use umbel_edge::Provisioning;
+
+use crate::{
+    convert::{json, parse},
+    wait::interruptibly,
+};
+
+/// What lets a device in, and by which way.
+#[pyclass(frozen, module = "umbel_edge")]
+pub(crate) struct Door(umbel_edge::Door);
+
+#[pymethods]
+impl Door {
+    /// Registration with a maker's certificate for bootstrap.
+    #[staticmethod]
+    fn bootstrap(cert_file: PathBuf, key_file: PathBuf) -> Self {
+        Self(umbel_edge::Door::bootstrap(cert_file, key_file))
+    }
+
+    /// Registration with the token of somebody who may change devices.
+    #[staticmethod]
+    fn token(token: String) -> Self {
+        Self(umbel_edge::Door::token(&token))
+    }
+
+    /// EST with a certificate for bootstrap.
+    #[staticmethod]
+    fn est(cert_file: PathBuf, key_file: PathBuf) -> Self {
+        Self(umbel_edge::Door::est(cert_file, key_file))
+    }
+
+    /// EST with a token.
+    #[staticmethod]
+    fn est_token(token: String) -> Self {
+        Self(umbel_edge::Door::est_token(&token))
+    }
+
+    /// Fleet provisioning as on AWS, over MQTT.
+    #[staticmethod]
+    #[pyo3(signature = (cert_file, key_file, template, parameters = None))]
+    fn claim(
+        cert_file: PathBuf,
+        key_file: PathBuf,
+        template: String,
+        parameters: Option<BTreeMap<String, String>>,
+    ) -> Self {
+        let parameters = parameters.unwrap_or_default();
+        Self(umbel_edge::Door::claim(
+            cert_file, key_file, &template, parameters,
+        ))
+    }
+
+    /// A certificate that names the device already.
+    #[staticmethod]
+    fn certificate(cert_file: PathBuf, key_file: PathBuf) -> Self {
+        Self(umbel_edge::Door::certificate(cert_file, key_file))
+    }
+}
+
+/// What the device's key is encrypted with.
+#[pyclass(frozen, module = "umbel_edge")]
+pub(crate) struct Secret(pub(crate) umbel_edge::Secret);
+
+#[pymethods]
+impl Secret {
+    /// This text.
+    #[staticmethod]
+    fn passphrase(passphrase: String) -> Self {
+        Self(umbel_edge::Secret::passphrase(&passphrase))
+    }
+
+    /// What stands in a file.
+    #[staticmethod]
+    fn file(path: PathBuf) -> Self {
+        Self(umbel_edge::Secret::file(path))
+    }
+
+    /// What a program prints, such as that of a key store.
+    #[staticmethod]
+    #[pyo3(signature = (program, *arguments))]
+    fn command(program: PathBuf, arguments: Vec<PathBuf>) -> Self {
+        Self(umbel_edge::Secret::command(
+            OsString::from(program),
+            arguments,
+        ))
+    }
+
+    /// A credential that systemd gives to the service.
+    #[staticmethod]
+    fn systemd_credential(name: String) -> Self {
+        Self(umbel_edge::Secret::systemd_credential(&name))
+    }
+}
+
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+pub(crate) struct Options {
+    device_id: Option<String>,
+    server: Option<String>,
+    mqtt: Option<String>,
+    ca: Option<PathBuf>,
+    secret: Option<Py<Secret>>,
+    facts: Option<String>,
+    again: bool,
+}
+
+#[pyfunction]
+pub(crate) fn provision(
+    py: Python<'_>,
+    folder: PathBuf,
+    door: &Door,
+    options: Options,
+) -> PyResult<String> {
+    let mut provisioning = Provisioning::new(folder, door.0.clone()).again(options.again);
+    if let Some(id) = options.device_id {
+        provisioning = provisioning.device_id(&id);
+    }
+    if let Some(url) = options.server {
+        provisioning = provisioning.server(&url);
+    }
+    if let Some(address) = options.mqtt {
+        provisioning = provisioning.mqtt(&address);
+    }
+    if let Some(file) = options.ca {
+        provisioning = provisioning.ca(file);
+    }
+    if let Some(secret) = options.secret {
+        provisioning = provisioning.secret(secret.get().0.clone());
+    }
+    if let Some(facts) = options.facts {
+        provisioning = provisioning.facts(parse(&facts)?);
+    }
+    json(&interruptibly(py, move || provisioning.run())?)
+}

@@ -1,0 +1,121 @@
+//! Addresses and names as people type them.
+
+use std::{fmt, net::IpAddr};
+
+use ureq::http::Uri;
+
+use crate::{Error, Result};
+
+const MQTTS_PORT: u16 = 8883;
+
+/// Where the API is: a URL without a slash at its end.
+#[derive(Clone, Debug)]
+pub(crate) struct Server {
+    pub(crate) url: String,
+    pub(crate) host: String,
+    pub(crate) is_tls: bool,
+}
+
+impl Server {
+    pub(crate) fn parse(text: &str) -> Result<Self> {
+        let form = "it has to be like https://HOST:8444";
+        let (scheme, rest) = split_scheme(text, "https");
+        let url = format!("{scheme}://{rest}");
+        let (uri, host) = authority(&url).ok_or_else(|| Error::invalid("the server", form))?;
+        if !matches!(scheme.as_str(), "https" | "http") || uri.query().is_some() {
+            return Err(Error::invalid("the server", form));
+        }
+        let is_tls = scheme == "https";
+        Ok(Self { url, host, is_tls })
+    }
+
+    /// Whether nobody on the way can read what is sent to it.
+    pub(crate) fn is_private(&self) -> bool {
+        let is_loopback = self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        self.is_tls || is_loopback || self.host == "localhost"
+    }
+}
+
+/// Where MQTT over TLS is.
+#[derive(Clone, Debug)]
+pub(crate) struct Broker {
+    pub(crate) host: String,
+    pub(crate) port: u16,
+}
+
+impl Broker {
+    pub(crate) fn parse(text: &str) -> Result<Self> {
+        let form = "it has to be like HOST:8883 or mqtts://HOST:8883; only TLS is spoken";
+        let wrong = || Error::invalid("the MQTT address", form);
+        let (scheme, rest) = split_scheme(text, "mqtts");
+        let (uri, host) = authority(&format!("{scheme}://{rest}")).ok_or_else(wrong)?;
+        if !matches!(scheme.as_str(), "mqtts" | "ssl" | "tls") || uri.path().len() > 1 {
+            return Err(wrong());
+        }
+        let port = uri.port_u16().unwrap_or(MQTTS_PORT);
+        Ok(Self { host, port })
+    }
+
+    /// The usual port of the same machine.
+    pub(crate) fn beside(server: &Server) -> Self {
+        Self {
+            host: server.host.clone(),
+            port: MQTTS_PORT,
+        }
+    }
+}
+
+impl fmt::Display for Broker {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { host, port } = self;
+        if host.contains(':') {
+            write!(to, "mqtts://[{host}]:{port}")
+        } else {
+            write!(to, "mqtts://{host}:{port}")
+        }
+    }
+}
+
+fn split_scheme<'a>(text: &'a str, usual: &str) -> (String, &'a str) {
+    let text = text.trim();
+    let (scheme, rest) = text.split_once("://").unwrap_or((usual, text));
+    (scheme.to_ascii_lowercase(), rest.trim_end_matches('/'))
+}
+
+/// A URL with a host, no user, and a port that is one if it has any.
+fn authority(url: &str) -> Option<(Uri, String)> {
+    let uri: Uri = url.parse().ok()?;
+    let (all, host) = (uri.authority()?.as_str(), uri.host()?);
+    let is_good = !all.contains('@') && (all == host || uri.port_u16().is_some());
+    let host = host.trim_matches(['[', ']']).to_ascii_lowercase();
+    (is_good && !host.is_empty()).then_some((uri, host))
+}
+
+/// Checks the name of a device, a shadow or a template, which becomes a level of topics and paths.
+pub(crate) fn check_name(what: &str, name: &str) -> Result<()> {
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b":_-".contains(&b);
+    if (1..=128).contains(&name.len()) && name.bytes().all(is_allowed) {
+        return Ok(());
+    }
+    let rule = "it has to have 1 to 128 characters of a-z A-Z 0-9 : _ -";
+    Err(Error::invalid(format_args!("{what} {name:?}"), rule))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_read_as_people_type_them() {
+        let url = |text| Server::parse(text).map(|server| server.url).ok();
+        assert_eq!(url(" fleet:8444/ ").unwrap(), "https://fleet:8444");
+        assert_eq!(url("HTTPS://fleet/iot/").unwrap(), "https://fleet/iot");
+        for wrong in ["", "ftp://fleet", "https://a:b@fleet", "fleet:99999", "a b"] {
+            assert_eq!(url(wrong), None, "{wrong}");
+        }
+        let broker = |text| Broker::parse(text).map(|broker| broker.to_string()).ok();
+        assert_eq!(broker("fleet").unwrap(), "mqtts://fleet:8883");
+        assert_eq!(broker("ssl://[::1]:443").unwrap(), "mqtts://[::1]:443");
+        assert_eq!(broker("mqtt://fleet:1883"), None);
+    }
+}

@@ -1,0 +1,59 @@
+//! Rests between tries, so that a fleet that lost its server does not come back in step.
+
+use std::time::Duration;
+
+/// Exponential backoff with jitter.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Backoff {
+    first: Duration,
+    longest: Duration,
+    next: Duration,
+}
+
+impl Backoff {
+    pub(crate) fn new(first: Duration, longest: Duration) -> Self {
+        // Without any rest, a failure would take a whole core.
+        let first = first.max(Duration::from_millis(10));
+        Self {
+            first,
+            longest: longest.max(first),
+            next: first,
+        }
+    }
+
+    /// The next rest: what the server asked for, and a quarter to all of a span that doubles.
+    pub(crate) fn rest(&mut self, asked: Option<Duration>) -> Duration {
+        let span = self.next;
+        self.next = span.saturating_mul(2).min(self.longest);
+        let jittered = span / 1000 * rand::random_range(250..=1000_u32);
+        asked.unwrap_or_default().saturating_add(jittered)
+    }
+
+    /// It has worked.
+    pub(crate) fn reset(&mut self) {
+        self.next = self.first;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn rests_grow_to_their_bound_and_differ() {
+        let mut backoff = Backoff::new(SECOND, SECOND * 8);
+        for span in [1, 2, 4, 8, 8] {
+            let span = SECOND * span;
+            assert!((span / 4..=span).contains(&backoff.rest(None)));
+        }
+        let rests: BTreeSet<_> = (0..100).map(|_| backoff.rest(None)).collect();
+        assert!(rests.len() > 50);
+        backoff.reset();
+        assert!(backoff.rest(None) <= SECOND);
+        assert!(backoff.rest(Some(SECOND * 60)) > SECOND * 60);
+    }
+}

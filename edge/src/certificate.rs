@@ -1,0 +1,133 @@
+//! Certificates: what they say, and their files.
+
+use std::{fmt::Write as _, path::Path, time::SystemTime};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use ring::digest::{SHA256, digest};
+use rustls::pki_types::CertificateDer;
+use serde::Serialize;
+
+use crate::{
+    Error, Result, clock,
+    files::{self, PUBLIC},
+};
+
+const LABEL: &str = "CERTIFICATE";
+
+pub(crate) type Der = CertificateDer<'static>;
+
+/// Who a device is, and for how long it can prove that.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Identity {
+    /// Its name.
+    pub device_id: String,
+    /// The id of its certificate on the server: SHA-256, in hex.
+    pub fingerprint: String,
+    /// When the certificate begins.
+    #[serde(serialize_with = "clock::serialize")]
+    pub not_before: SystemTime,
+    /// When it ends.
+    #[serde(serialize_with = "clock::serialize")]
+    pub not_after: SystemTime,
+    /// When two thirds of its life are over.
+    #[serde(serialize_with = "clock::serialize")]
+    pub renew_at: SystemTime,
+}
+
+/// A device's certificate, and what leads from it to its authority.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Chain {
+    pub(crate) all: Vec<Der>,
+    pub(crate) common_name: Option<String>,
+    pub(crate) public_key: Vec<u8>,
+    pub(crate) not_before: i64,
+    pub(crate) not_after: i64,
+}
+
+impl Chain {
+    /// Of certificates whose first is the device's.
+    pub(crate) fn of(all: Vec<Der>) -> Option<Self> {
+        let first = all.first()?.clone();
+        let (_, leaf) = x509_parser::parse_x509_certificate(&first).ok()?;
+        let name = leaf.subject().iter_common_name().next();
+        Some(Self {
+            common_name: name.and_then(|name| Some(name.as_str().ok()?.to_owned())),
+            public_key: leaf.public_key().subject_public_key.data.to_vec(),
+            not_before: leaf.validity().not_before.timestamp() * 1000,
+            not_after: leaf.validity().not_after.timestamp() * 1000,
+            all,
+        })
+    }
+
+    pub(crate) fn read(path: &Path) -> Result<Self> {
+        let damaged = || Error::invalid(path.display(), "the certificate is damaged");
+        Self::of(read(path)?).ok_or_else(damaged)
+    }
+
+    pub(crate) fn renew_at(&self) -> i64 {
+        self.not_before + (self.not_after - self.not_before) / 3 * 2
+    }
+
+    pub(crate) fn identity(&self, device: &str) -> Identity {
+        let leaf = self.all.first().map(|leaf| digest(&SHA256, leaf));
+        Identity {
+            device_id: device.to_owned(),
+            fingerprint: leaf.map(|sum| hex(sum.as_ref())).unwrap_or_default(),
+            not_before: clock::moment(self.not_before),
+            not_after: clock::moment(self.not_after),
+            renew_at: clock::moment(self.renew_at()),
+        }
+    }
+}
+
+/// The certificates of a file, which has to have one.
+pub(crate) fn read(path: &Path) -> Result<Vec<Der>> {
+    let all = parse(&files::read_text(path)?);
+    if all.is_empty() {
+        let reason = "it holds no certificate in PEM";
+        return Err(Error::invalid(path.display(), reason));
+    }
+    Ok(all)
+}
+
+pub(crate) fn parse(text: &str) -> Vec<Der> {
+    unpem(text, LABEL).into_iter().map(Der::from).collect()
+}
+
+/// Writes each certificate once.
+pub(crate) fn write(path: &Path, all: &[Der]) -> Result<()> {
+    let numbered = all.iter().enumerate();
+    let firsts = numbered.filter(|(n, one)| !all.iter().take(*n).any(|other| other == *one));
+    let text: String = firsts.map(|(_, one)| pem(LABEL, one)).collect();
+    files::write(path, text.as_bytes(), PUBLIC)
+}
+
+/// The blocks of a PEM text that have this label, however their lines are broken.
+pub(crate) fn unpem(text: &str, label: &str) -> Vec<Vec<u8>> {
+    let (begin, end) = (
+        format!("-----BEGIN {label}-----"),
+        format!("-----END {label}-----"),
+    );
+    let blocks = text.split(&begin).skip(1);
+    let blocks = blocks.filter_map(|rest| unbase64(rest.split_once(&end)?.0));
+    blocks.collect()
+}
+
+pub(crate) fn unbase64(text: &str) -> Option<Vec<u8>> {
+    let digits: String = text.split_whitespace().collect();
+    BASE64.decode(digits).ok()
+}
+
+pub(crate) fn pem(label: &str, der: &[u8]) -> String {
+    let lines: Vec<String> = der.chunks(48).map(|line| BASE64.encode(line)).collect();
+    let lines = lines.join("\n");
+    format!("-----BEGIN {label}-----\n{lines}\n-----END {label}-----\n")
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut text, byte| {
+        write!(text, "{byte:02x}").expect("a string takes all");
+        text
+    })
+}

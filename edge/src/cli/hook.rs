@@ -1,0 +1,185 @@
+//! A shell command of the device's owner. What the server says reaches it as data, on standard input and in variables, and is
+//! never part of what the shell reads.
+
+use std::{
+    io::{self, Read, Write as _},
+    os::unix::process::CommandExt as _,
+    process::{Child, Command, ExitStatus, Stdio},
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::Value;
+
+use super::args::{PASSPHRASE, TOKEN};
+use crate::{
+    Configuration, Execution, ExecutionKind, Outcome,
+    folder::{self, Folder},
+    monitor::{Monitor, sleep},
+};
+
+/// `EX_USAGE` of sysexits.h: the hook does not know what is asked of it.
+const REJECTED: i32 = 64;
+/// The end of what a hook prints is kept.
+const OUTPUT_BYTES: usize = 1000;
+const POLL_MAX: Duration = Duration::from_millis(100);
+/// How long output may come after a hook has ended. A daemon that it has started keeps the pipe open for ever.
+const LAST_WORDS: Duration = Duration::from_secs(1);
+
+pub(super) struct Hook {
+    line: String,
+    folder: Folder,
+    timeout: Duration,
+}
+
+struct Ending {
+    status: ExitStatus,
+    output: String,
+    complaint: String,
+}
+
+impl Hook {
+    /// Nothing for an empty line, as a file of settings may have one.
+    pub(super) fn new(line: &str, folder: &Folder, timeout: Duration) -> Option<Self> {
+        (!line.trim().is_empty()).then(|| Self {
+            line: line.to_owned(),
+            folder: folder.clone(),
+            timeout,
+        })
+    }
+
+    pub(super) fn apply(&self, configuration: &Configuration) -> Result<(), String> {
+        let version = configuration.version.as_deref().unwrap_or_default();
+        let input = format!("{}\n", configuration.body).into_bytes();
+        self.run(&[("UMBEL_CONFIG_VERSION", version)], input)?
+            .success()
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        self.run(&[], Vec::new())?.success()
+    }
+
+    pub(super) fn execute(&self, execution: &Execution) -> Outcome {
+        let kind = match execution.kind {
+            ExecutionKind::Command => "command",
+            ExecutionKind::Job => "job",
+        };
+        let variables = [
+            ("UMBEL_EXECUTION_KIND", kind),
+            ("UMBEL_EXECUTION_ID", &execution.id),
+        ];
+        let ending = match self.run(&variables, execution.payload.clone()) {
+            Ok(ending) => ending,
+            Err(why) => return Outcome::failed(why),
+        };
+        let outcome = match ending.success() {
+            Ok(()) => Outcome::succeeded(),
+            Err(why) if ending.status.code() == Some(REJECTED) => Outcome::rejected(why),
+            Err(why) => Outcome::failed(why),
+        };
+        outcome.with("output", ending.output)
+    }
+
+    pub(super) fn tell(&self, delta: &Value) {
+        let ending = self.run(&[], format!("{delta}\n").into_bytes());
+        if let Err(why) = ending.and_then(|ending| ending.success()) {
+            tracing::warn!(why, "the hook for deltas has failed");
+        }
+    }
+
+    fn run(&self, variables: &[(&str, &str)], input: Vec<u8>) -> Result<Ending, String> {
+        let failed = |error: io::Error| format!("the hook cannot be run: {error}");
+        let mut child = Command::new("/bin/sh")
+            .args(["-c", &self.line])
+            .envs(variables.iter().copied())
+            .env("UMBEL_EDGE_DIR", self.folder.path())
+            .env("UMBEL_CONFIG_FILE", self.folder.file(folder::CONFIGURATION))
+            .env_remove(PASSPHRASE)
+            .env_remove(TOKEN)
+            // A group of its own, so that what it has started can be killed with it.
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .map_err(failed)?;
+        if let Some(mut into) = child.stdin.take() {
+            // A hook need not read.
+            beside(move || drop(into.write_all(&input)));
+        }
+        let (output, complaint) = (Tail::of(child.stdout.take()), Tail::of(child.stderr.take()));
+        let status = self.wait(&mut child).map_err(failed)?;
+        Ok(Ending {
+            status: status
+                .ok_or_else(|| format!("the hook was killed after {:?}", self.timeout))?,
+            output: output.text(),
+            complaint: complaint.text(),
+        })
+    }
+
+    fn wait(&self, child: &mut Child) -> io::Result<Option<ExitStatus>> {
+        let (began, mut poll) = (Instant::now(), Duration::from_millis(1));
+        while began.elapsed() < self.timeout {
+            if let Some(status) = child.try_wait()? {
+                return Ok(Some(status));
+            }
+            sleep(poll);
+            poll = POLL_MAX.min(poll * 2);
+        }
+        kill_process_group(Pid::from_child(child), Signal::KILL)?;
+        child.wait().map(|_| None)
+    }
+}
+
+impl Ending {
+    /// Else its last line, or its exit code.
+    fn success(&self) -> Result<(), String> {
+        if self.status.success() {
+            return Ok(());
+        }
+        let said = self
+            .complaint
+            .lines()
+            .last()
+            .or_else(|| self.output.lines().last());
+        Err(said.map_or_else(
+            || format!("the hook ended with {}", self.status),
+            str::to_owned,
+        ))
+    }
+}
+
+/// The end of what comes through a pipe, and whether that was all.
+struct Tail(Arc<Monitor<(Vec<u8>, bool)>>);
+
+impl Tail {
+    fn of(pipe: Option<impl Read + Send + 'static>) -> Self {
+        let tail = Arc::<Monitor<(Vec<u8>, bool)>>::default();
+        let theirs = Arc::clone(&tail);
+        beside(move || {
+            let (mut pipe, mut piece) = (pipe, [0; 4096]);
+            while let Some(Ok(count @ 1..)) = pipe.as_mut().map(|pipe| pipe.read(&mut piece)) {
+                theirs.with(|(bytes, _)| {
+                    bytes.extend(piece.iter().take(count));
+                    bytes.drain(..bytes.len().saturating_sub(OUTPUT_BYTES));
+                });
+            }
+            theirs.update(|(_, is_all)| *is_all = true);
+        });
+        Self(tail)
+    }
+
+    fn text(&self) -> String {
+        self.0.wait(LAST_WORDS, |(_, is_all)| is_all.then_some(()));
+        self.0
+            .with(|(bytes, _)| String::from_utf8_lossy(bytes).trim().to_owned())
+    }
+}
+
+fn beside(work: impl FnOnce() + Send + 'static) {
+    if let Err(error) = thread::Builder::new().spawn(work) {
+        tracing::error!(%error, "a pipe of a hook cannot be served");
+    }
+}

@@ -1,0 +1,140 @@
+//! `umbel-edge send`: from the command line or a pipe into the queue.
+
+use std::{
+    io::{self, BufRead as _, BufReader, Cursor, Read},
+    path::Path,
+};
+
+use serde_json::Value;
+
+use super::{args::What, queue, say};
+use crate::{Error, Item, Queue, Result, files, queue::ITEM_BYTES_MAX};
+
+/// What has come at once is written at once, up to so much.
+const BUFFER_BYTES: usize = 64 << 10;
+const READ_MAX: u64 = ITEM_BYTES_MAX as u64 + 1;
+
+pub(super) fn send(dir: &Path, what: &What) -> Result<()> {
+    let queue = queue(dir)?;
+    match what {
+        What::Event { json } => send_json(&queue, json.as_deref(), &Item::event),
+        What::Telemetry { json } => send_json(&queue, json.as_deref(), &Item::telemetry),
+        What::Report { json, shadow } => send_json(&queue, json.as_deref(), &|values| {
+            Item::report(shadow.as_deref(), values)
+        }),
+        What::Message { topic, payload } => {
+            let mut bytes = payload.clone().unwrap_or_default().into_bytes();
+            if payload.is_none() {
+                let read = io::stdin().take(READ_MAX).read_to_end(&mut bytes);
+                read.map_err(unreadable)?;
+            }
+            say(queue.push(&Item::message(topic, bytes)?)?)
+        },
+    }
+}
+
+type Make<'a> = dyn Fn(Value) -> Result<Item> + 'a;
+
+/// What stands before a fault is queued, and its ids are printed.
+fn send_json(queue: &Queue, given: Option<&str>, make: &Make<'_>) -> Result<()> {
+    let source = match given {
+        // A variable of a script that was never set.
+        Some(text) if text.trim().is_empty() => {
+            return Err(Error::invalid("the JSON", "it is empty"));
+        },
+        Some(text) => Box::new(text.as_bytes()),
+        None => standard_input()?,
+    };
+    let mut reader = BufReader::with_capacity(BUFFER_BYTES, source);
+    let (mut items, mut line, mut bytes) = (Vec::new(), 0, 0);
+    loop {
+        let read = next(&mut reader, &mut line, &mut bytes).and_then(|values| {
+            let Some(values) = values else {
+                return Ok(false);
+            };
+            for value in values {
+                let at = |error| Error::invalid(format_args!("line {line}"), error);
+                items.push(make(value).map_err(at)?);
+            }
+            Ok(true)
+        });
+        let goes_on = matches!(read, Ok(true));
+        let is_more_here = goes_on && bytes < BUFFER_BYTES && reader.buffer().contains(&b'\n');
+        if !is_more_here && !items.is_empty() {
+            say(queue.push_all(&items)?.join("\n"))?;
+            items.clear();
+            bytes = 0;
+        }
+        if !goes_on {
+            return read.map(drop);
+        }
+    }
+}
+
+/// The values of the next line, or of the next lines if one goes on there; those of an array one by one. Nothing at the end.
+fn next(
+    reader: &mut BufReader<impl Read>,
+    line: &mut usize,
+    bytes: &mut usize,
+) -> Result<Option<Vec<Value>>> {
+    let (mut text, first) = (Vec::new(), *line + 1);
+    let wrong = |reason: &dyn std::fmt::Display| {
+        Error::invalid(format_args!("from line {first} on"), reason)
+    };
+    loop {
+        let begin = text.len();
+        let count = reader
+            .take(READ_MAX)
+            .read_until(b'\n', &mut text)
+            .map_err(unreadable)?;
+        (*line, *bytes) = (*line + 1, *bytes + count);
+        if text.is_empty() {
+            return Ok(None);
+        }
+        if text.len() > ITEM_BYTES_MAX {
+            return Err(wrong(&"it has more than 32 MiB"));
+        }
+        // Within a value that is spread over lines, those that are indented are seldom its end.
+        let is_inner = begin > 0 && text.get(begin).is_some_and(u8::is_ascii_whitespace);
+        if is_inner {
+            continue;
+        }
+        let json = text.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(&text);
+        match serde_json::Deserializer::from_slice(json)
+            .into_iter()
+            .collect::<Result<Vec<Value>, _>>()
+        {
+            Ok(values) => return Ok(Some(values.into_iter().flat_map(spread).collect())),
+            Err(error) if error.is_eof() && count > 0 => {},
+            Err(error) => return Err(wrong(&format_args!("it is not JSON: {error}"))),
+        }
+    }
+}
+
+fn spread(value: Value) -> Vec<Value> {
+    if let Value::Array(values) = value {
+        values
+    } else {
+        vec![value]
+    }
+}
+
+/// As UTF-8, also if it is a file that Windows has saved as UTF-16.
+fn standard_input<'a>() -> Result<Box<dyn Read + 'a>> {
+    let mut input = io::stdin().lock();
+    if !matches!(
+        input.fill_buf().map_err(unreadable)?,
+        [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..]
+    ) {
+        return Ok(Box::new(input));
+    }
+    let mut bytes = Vec::new();
+    input.read_to_end(&mut bytes).map_err(unreadable)?;
+    let text =
+        files::decode(bytes).ok_or_else(|| Error::invalid("standard input", "it is not text"))?;
+    Ok(Box::new(Cursor::new(text)))
+}
+
+fn unreadable(error: io::Error) -> Error {
+    Error::file(Path::new("standard input"), error)
+}

@@ -1,0 +1,76 @@
+//! The log: standard error, and for the agent `logs/device.log`, which never grows beyond two files.
+
+use std::{
+    fs,
+    io::{self, Seek as _, SeekFrom, Write},
+    path::PathBuf,
+};
+
+use parking_lot::Mutex;
+use tracing::Level;
+use tracing_subscriber::{
+    filter::Targets, fmt::MakeWriter, layer::SubscriberExt as _, util::SubscriberInitExt as _,
+};
+
+use crate::{files, folder::Folder};
+
+const FILE: &str = "logs/device.log";
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+struct Log(Mutex<Option<PathBuf>>);
+
+pub(super) fn to_terminal() {
+    begin(None);
+}
+
+pub(super) fn to_terminal_and_file(folder: &Folder) {
+    begin(folder.path().is_dir().then(|| folder.file(FILE)));
+}
+
+fn begin(file: Option<PathBuf>) {
+    let wanted = std::env::var_os("UMBEL_EDGE_LOG");
+    let level = wanted.and_then(|level| level.to_str()?.parse().ok());
+    // Only ours: libraries log what they send, tokens included.
+    let ours = Targets::new().with_target("umbel_edge", level.unwrap_or(Level::INFO));
+    let lines = tracing_subscriber::fmt::layer()
+        .with_ansi(false)
+        .with_target(false);
+    let lines = lines.with_writer(Log(Mutex::new(file)));
+    // A program that calls this one as a function may have a log of its own.
+    drop(
+        tracing_subscriber::registry()
+            .with(lines)
+            .with(ours)
+            .try_init(),
+    );
+}
+
+impl<'a> MakeWriter<'a> for Log {
+    type Writer = &'a Self;
+
+    fn make_writer(&'a self) -> Self::Writer {
+        self
+    }
+}
+
+impl Write for &Log {
+    /// A line that finds no room is lost, and nothing else.
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        drop(io::stderr().write_all(line));
+        let file = self.0.lock();
+        if let Some(path) = &*file
+            && files::create_folder(files::parent(path)).is_ok()
+            && let Ok(mut file) = files::open(path)
+            && let Ok(size) = file.seek(SeekFrom::End(0))
+            && file.write_all(line).is_ok()
+            && size > FILE_BYTES_MAX
+        {
+            drop(fs::rename(path, files::beside(path, ".1")));
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,215 @@
+//! The program `umbel-edge` as a function, for packages that offer it under their own roof.
+
+mod agent;
+mod args;
+mod hook;
+mod input;
+mod log;
+
+use std::{
+    ffi::OsString,
+    fmt::Display,
+    io::{self, Write as _},
+    path::Path,
+};
+
+use clap::Parser as _;
+use serde_json::{Value, json};
+
+use self::args::{Cli, Command, DeadLetterArgs, ProvisionArgs};
+use crate::{
+    Door, Error, Provisioning, Queue, Result, Status, clock, files,
+    folder::{self, Folder},
+};
+
+const DONE: u8 = 0;
+/// The network, the server, the disk; for `status`, something that needs attention.
+const TRY_LATER: u8 = 1;
+/// The command, or what it shows, has to be another.
+const WRONG: u8 = 2;
+/// The device has no identity, and it takes somebody to give it one.
+const NO_IDENTITY: u8 = 3;
+
+/// Runs the program with these arguments, of which the first is its name, and returns its exit code.
+pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
+    let cli = match Cli::try_parse_from(arguments) {
+        Ok(cli) => cli,
+        Err(error) => {
+            drop(error.print());
+            return if error.use_stderr() { WRONG } else { DONE };
+        },
+    };
+    let dir = &cli.dir;
+    if !matches!(cli.command, Command::Run(_)) {
+        log::to_terminal();
+    }
+    let done = match &cli.command {
+        Command::Provision(asked) => provision(dir, asked).map(|()| DONE),
+        Command::Run(asked) => agent::run(dir, asked).map(|()| DONE),
+        Command::Status { json } => status(dir, *json),
+        Command::Send(what) => input::send(dir, what).map(|()| DONE),
+        Command::DeadLetters(asked) => dead_letters(dir, asked).map(|()| DONE),
+    };
+    done.unwrap_or_else(|error| {
+        let code = exit_code(&error);
+        drop(writeln!(
+            io::stderr(),
+            "umbel-edge: {error}{}",
+            advice(&error)
+        ));
+        code
+    })
+}
+
+fn exit_code(error: &Error) -> u8 {
+    if matches!(error, Error::NotProvisioned { .. }) || error.status() == Some(409) {
+        NO_IDENTITY
+    } else if error.is_transient() {
+        TRY_LATER
+    } else {
+        WRONG
+    }
+}
+
+fn advice(error: &Error) -> &'static str {
+    if matches!(error, Error::NotProvisioned { .. }) {
+        "\nrun `umbel-edge provision`, or name another folder with --dir"
+    } else if matches!(error, Error::Passphrase { .. }) {
+        "\nit comes from --passphrase-file, --passphrase-command, --passphrase-credential or UMBEL_EDGE_PASSPHRASE"
+    } else {
+        ""
+    }
+}
+
+fn say(text: impl Display) -> Result<()> {
+    let mut out = io::stdout().lock();
+    match writeln!(out, "{text}") {
+        // `| head` is no failure.
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(Error::file(Path::new("standard output"), error))
+        },
+        _ => Ok(()),
+    }
+}
+
+fn provision(dir: &Path, asked: &ProvisionArgs) -> Result<()> {
+    let mut provisioning = Provisioning::new(dir, door(asked)?).again(asked.again);
+    if let Some(id) = &asked.device {
+        provisioning = provisioning.device_id(id);
+    }
+    if let Some(url) = &asked.place.server {
+        provisioning = provisioning.server(url);
+    }
+    if let Some(address) = &asked.place.mqtt {
+        provisioning = provisioning.mqtt(address);
+    }
+    if let Some(file) = &asked.place.ca {
+        provisioning = provisioning.ca(file);
+    }
+    if let Some(secret) = asked.passphrase.secret() {
+        provisioning = provisioning.secret(secret);
+    }
+    let identity = provisioning.facts(facts(asked)?).run()?;
+    let (device, end) = (identity.device_id, clock::shown(identity.not_after));
+    say(format_args!(
+        "{device} is provisioned in {}, with a certificate until {end}",
+        dir.display()
+    ))
+}
+
+fn door(asked: &ProvisionArgs) -> Result<Door> {
+    let Some((certificate, key)) = asked.cert.as_ref().zip(asked.key.as_ref()) else {
+        let token = asked
+            .token
+            .as_deref()
+            .filter(|token| !token.trim().is_empty());
+        let nothing = || {
+            Error::invalid(
+                "what lets the device in",
+                "give --cert and --key, or --token",
+            )
+        };
+        let token = token.ok_or_else(nothing)?;
+        return Ok(if asked.est {
+            Door::est_token(token)
+        } else {
+            Door::token(token)
+        });
+    };
+    Ok(match &asked.template {
+        Some(template) => Door::claim(certificate, key, template, asked.parameter.clone()),
+        None if asked.own => Door::certificate(certificate, key),
+        None if asked.est => Door::est(certificate, key),
+        None => Door::bootstrap(certificate, key),
+    })
+}
+
+fn facts(asked: &ProvisionArgs) -> Result<Value> {
+    let mut facts = folder::Object::new();
+    if let Some(path) = &asked.facts {
+        let read = serde_json::from_str(&files::read_text(path)?);
+        facts = read.map_err(|error| Error::invalid(path.display(), error))?;
+    }
+    if let Some(kind) = &asked.kind {
+        facts.insert("device_type".to_owned(), json!(kind));
+    }
+    for (name, value) in [("site_id", &asked.site), ("zone", &asked.zone)] {
+        if let Some(value) = value
+            && let Some(place) = facts
+                .entry("location")
+                .or_insert_with(|| json!({}))
+                .as_object_mut()
+        {
+            place.insert(name.to_owned(), json!(value));
+        }
+    }
+    Ok(facts.into())
+}
+
+fn status(dir: &Path, is_json: bool) -> Result<u8> {
+    let status = Status::read(dir)?;
+    let problems = status.problems();
+    if is_json {
+        let mut all = json!(status);
+        if let Some(members) = all.as_object_mut() {
+            members.insert("problems".to_owned(), json!(problems));
+        }
+        say(format_args!("{all:#}"))?;
+    } else {
+        say(status.to_string().trim_end())?;
+    }
+    Ok(if problems.is_empty() { DONE } else { TRY_LATER })
+}
+
+/// The queue of a folder that is there: a mistyped `--dir` must not begin one that nobody sends.
+fn queue(dir: &Path) -> Result<Queue> {
+    let folder = Folder::new(dir);
+    if !files::exists(folder.path())? {
+        return Err(folder.not_provisioned("there is no such folder"));
+    }
+    Queue::open(folder.file(folder::QUEUE))
+}
+
+fn dead_letters(dir: &Path, asked: &DeadLetterArgs) -> Result<()> {
+    let queue = queue(dir)?;
+    if asked.retry {
+        return say(format_args!("{} queued again", queue.retry_dead_letters()?));
+    }
+    if asked.clear {
+        return say(format_args!("{} deleted", queue.clear_dead_letters()?));
+    }
+    queue.dead_letters()?.into_iter().try_for_each(|letter| {
+        let entry = letter.entry;
+        let text = || String::from_utf8_lossy(&entry.payload).into();
+        let payload: Value =
+            serde_json::from_slice(&entry.payload).unwrap_or_else(|_not_json| text());
+        say(json!({
+            "id": entry.id,
+            "kind": entry.kind,
+            "topic": entry.topic,
+            "queued_at": clock::shown(entry.queued_at),
+            "reason": letter.reason,
+            "payload": payload,
+        }))
+    })
+}

@@ -1,0 +1,176 @@
+//! Who the device is, where it goes, and what it shows there.
+//!
+//! Certificates are read from their files for each connection, so that a renewal by anybody is followed.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use rustls::ClientConfig;
+use zeroize::Zeroizing;
+
+use super::builder::Wishes;
+use crate::{
+    Error, Result,
+    address::{Broker, Server, check_name},
+    certificate::{self, Chain},
+    clock::Clock,
+    files,
+    folder::{self, Folder, Home},
+    http::Http,
+    key::Key,
+    tls::Trust,
+};
+
+pub(super) struct Access {
+    pub(super) device: String,
+    pub(super) home: Home,
+    pub(super) server: Option<Server>,
+    pub(super) broker: Option<Broker>,
+    pub(super) clock: Arc<Clock>,
+    /// The file of the certificate, and its key.
+    shown: Option<(PathBuf, Key)>,
+    /// Whether that is the folder's own, and so ours to renew.
+    is_own: bool,
+    token: Option<Zeroizing<String>>,
+    authorities: Authorities,
+    timeout: Duration,
+    /// With the certificate that it shows.
+    http: Mutex<Option<(Option<Chain>, Http)>>,
+}
+
+enum Authorities {
+    Any,
+    Named(PathBuf),
+    /// Those in the folder if it has any, and perhaps those of the system.
+    Own(PathBuf, bool),
+}
+
+impl Access {
+    pub(super) fn new(folder: &Folder, wishes: Wishes, timeout: Duration) -> Result<Self> {
+        let (own, secret) = (folder.file(folder::CERTIFICATE), wishes.secret.as_ref());
+        let is_own = wishes.certificate.is_none() && files::exists(&own)?;
+        let shown = match wishes.certificate {
+            Some((certificate, key)) => Some((certificate, Key::read(&key, secret)?)),
+            None if is_own => Some((own, Key::own(&folder.file(folder::KEY), secret)?)),
+            None if wishes.device.is_some() => None,
+            None => return Err(folder.not_provisioned("it has no certificate")),
+        };
+        let chain = shown
+            .as_ref()
+            .map(|(path, _)| Chain::read(path))
+            .transpose()?;
+        if let (Some(chain), Some((path, key))) = (&chain, &shown)
+            && !key.fits(chain)
+        {
+            return Err(Error::invalid(
+                path.display(),
+                "the key is not that of this certificate",
+            ));
+        }
+        let home = folder.home()?;
+        let device = wishes.device.or_else(|| home.device_id.clone());
+        let device = device.or_else(|| chain?.common_name);
+        let device = device.ok_or_else(|| folder.not_provisioned("it names no device"))?;
+        check_name("the device id", &device)?;
+
+        let server = wishes.server.as_deref().map(Server::parse).transpose()?;
+        let server = server.or(home.server()?);
+        let broker = wishes.mqtt.as_deref().map(Broker::parse).transpose()?;
+        let broker = broker.or(home.broker()?);
+        let broker = broker.or_else(|| server.as_ref().map(Broker::beside));
+        let broker = broker.filter(|_| shown.is_some() && !wishes.is_without_mqtt);
+        if server.is_none() && broker.is_none() {
+            return Err(folder.not_provisioned("it names no server"));
+        }
+        let has_system = home.broker_ca.as_deref() == Some(folder::SYSTEM);
+        let access = Self {
+            authorities: match wishes.ca {
+                _ if wishes.is_blind => Authorities::Any,
+                Some(file) => Authorities::Named(file),
+                None => Authorities::Own(folder.file(folder::AUTHORITIES), has_system),
+            },
+            clock: Arc::default(),
+            token: wishes.token,
+            http: Mutex::default(),
+            device,
+            home,
+            server,
+            broker,
+            shown,
+            is_own,
+            timeout,
+        };
+        // What is wrong with a file or the token is said now, and not in the log.
+        access.tls(access.chain()?.as_ref())?;
+        if access.server.is_some() {
+            access.http()?;
+        }
+        Ok(access)
+    }
+
+    /// The certificate that the device has now.
+    pub(super) fn chain(&self) -> Result<Option<Chain>> {
+        let Some((path, _)) = &self.shown else {
+            return Ok(None);
+        };
+        let chain = Chain::read(path)?;
+        self.clock.set_validity(chain.not_before, chain.not_after);
+        Ok(Some(chain))
+    }
+
+    /// The key, if its certificate is ours to renew.
+    pub(super) fn own_key(&self) -> Option<&Key> {
+        let shown = self.shown.as_ref().filter(|_| self.is_own);
+        shown.map(|(_, key)| key)
+    }
+
+    pub(super) fn tls(&self, chain: Option<&Chain>) -> Result<Arc<ClientConfig>> {
+        let mut trust = Trust::default();
+        match &self.authorities {
+            Authorities::Any => trust.is_blind = true,
+            Authorities::Own(file, _) if !files::exists(file)? => {
+                // A folder that was provisioned with authorities of its own never falls back on everybody's.
+                trust.has_system = self.home.broker_ca.as_deref() != Some(folder::AUTHORITIES);
+            },
+            Authorities::Own(file, has_system) => {
+                trust.authorities = certificate::read(file)?;
+                trust.has_system = *has_system;
+            },
+            Authorities::Named(file) => trust.authorities = certificate::read(file)?,
+        }
+        let key = self.shown.as_ref().map(|(_, key)| key);
+        trust.config(&self.clock, chain.zip(key))
+    }
+
+    /// The API, over the connections that are open as long as the certificate is the same.
+    pub(super) fn http(&self) -> Result<Http> {
+        let chain = self.chain()?;
+        let mut kept = self.http.lock();
+        if let Some((_, http)) = kept.as_ref().filter(|(shown, _)| *shown == chain) {
+            return Ok(http.clone());
+        }
+        let http = self.http_with(chain.as_ref())?;
+        *kept = Some((chain, http.clone()));
+        Ok(http)
+    }
+
+    pub(super) fn http_with(&self, chain: Option<&Chain>) -> Result<Http> {
+        let server = self.server.as_ref().ok_or_else(|| Error::NotConnected {
+            reason: "the address of the server's API is not known (--server)".to_owned(),
+        })?;
+        let http = Http::new(server, self.tls(chain)?, &self.clock, self.timeout);
+        let http = http.with_header("x-device-id", &self.device)?;
+        match &self.token {
+            Some(token) => http.with_token(token),
+            None => Ok(http),
+        }
+    }
+
+    /// Ends the requests that are on their way.
+    pub(super) fn hang_up(&self) {
+        let kept = self.http.lock().take();
+        if let Some((_, http)) = kept {
+            http.shut_down();
+        }
+    }
+}

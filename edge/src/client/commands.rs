@@ -1,0 +1,97 @@
+//! Commands, on the topics of AWS, one after the other.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::{
+    Execution, ExecutionKind, Outcome,
+    execution::{self, Protocol, Record, Step},
+    shared::Shared,
+};
+use crate::{Result, folder::Object, mqtt::Link};
+
+/// Twice what the server lets a device have. One that is left out comes again with the next connect.
+const WAITING_MAX: usize = 64;
+
+struct Commands;
+
+fn prefix(shared: &Shared) -> String {
+    format!("$aws/commands/things/{}/executions/", shared.access.device)
+}
+
+pub(super) fn filters(shared: &Shared) -> Vec<String> {
+    let rests = ["+/response/+/json", "+/request/#"];
+    rests.map(|rest| prefix(shared) + rest).into()
+}
+
+/// Takes a message if it is a command.
+pub(super) fn receive(shared: &Shared, topic: &str, payload: &[u8]) -> bool {
+    let mut levels = topic
+        .strip_prefix(&prefix(shared))
+        .unwrap_or_default()
+        .split('/');
+    let (Some(id), Some("request")) = (levels.next(), levels.next()) else {
+        return false;
+    };
+    let command = Execution {
+        id: id.to_owned(),
+        kind: ExecutionKind::Command,
+        document: serde_json::from_slice(payload).unwrap_or_default(),
+        payload: payload.to_owned(),
+    };
+    shared.state.update(|state| {
+        let is_known = state.commands.iter().any(|waiting| waiting.id == id);
+        if !is_known && state.commands.len() < WAITING_MAX {
+            state.commands.push_back(command);
+        }
+    });
+    true
+}
+
+pub(super) fn run(shared: &Shared) {
+    let mut goes_on = execution::resume::<Commands>(shared);
+    while goes_on && shared.rest_until(Duration::MAX, |state| !state.commands.is_empty()) {
+        // It stays in the list meanwhile, where a second delivery finds it.
+        if let Some(execution) = shared.state.with(|state| state.commands.front().cloned()) {
+            let (number, step) = (None, Step::Received);
+            goes_on = execution::complete::<Commands>(
+                shared,
+                Record {
+                    execution,
+                    number,
+                    step,
+                },
+            );
+            shared.state.with(|state| state.commands.pop_front());
+        }
+    }
+}
+
+impl Protocol for Commands {
+    const KIND: ExecutionKind = ExecutionKind::Command;
+
+    fn tell(shared: &Shared, link: &Link, record: &Record, outcome: &Outcome) -> Result<()> {
+        let mut body = Object::from_iter([("status".to_owned(), json!(outcome.status))]);
+        if let Some(reason) = &outcome.reason {
+            let why = json!({ "reasonCode": outcome.status, "reasonDescription": reason });
+            body.insert("statusReason".to_owned(), why);
+        }
+        if !outcome.details.is_empty() {
+            let values = outcome.details.iter();
+            let values = values.map(|(name, text)| (name.clone(), json!({ "s": text })));
+            body.insert("result".to_owned(), values.collect::<Value>());
+        }
+        let response = format!("{}{}/response", prefix(shared), record.execution.id);
+        let answers = |word| format!("{response}/{word}/json");
+        let answer = link.request_on(&format!("{response}/json"), &body.into(), answers);
+        answer.map(drop)
+    }
+
+    fn execute(shared: &Shared, command: &Execution) -> Outcome {
+        match &shared.handlers.command {
+            Some(handler) => handler(command),
+            None => Outcome::rejected("this device takes no commands"),
+        }
+    }
+}

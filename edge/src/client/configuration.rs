@@ -1,0 +1,423 @@
+//! Confirm or go back.
+//!
+//! A trial is on disk before the new file is, and ends on disk only after the application runs what the file says. So whenever
+//! the power is cut, the next start finds either no trial, or one that it ends by going back.
+
+use std::{
+    net::{TcpStream, ToSocketAddrs as _},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{
+    handlers::call_within,
+    shadow,
+    shared::{Due, Shared},
+};
+use crate::{
+    ConfigurationStatus, Error, Result,
+    error::line,
+    files,
+    folder::{self, Folder, Object},
+};
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// One power cut may be chance. A configuration that is cut off twice is taken for the cause.
+const ATTEMPTS_MAX: u8 = 2;
+const RETURNS_MAX: u8 = 3;
+/// The member of `reported` by which a rollout learns of a failure.
+const ERROR: &str = "config_error";
+
+/// What a device is to run.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Configuration {
+    /// Like `v1.2`. None until the server has given the device a configuration.
+    pub version: Option<String>,
+    /// What it says: a JSON object.
+    pub body: Value,
+}
+
+impl Configuration {
+    pub(super) fn of(desired: &Object) -> Self {
+        let mut body = desired.clone();
+        body.remove("version");
+        Self {
+            version: version(desired).map(str::to_owned),
+            body: body.into(),
+        }
+    }
+}
+
+/// What has become of configurations, each as `desired` of the shadow had it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Trials {
+    confirmed: Option<Object>,
+    /// The one that was tried last, unless it was confirmed.
+    candidate: Option<Candidate>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Candidate {
+    desired: Object,
+    attempts: u8,
+    /// How often the device has begun to go back from this attempt.
+    returns: u8,
+    is_on_trial: bool,
+    failure: Option<String>,
+}
+
+impl Trials {
+    fn read(folder: &Folder) -> Self {
+        // Without them, what the file has is tried like anything new.
+        let read = files::read_json(&folder.file(folder::TRIALS));
+        read.ok().flatten().unwrap_or_default()
+    }
+
+    /// Brings the last good file back if a trial was cut off, before the application can start with the other.
+    pub(super) fn restore(folder: &Folder) -> Result<()> {
+        let candidate = Self::read(folder).candidate;
+        if candidate.is_some_and(|one| one.is_on_trial) {
+            restore_file(folder)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn status(folder: &Folder) -> ConfigurationStatus {
+        let Self {
+            confirmed,
+            candidate,
+        } = Self::read(folder);
+        let named = |desired: &Object| version(desired).map(str::to_owned);
+        let version_if =
+            |is: fn(&Candidate) -> bool| named(&candidate.as_ref().filter(|one| is(one))?.desired);
+        ConfigurationStatus {
+            confirmed: confirmed.as_ref().and_then(named),
+            on_trial: version_if(|one| one.is_on_trial),
+            failed: version_if(|one| one.failure.is_some()),
+            failure: candidate.and_then(|one| one.failure),
+        }
+    }
+
+    /// Why this cannot be run, if it has failed.
+    fn failure(&self, desired: &Object) -> Option<&str> {
+        let candidate = self.candidate.as_ref();
+        candidate
+            .filter(|one| one.desired == *desired)?
+            .failure
+            .as_deref()
+    }
+
+    /// The patch that makes `reported` say what is so; nothing if it does.
+    fn report(&self, desired: &Object, reported: &Object) -> Option<Object> {
+        let mut truth = self.confirmed.clone().unwrap_or_default();
+        if let Some(reason) = self.failure(desired) {
+            let error = json!({ "version": version(desired), "reason": reason });
+            truth.insert(ERROR.to_owned(), error);
+        }
+        Some(difference(reported, &truth)).filter(|patch| !patch.is_empty())
+    }
+}
+
+/// Why a trial has ended without a confirmation.
+enum Setback {
+    Failed(String),
+    Interrupted,
+}
+
+struct Keeper<'a> {
+    shared: &'a Shared,
+    trials: Trials,
+}
+
+pub(super) fn run(shared: &Shared) {
+    let trials = Trials::read(&shared.folder);
+    let mut keeper = Keeper { shared, trials };
+    let mut backoff = shared.settings.backoff;
+    loop {
+        let goes_on = match keeper.step() {
+            Ok(()) => {
+                backoff.reset();
+                shared.wait_for(&Due::Configuration)
+            },
+            Err(error) => {
+                tracing::warn!(%error, "the configuration cannot be followed");
+                shared.rest_after(&error, backoff.rest(None))
+            },
+        };
+        if !goes_on {
+            return;
+        }
+    }
+}
+
+impl Keeper<'_> {
+    /// Brings file and report in line with the shadow.
+    fn step(&mut self) -> Result<()> {
+        // Before anything that needs the network: the trial may be what has taken it away.
+        if self
+            .trials
+            .candidate
+            .as_ref()
+            .is_some_and(|one| one.is_on_trial)
+        {
+            self.go_back(Setback::Interrupted)?;
+        }
+        let (shared, name) = (self.shared, Some(self.shared.settings.shadow.as_str()));
+        loop {
+            let Some(document) = shared.persist(|link| shadow::get(shared, link, name)) else {
+                return Ok(());
+            };
+            let document = document?.unwrap_or_default();
+            let part = |pointer| {
+                document
+                    .pointer(pointer)
+                    .and_then(Value::as_object)
+                    .cloned()
+            };
+            // A shadow without a version is somebody else's.
+            let Some(desired) = part("/state/desired").filter(|one| version(one).is_some()) else {
+                return Ok(());
+            };
+            let is_confirmed = self.trials.confirmed.as_ref() == Some(&desired);
+            if !is_confirmed && self.trials.failure(&desired).is_none() {
+                self.attempt(desired)?;
+                continue;
+            }
+            if is_confirmed && self.trials.candidate.is_some() {
+                // What has failed is not asked for any more, and gets another chance when it is.
+                self.trials.candidate = None;
+                self.save()?;
+            }
+            let reported = part("/state/reported").unwrap_or_default();
+            let Some(patch) = self.trials.report(&desired, &reported) else {
+                return Ok(());
+            };
+            let state = json!({ "reported": patch });
+            let told = shared.persist(|link| shadow::update(shared, link, name, state.clone()));
+            return told.transpose().map(drop);
+        }
+    }
+
+    fn attempt(&mut self, desired: Object) -> Result<()> {
+        let folder = &self.shared.folder;
+        let good = self.trials.confirmed.clone();
+        // What came with the provisioning has not proved itself, and is no refuge from itself.
+        let good = good.or_else(|| folder.desired().ok().filter(|had| *had != desired));
+        let good = good.unwrap_or_default();
+        // Going back is then a rename, which works on a full disk.
+        self.write(folder::LAST_GOOD, &good)?;
+        let before = self
+            .trials
+            .candidate
+            .as_ref()
+            .filter(|one| one.desired == desired);
+        let mut begun = self.trials.clone();
+        begun.candidate = Some(Candidate {
+            attempts: before.map_or(0, |one| one.attempts).saturating_add(1),
+            desired: desired.clone(),
+            returns: 0,
+            is_on_trial: true,
+            failure: None,
+        });
+        self.adopt(begun)?;
+        tracing::info!(version = version(&desired), "a configuration is on trial");
+        if let Err(setback) = self.prove(&desired) {
+            return self.go_back(setback);
+        }
+        tracing::info!(
+            version = version(&desired),
+            "the configuration is confirmed"
+        );
+        self.adopt(Trials {
+            confirmed: Some(desired),
+            candidate: None,
+        })?;
+        files::remove(&folder.file(folder::LAST_GOOD))
+    }
+
+    /// Applies a configuration, and waits until the application has been well for long enough and the server is reached.
+    fn prove(&self, desired: &Object) -> Result<(), Setback> {
+        let (shared, settings) = (self.shared, &self.shared.settings);
+        let deadline = Instant::now() + settings.confirm_within;
+        let left = || deadline.saturating_duration_since(Instant::now());
+        let written = self.write(folder::CONFIGURATION, desired);
+        written.map_err(|error| Setback::Failed(error.to_string()))?;
+        let applied = self.apply(desired, left());
+        applied.map_err(|why| Setback::Failed(format!("it cannot be applied: {why}")))?;
+        let (mut well_since, mut trouble) = (None, None);
+        while !left().is_zero() {
+            let check = shared.handlers.health.as_ref().map(Arc::clone);
+            match check.map_or(Ok(()), |check| call_within(left(), move || check())) {
+                // The deadline has only cut it short: what it said before is the reason.
+                Err(_) if left().is_zero() && trouble.is_some() => {},
+                Err(why) => {
+                    (well_since, trouble) = (None, Some(format!("the health check fails: {why}")));
+                },
+                Ok(())
+                    if well_since.get_or_insert_with(Instant::now).elapsed()
+                        < settings.healthy_for => {},
+                Ok(()) => match reach(shared, left()) {
+                    Ok(()) => return Ok(()),
+                    Err(error) => {
+                        trouble = Some(format!("the server is not reached with it: {error}"));
+                    },
+                },
+            }
+            if !shared.rest(CHECK_EVERY.min(settings.confirm_within / 10).min(left())) {
+                return Err(Setback::Interrupted);
+            }
+        }
+        let slow = || "it was not healthy for long enough in time".to_owned();
+        Err(Setback::Failed(trouble.unwrap_or_else(slow)))
+    }
+
+    fn go_back(&mut self, setback: Setback) -> Result<()> {
+        let folder = &self.shared.folder;
+        if let Some(candidate) = &mut self.trials.candidate {
+            let twice = || "the device stopped or lost power twice while trying it".to_owned();
+            let failure = match setback {
+                Setback::Failed(why) => Some(line(&why)),
+                Setback::Interrupted => (candidate.attempts >= ATTEMPTS_MAX).then(twice),
+            };
+            candidate.returns = candidate.returns.saturating_add(1);
+            candidate.failure = candidate.failure.take().or(failure);
+            let reason = candidate
+                .failure
+                .as_deref()
+                .unwrap_or("its trial was cut off");
+            tracing::warn!(
+                version = version(&candidate.desired),
+                reason,
+                "going back to the last good configuration"
+            );
+        }
+        // The reason first, if there is room: the handler may end this process. If it does so each time, it is given up.
+        drop(self.save());
+        restore_file(folder)?;
+        let returns = self.trials.candidate.as_ref().map_or(0, |one| one.returns);
+        let desired = folder.desired().unwrap_or_default();
+        if returns <= RETURNS_MAX
+            && let Err(why) = self.apply(&desired, self.shared.settings.confirm_within)
+        {
+            tracing::error!(why, "the last good configuration cannot be applied either");
+        }
+        if let Some(candidate) = &mut self.trials.candidate {
+            candidate.is_on_trial = false;
+        }
+        self.save()
+    }
+
+    fn apply(&self, desired: &Object, within: Duration) -> Result<(), String> {
+        let Some(handler) = self.shared.handlers.apply.as_ref().map(Arc::clone) else {
+            return Ok(());
+        };
+        let configuration = Configuration::of(desired);
+        call_within(within, move || handler(&configuration))
+    }
+
+    fn write(&self, name: &str, desired: &Object) -> Result<()> {
+        let (folder, file) = (
+            &self.shared.folder,
+            self.shared.access.home.file_with(desired),
+        );
+        folder
+            .reserve()
+            .spend(|| files::write_json(&folder.file(name), &file))
+    }
+
+    /// Persists, then adopts.
+    fn adopt(&mut self, trials: Trials) -> Result<()> {
+        let before = std::mem::replace(&mut self.trials, trials);
+        self.save().inspect_err(|_| self.trials = before)
+    }
+
+    fn save(&self) -> Result<()> {
+        let (folder, trials) = (&self.shared.folder, &self.trials);
+        let write = || files::write_json(&folder.file(folder::TRIALS), trials);
+        folder.reserve().spend(write)
+    }
+}
+
+/// Whether the server answers, and a new connection can be made, too: one that is open outlives a wrong name server or firewall.
+fn reach(shared: &Shared, within: Duration) -> Result<()> {
+    let link = shared.link()?;
+    let Some(broker) = shared.access.broker.clone() else {
+        return Ok(());
+    };
+    let (server, timeout) = (broker.to_string(), shared.settings.timeout);
+    let (topic, body) = shadow::request(shared, (Some(&shared.settings.shadow), "get"), json!({}))?;
+    let reached = call_within(within, move || {
+        let answer = link.request(&topic, &body);
+        shadow::optional(answer).map_err(|error| error.to_string())?;
+        let found = (broker.host.as_str(), broker.port).to_socket_addrs();
+        let mut found = found.map_err(|error| error.to_string())?;
+        let is_open = found.any(|address| TcpStream::connect_timeout(&address, timeout).is_ok());
+        is_open
+            .then_some(())
+            .ok_or_else(|| "no new connection comes about".to_owned())
+    });
+    reached.map_err(|reason| Error::Unreachable { server, reason })
+}
+
+fn restore_file(folder: &Folder) -> Result<()> {
+    let good = folder.file(folder::LAST_GOOD);
+    if files::exists(&good)? {
+        files::rename(&good, &folder.file(folder::CONFIGURATION))?;
+    }
+    Ok(())
+}
+
+fn version(desired: &Object) -> Option<&str> {
+    desired.get("version")?.as_str()
+}
+
+/// The merge patch (RFC 7396) that makes one object of another.
+fn difference(from: &Object, to: &Object) -> Object {
+    let gone = from.keys().filter(|name| !to.contains_key(*name));
+    let mut patch: Object = gone.map(|name| (name.clone(), Value::Null)).collect();
+    for (name, value) in to
+        .iter()
+        .filter(|(name, value)| from.get(*name) != Some(value))
+    {
+        let change = match (from.get(name), value) {
+            (Some(Value::Object(from)), Value::Object(to)) => difference(from, to).into(),
+            _ => value.clone(),
+        };
+        patch.insert(name.clone(), change);
+    }
+    patch
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_takes_away_what_is_gone_and_names_a_failure_while_it_is_asked_for() {
+        let trials = json!({
+            "confirmed": {"version": "v1.0", "a": {"b": 1, "c": 2}},
+            "candidate": {"desired": {"version": "v1.1"}, "attempts": 1, "returns": 1, "is_on_trial": false, "failure": "too slow"},
+        });
+        let trials: Trials = serde_json::from_value(trials).unwrap();
+        let report = |desired: Value, reported: Value| {
+            let patch = trials.report(desired.as_object().unwrap(), reported.as_object().unwrap());
+            patch.map(Value::Object)
+        };
+        let good = Value::Object(trials.confirmed.clone().unwrap());
+        assert_eq!(report(good.clone(), good.clone()), None);
+        let failure = json!({"config_error": {"version": "v1.1", "reason": "too slow"}});
+        assert_eq!(
+            report(json!({"version": "v1.1"}), good.clone()),
+            Some(failure)
+        );
+        let old = json!({"version": "v0.9", "a": {"b": 1, "x": 0}, "y": 0, "config_error": {}});
+        let patch =
+            json!({"version": "v1.0", "a": {"c": 2, "x": null}, "y": null, "config_error": null});
+        assert_eq!(report(good, old), Some(patch));
+    }
+}

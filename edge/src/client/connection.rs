@@ -1,0 +1,135 @@
+//! Keeps the MQTT connection up. Sessions are clean: after each connect the device asks for what it may have missed.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use super::{
+    commands, jobs, renewal, shadow,
+    shared::{Due, Shared, State},
+};
+use crate::{Error, Result, address::Broker, certificate::Chain, mqtt::Link};
+
+/// A connection that ends sooner counts as a failure: two devices with one id must not chase each other at full speed.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+
+pub(super) fn run(shared: &Arc<Shared>) {
+    let Some(broker) = &shared.access.broker else {
+        return;
+    };
+    let mut backoff = shared.settings.backoff;
+    loop {
+        let why = match connect(shared, broker) {
+            Ok(link) => {
+                let began = Instant::now();
+                let why = serve(shared, link);
+                if began.elapsed() >= STABLE_AFTER {
+                    backoff.reset();
+                }
+                why
+            },
+            Err(why) => why,
+        };
+        if !shared.rest(Duration::ZERO) {
+            return;
+        }
+        let why = why.to_string();
+        let is_news = |known: Option<&String>| known != Some(&why);
+        if shared
+            .state
+            .with(|state| !state.is_redial_wanted && is_news(state.live.connection_error.as_ref()))
+        {
+            tracing::warn!("{why}");
+        }
+        shared.note(|live| live.set_connection(Err(why)));
+        let is_wanted = |state: &mut State| std::mem::take(&mut state.is_redial_wanted);
+        if !shared.rest_until(backoff.rest(None), is_wanted) {
+            return;
+        }
+    }
+}
+
+/// With a renewed certificate if there is one, which is the device's from the moment that it has worked.
+fn connect(shared: &Arc<Shared>, broker: &Broker) -> Result<Arc<Link>> {
+    if let Some(next) = renewal::next(shared) {
+        match open(shared, broker, Some(&next)) {
+            Ok(link) => {
+                // If this fails, the next connect finds the certificate where it is now.
+                if let Err(error) = renewal::adopt(shared, &next) {
+                    tracing::warn!(%error, "the renewed certificate cannot be put in place");
+                }
+                return Ok(link);
+            },
+            Err(error) => {
+                let why = format!("the new certificate has not worked: {error}");
+                shared.note(|live| live.renewal_error = Some(why));
+            },
+        }
+    }
+    open(shared, broker, shared.access.chain()?.as_ref())
+}
+
+fn open(shared: &Arc<Shared>, broker: &Broker, chain: Option<&Chain>) -> Result<Arc<Link>> {
+    let (access, theirs) = (&shared.access, Arc::clone(shared));
+    let inbox = Box::new(move |topic: &str, payload: &[u8]| receive(&theirs, topic, payload));
+    let link = Link::dial(
+        (broker, access.tls(chain)?),
+        &access.clock,
+        &access.device,
+        shared.settings.timeout,
+        inbox,
+    )?;
+    let link = Arc::new(link);
+    let (before, is_stopping) = shared.state.with(|state| {
+        let kept = (!state.is_stopping).then(|| Arc::clone(&link));
+        (
+            std::mem::replace(&mut state.dialed, kept),
+            state.is_stopping,
+        )
+    });
+    drop(before);
+    if is_stopping {
+        link.close();
+    }
+    link.wait_open()?;
+    let filters = [
+        shadow::filters(shared),
+        jobs::filters(shared),
+        commands::filters(shared),
+    ];
+    link.subscribe(&filters.concat())?;
+    Ok(link)
+}
+
+/// Lets the others use a connection until it ends.
+fn serve(shared: &Shared, link: Arc<Link>) -> Error {
+    // Before anything is sent with its own time.
+    jobs::ask_time(shared, &link);
+    tracing::info!(device = shared.access.device, "connected");
+    shared.state.update(|state| {
+        state.link = Some(Arc::clone(&link));
+        state.connects += 1;
+        state
+            .due
+            .extend([Due::Configuration, Due::Jobs, Due::Deltas]);
+    });
+    shared.note(|live| live.set_connection(Ok(())));
+    let why = link.wait_end();
+    drop((shared.state.update(|state| state.link.take()), link));
+    why
+}
+
+/// Notices only say that there is something to ask for, so any number of them takes no room.
+fn receive(shared: &Shared, topic: &str, payload: &[u8]) {
+    if commands::receive(shared, topic, payload) {
+        return;
+    }
+    let mut due = shadow::due(shared, topic);
+    if topic.ends_with("/jobs/notify-next") {
+        due.push(Due::Jobs);
+    }
+    if !due.is_empty() {
+        shared.state.update(|state| state.due.extend(due));
+    }
+}

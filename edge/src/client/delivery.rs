@@ -1,0 +1,256 @@
+//! Empties a lane of the queue. An item leaves it only after the server has acknowledged it or refused it for good, and nothing
+//! is sent before that which is behind it.
+
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{shadow, shared::Shared};
+use crate::{Entry, Error, Kind, Result, http::JSON, queue::Lane};
+
+/// How often the file is looked at for what other processes have pushed.
+const POLL: Duration = Duration::from_millis(500);
+/// A request with events: small enough for the memory of a device and for a slow line.
+const EVENT_BYTES: usize = 256 << 10;
+/// A message with telemetry: within what a broker takes by default.
+const TELEMETRY: (usize, usize) = (100, 64 << 10);
+
+/// After so many refusals in a row the fault is hardly the items'. The rest goes slowly, so that somebody can notice before the
+/// oldest dead letters are deleted.
+const REFUSALS_BRAKE: usize = 500;
+
+/// The answer of the store of events.
+#[derive(Deserialize)]
+struct Receipt {
+    accepted: usize,
+    #[serde(default)]
+    errors: Vec<Refusal>,
+}
+
+#[derive(Deserialize)]
+struct Refusal {
+    index: usize,
+    error: String,
+}
+
+struct Delivery<'a> {
+    shared: &'a Shared,
+    lane: Lane,
+    /// Items that go one by one, because the server has refused a batch with them as a whole.
+    suspects: usize,
+    /// Items that were refused since one was taken.
+    refusals: usize,
+    /// Since when a batch waits to grow, and how often `flush` had been called before.
+    lingering: Option<Instant>,
+    flushes: u64,
+    has_asked_time: bool,
+}
+
+pub(super) fn run(shared: &Shared, lane: Lane) {
+    let mut delivery = Delivery {
+        shared,
+        lane,
+        suspects: 0,
+        refusals: 0,
+        lingering: None,
+        flushes: 0,
+        has_asked_time: false,
+    };
+    let mut backoff = shared.settings.backoff;
+    loop {
+        let signals =
+            |state: &mut super::shared::State| (state.pushes, state.flushes, state.connects);
+        let before = shared.state.with(signals);
+        let done = delivery.step();
+        if !shared.rest(Duration::ZERO) {
+            return;
+        }
+        delivery.note(done.as_ref().copied());
+        let goes_on = match done {
+            Ok(true) => {
+                backoff.reset();
+                true
+            },
+            Ok(false) => shared.rest_until(POLL, |state| signals(state) != before),
+            Err(error) => shared.rest_after(&error, backoff.rest(error.retry_after())),
+        };
+        if !goes_on {
+            return;
+        }
+    }
+}
+
+impl Delivery<'_> {
+    /// Sends the next batch. False if there is nothing to do.
+    fn step(&mut self) -> Result<bool> {
+        let shared = self.shared;
+        let (count, bytes) = match self.lane {
+            Lane::Https => (shared.settings.batch, EVENT_BYTES),
+            Lane::Mqtt if shared.access.broker.is_some() && shared.link().is_err() => {
+                return Ok(false);
+            },
+            Lane::Mqtt => TELEMETRY,
+        };
+        let is_careful = self.suspects > 0 || self.refusals >= REFUSALS_BRAKE;
+        let count = if is_careful { 1 } else { count };
+        let now = shared.access.clock.now();
+        let mut entries = shared.queue.peek_lane(self.lane, (count, bytes), now)?;
+        if entries.is_empty() {
+            self.flushes = shared.state.with(|state| state.flushes);
+            return Ok(false);
+        }
+        if self.lane == Lane::Https && self.lingers(&entries, count) {
+            return Ok(false);
+        }
+        let sent = match self.lane {
+            Lane::Https if !self.has_asked_time => return self.ask_time().map(|()| true),
+            Lane::Https => self.post(&entries),
+            Lane::Mqtt => {
+                let telemetry = entries.iter().take_while(|one| one.kind == Kind::Telemetry);
+                entries.truncate(telemetry.count().max(1));
+                self.publish(&entries).inspect(|()| self.refusals = 0)
+            },
+        };
+        match (sent, entries.as_slice()) {
+            (Ok(()), _) => shared.queue.remove(&entries)?,
+            (Err(error), [first, ..]) if !is_final(first.kind, &error) => return Err(error),
+            (Err(error), [entry]) => self.reject(entry, &error.to_string())?,
+            (Err(_), _) => {
+                self.suspects = entries.len();
+                return Ok(true);
+            },
+        }
+        self.suspects = self.suspects.saturating_sub(1);
+        self.lingering = None;
+        if self.refusals >= REFUSALS_BRAKE {
+            return Err(Error::protocol(
+                "it refuses one item after the other; the dead letters say why",
+            ));
+        }
+        Ok(true)
+    }
+
+    fn lingers(&mut self, entries: &[Entry], count: usize) -> bool {
+        let bytes: usize = entries.iter().map(|one| one.payload.len()).sum();
+        let is_full = entries.len() >= count || bytes >= EVENT_BYTES / 2;
+        let is_flushed = self.shared.state.with(|state| state.flushes) != self.flushes;
+        let since = self.lingering.get_or_insert_with(Instant::now);
+        !is_full && !is_flushed && since.elapsed() < self.shared.settings.linger
+    }
+
+    /// Events that were queued under a wrong clock get their true time only once the server has told it.
+    fn ask_time(&mut self) -> Result<()> {
+        let access = &self.shared.access;
+        if !access.clock.is_fresh() {
+            let path = format!("/api/v1/devices/{}", access.device);
+            access.http()?.send("GET", &path, None)?;
+        }
+        self.has_asked_time = true;
+        Ok(())
+    }
+
+    fn post(&mut self, entries: &[Entry]) -> Result<()> {
+        let access = &self.shared.access;
+        let (http, device) = (access.http()?, format!("/api/v1/devices/{}", access.device));
+        let body = list(br#"{"events":["#, entries, b"]}");
+        let answer = http.send("POST", &format!("{device}/events"), Some((JSON, &body)))?;
+        if answer.status == 404 && access.broker.is_none() {
+            // The registry learns of a device when it connects, and of one that never does by a heartbeat.
+            http.send("POST", &format!("{device}/heartbeat"), Some((JSON, b"{}")))?;
+        }
+        // The store cannot name an event that is nested too deep to be read. Any other 400 is a proxy's, or the line's.
+        let problem = (answer.status == 400).then(|| answer.json().unwrap_or_default());
+        if problem.is_some_and(|told| {
+            told.pointer("/errors/0/code")
+                .is_none_or(|code| code != "syntax")
+        }) {
+            return answer.success().map(drop).map_err(Error::protocol);
+        }
+        // A login page of a hotel says 200, too.
+        let receipt = serde_json::from_slice::<Receipt>(&answer.success()?.body).ok();
+        let receipt =
+            receipt.filter(|told| told.accepted.saturating_add(told.errors.len()) == entries.len());
+        let receipt =
+            receipt.ok_or_else(|| Error::protocol("it does not account for the events"))?;
+        for refusal in receipt.errors {
+            let entry = entries.get(refusal.index);
+            let entry =
+                entry.ok_or_else(|| Error::protocol("it refuses an event that was not sent"))?;
+            self.reject(entry, &refusal.error)?;
+        }
+        if receipt.accepted > 0 {
+            self.refusals = 0;
+        }
+        Ok(())
+    }
+
+    fn publish(&self, entries: &[Entry]) -> Result<()> {
+        let shared = self.shared;
+        let (link, Some(first)) = (shared.link()?, entries.first()) else {
+            return Ok(());
+        };
+        let topic = first.topic.as_deref();
+        match first.kind {
+            Kind::Telemetry => {
+                let topic = format!("umbel/devices/{}/telemetry", shared.access.device);
+                let alone = (entries.len() == 1).then(|| first.payload.clone());
+                link.publish(&topic, alone.unwrap_or_else(|| list(b"[", entries, b"]")))
+            },
+            Kind::Report => {
+                let reported = serde_json::from_slice::<Value>(&first.payload);
+                let reported = reported.map_err(|error| Error::invalid("the report", error))?;
+                shadow::update(shared, &link, topic, json!({ "reported": reported })).map(drop)
+            },
+            Kind::Message | Kind::Event => {
+                link.publish(topic.unwrap_or_default(), first.payload.clone())
+            },
+        }
+    }
+
+    fn reject(&mut self, entry: &Entry, reason: &str) -> Result<()> {
+        tracing::warn!(
+            id = entry.id,
+            reason,
+            "an item is refused for good, and kept as a dead letter"
+        );
+        self.refusals += 1;
+        self.shared.queue.reject(entry, reason)
+    }
+
+    fn note(&self, done: Result<bool, &Error>) {
+        let why = done.err().map(ToString::to_string);
+        let is_only_line = self.lane == Lane::Https && self.shared.access.broker.is_none();
+        let known = |state: &mut super::shared::State| state.live.delivery_error(self.lane).clone();
+        let is_news = self.shared.state.with(known) != why;
+        if let Some(why) = why.as_ref().filter(|_| is_news) {
+            tracing::warn!("the queue waits: {why}");
+        }
+        if is_news || matches!(done, Ok(true)) {
+            self.shared.note(|live| {
+                live.delivery_error(self.lane).clone_from(&why);
+                if is_only_line {
+                    live.set_connection(why.map_or(Ok(()), Err));
+                }
+            });
+        }
+    }
+}
+
+/// Whether the fault is the item's own. What is said of the device, or by a proxy, somebody can mend: the items wait for that.
+fn is_final(kind: Kind, error: &Error) -> bool {
+    match (kind, error.status()) {
+        // Most events that it refuses, the store names in an answer that is a success.
+        (Kind::Event, status) => matches!(status, Some(400 | 413)),
+        // Only a message has a topic of its own choice.
+        (Kind::Telemetry | Kind::Report, Some(401 | 403)) => false,
+        (_, Some(_)) => !error.is_transient(),
+        (_, None) => matches!(error, Error::Invalid { .. }),
+    }
+}
+
+/// The payloads, which are JSON, with commas between them.
+fn list(before: &[u8], entries: &[Entry], after: &[u8]) -> Vec<u8> {
+    let payloads: Vec<&[u8]> = entries.iter().map(|one| one.payload.as_slice()).collect();
+    [before, &payloads.join(&b','), after].concat()
+}

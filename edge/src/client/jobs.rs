@@ -1,0 +1,123 @@
+//! Jobs, on the topics of AWS: the device works through its list.
+
+use serde_json::{Value, json};
+
+use super::{
+    Execution, ExecutionKind, Outcome,
+    execution::{self, Protocol, Record, Step},
+    renewal,
+    shadow::with_token,
+    shared::{Due, Shared},
+};
+use crate::{Result, mqtt::Link};
+
+struct Jobs;
+
+fn topic(shared: &Shared, rest: &str) -> String {
+    format!("$aws/things/{}/jobs/{rest}", shared.access.device)
+}
+
+pub(super) fn filters(shared: &Shared) -> Vec<String> {
+    let rests = ["notify-next", "+/+/accepted", "+/+/rejected"];
+    rests.map(|rest| topic(shared, rest)).into()
+}
+
+pub(super) fn run(shared: &Shared) {
+    let mut goes_on = execution::resume::<Jobs>(shared);
+    while goes_on && shared.wait_for(&Due::Jobs) {
+        goes_on = work_through(shared);
+    }
+}
+
+/// False if the client stops.
+fn work_through(shared: &Shared) -> bool {
+    let (mut last, mut backoff) = (None, shared.settings.backoff);
+    loop {
+        let record = match shared.persist(|link| next(shared, link)) {
+            None => return false,
+            Some(Ok(answer)) => answer.get("execution").and_then(record),
+            Some(Err(error)) => {
+                tracing::warn!(%error, "the list of jobs cannot be read");
+                None
+            },
+        };
+        let Some(record) = record else {
+            return true;
+        };
+        // If the server takes no word of a job, it stays the next one.
+        let this = Some((record.execution.id.clone(), record.number));
+        if this == last && !shared.rest(backoff.rest(None)) {
+            return false;
+        }
+        last = this;
+        if !execution::complete::<Jobs>(shared, record) {
+            return false;
+        }
+    }
+}
+
+/// Lets the clock hear the server's time, unless it knows it: each answer about jobs has it, also one that there are none.
+pub(super) fn ask_time(shared: &Shared, link: &Link) {
+    if !shared.access.clock.is_fresh() {
+        drop(next(shared, link));
+    }
+}
+
+fn next(shared: &Shared, link: &Link) -> Result<Value> {
+    link.request(&topic(shared, "$next/get"), &with_token(json!({})))
+}
+
+fn record(told: &Value) -> Option<Record> {
+    let document = told.get("jobDocument").cloned().unwrap_or_default();
+    Some(Record {
+        execution: Execution {
+            id: told.get("jobId")?.as_str()?.to_owned(),
+            kind: ExecutionKind::Job,
+            payload: document.to_string().into_bytes(),
+            document,
+        },
+        number: told.get("executionNumber").and_then(Value::as_u64),
+        // One that is in progress and not on disk was begun by somebody of whom nothing is left.
+        step: if told.get("status")? == "QUEUED" {
+            Step::Received
+        } else {
+            Step::Started
+        },
+    })
+}
+
+impl Protocol for Jobs {
+    const KIND: ExecutionKind = ExecutionKind::Job;
+
+    fn tell(shared: &Shared, link: &Link, record: &Record, outcome: &Outcome) -> Result<()> {
+        let mut details = outcome.details.clone();
+        details.extend(
+            outcome
+                .reason
+                .clone()
+                .map(|reason| ("reason".to_owned(), reason)),
+        );
+        // With the number, a failure that is told twice is not taken for that of the next attempt.
+        let body = json!({ "status": outcome.status, "statusDetails": details, "executionNumber": record.number });
+        let topic = topic(shared, &format!("{}/update", record.execution.id));
+        link.request(&topic, &with_token(body)).map(drop)
+    }
+
+    fn execute(shared: &Shared, job: &Execution) -> Outcome {
+        if Self::is_repeatable(job) {
+            return match renewal::renew(shared) {
+                Ok(identity) => Outcome::succeeded().with("certificate", identity.fingerprint),
+                Err(error) => Outcome::failed(error.to_string()),
+            };
+        }
+        match &shared.handlers.job {
+            Some(handler) => handler(job),
+            None => Outcome::rejected("this device takes no jobs"),
+        }
+    }
+
+    fn is_repeatable(job: &Execution) -> bool {
+        let operation = job.document.get("operation");
+        operation.is_some_and(|operation| operation == "renew-certificate")
+    }
+}

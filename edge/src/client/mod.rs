@@ -1,0 +1,215 @@
+//! The client: a thread for each concern, around one connection and one [`shared::Shared`].
+//!
+//! | thread | does |
+//! | --- | --- |
+//! | [`connection`] | keeps MQTT up, and turns messages into work for the others |
+//! | [`delivery`], twice | empties the two lanes of the queue |
+//! | [`configuration`] | tries configurations, and goes back |
+//! | [`commands`], [`jobs`] | carry out each [`execution`] at most once |
+//! | [`shadow`] | tells the application of deltas |
+//! | [`renewal`] | renews the certificate, and notes the time |
+
+mod access;
+mod builder;
+mod commands;
+mod configuration;
+mod connection;
+mod delivery;
+mod execution;
+mod handlers;
+mod jobs;
+mod renewal;
+mod shadow;
+mod shared;
+
+use std::{
+    fmt,
+    path::Path,
+    sync::Arc,
+    thread::{self, JoinHandle},
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+pub(crate) use self::configuration::Trials;
+use self::shared::Shared;
+pub use self::{
+    builder::ClientBuilder,
+    configuration::Configuration,
+    execution::{Execution, ExecutionKind, Outcome},
+};
+use crate::{Error, Identity, Item, Queue, Response, Result, Status, http::JSON, queue::Lane};
+
+/// How often [`Client::flush`] looks at the queue.
+const FLUSH_POLL: Duration = Duration::from_millis(20);
+
+/// A device at work: it stays connected, delivers its queue, renews its certificate and calls the application's handlers, all
+/// on threads of its own and whether or not there is a network when it starts. Dropping it stops it.
+///
+/// ```no_run
+/// use serde_json::json;
+/// use umbel_edge::{Client, Item};
+///
+/// let client = Client::builder("/var/lib/lamp")
+///     .on_delta(None, |delta| eprintln!("should change: {delta}"))
+///     .start()?;
+/// client.send(&Item::report(None, json!({"on": true}))?)?;
+/// client.send(&Item::telemetry(json!({"watts": 7.5}))?)?;
+/// # Ok::<(), umbel_edge::Error>(())
+/// ```
+pub struct Client {
+    shared: Arc<Shared>,
+    /// Those that call handlers. The others may hang in the network, and are not waited for.
+    threads: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl Client {
+    /// Begins to describe the client of the device whose folder this is.
+    pub fn builder(dir: impl AsRef<Path>) -> ClientBuilder {
+        ClientBuilder::new(dir.as_ref())
+    }
+
+    fn start(shared: Shared) -> Result<Self> {
+        let client = Self {
+            shared: Arc::new(shared),
+            threads: Mutex::default(),
+        };
+        client.spawn("umbel-events", |shared| delivery::run(shared, Lane::Https))?;
+        client.spawn("umbel-messages", |shared| delivery::run(shared, Lane::Mqtt))?;
+        client.spawn("umbel-renewal", |shared| renewal::run(shared))?;
+        if client.shared.access.broker.is_some() {
+            client.spawn("umbel-connect", connection::run)?;
+            let wait_for = |thread| client.threads.lock().push(thread);
+            wait_for(client.spawn("umbel-config", |shared| configuration::run(shared))?);
+            wait_for(client.spawn("umbel-commands", |shared| commands::run(shared))?);
+            wait_for(client.spawn("umbel-jobs", |shared| jobs::run(shared))?);
+            wait_for(client.spawn("umbel-deltas", |shared| shadow::run(shared))?);
+        }
+        Ok(client)
+    }
+
+    /// The name of the device.
+    pub fn device_id(&self) -> &str {
+        &self.shared.access.device
+    }
+
+    /// Queues an item, and returns its id once it is on disk. It is sent as soon as it can be, at least once.
+    pub fn send(&self, item: &Item) -> Result<String> {
+        let id = self.shared.queue.push(item)?;
+        self.shared.state.update(|state| state.pushes += 1);
+        Ok(id)
+    }
+
+    /// Its queue. What is pushed there, also by another process, is noticed within half a second.
+    pub fn queue(&self) -> &Queue {
+        &self.shared.queue
+    }
+
+    /// Waits until the queue is empty. [`Error::Timeout`] loses nothing: the rest is sent later.
+    pub fn flush(&self, within: Duration) -> Result<()> {
+        let (shared, began) = (&self.shared, Instant::now());
+        shared.state.update(|state| state.flushes += 1);
+        while shared.queue.stats()?.items > 0 {
+            let left = within.saturating_sub(began.elapsed());
+            if left.is_zero() || !shared.rest(left.min(FLUSH_POLL)) {
+                return Err(Error::timeout("the queue to be empty"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until MQTT is connected, or says why it is not.
+    pub fn wait_connected(&self, within: Duration) -> Result<()> {
+        self.shared.link_within(within).map(drop)
+    }
+
+    /// Reads a shadow: the one with this name, or the classic one. The document has `state`, `metadata` and `version`.
+    pub fn shadow(&self, name: Option<&str>) -> Result<Option<Value>> {
+        shadow::get(&self.shared, &*self.shared.link()?, name)
+    }
+
+    /// Changes a shadow now, by a `state` like `{"reported": {…}}`, and returns the server's answer. Without a connection it
+    /// fails; [`Item::report`] waits for one.
+    pub fn update_shadow(&self, name: Option<&str>, state: Value) -> Result<Value> {
+        shadow::update(&self.shared, &*self.shared.link()?, name, state)
+    }
+
+    /// Deletes a shadow, if there is one.
+    pub fn delete_shadow(&self, name: Option<&str>) -> Result<()> {
+        let link = self.shared.link()?;
+        let done = shadow::ask(&self.shared, &link, (name, "delete"), json!({}));
+        shadow::optional(done).map(drop)
+    }
+
+    /// The configuration that the device is to run now. It needs no network.
+    pub fn configuration(&self) -> Result<Configuration> {
+        Ok(Configuration::of(&self.shared.folder.desired()?))
+    }
+
+    /// Renews the certificate now, and returns once the new one has worked. The client does that by itself after two thirds
+    /// of a certificate's life.
+    pub fn renew(&self) -> Result<Identity> {
+        renewal::renew(&self.shared)
+    }
+
+    /// Asks the server's API once, as this device. `path` may have a query. Any status is an answer; a body may have 256 MiB.
+    pub fn request(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Response> {
+        let body = body.map(Value::to_string);
+        let body = body.as_ref().map(|text| (JSON, text.as_bytes()));
+        let method = method.to_ascii_uppercase();
+        self.shared.access.http()?.send(&method, path, body)
+    }
+
+    /// How the device is.
+    pub fn status(&self) -> Result<Status> {
+        let shared = &self.shared;
+        let live = |state: &mut shared::State| (!state.is_stopping).then(|| state.live.clone());
+        let chain = shared.access.chain()?;
+        let identity = chain.map(|chain| chain.identity(self.device_id()));
+        let known = (Some(self.device_id().to_owned()), identity);
+        Status::of(
+            &shared.folder,
+            known,
+            shared.state.with(live),
+            Some(&shared.queue),
+        )
+    }
+
+    /// Disconnects, waits for handlers that are running, and leaves the folder to the next client. A configuration on trial
+    /// goes back. What is queued stays.
+    pub fn stop(&self) {
+        self.shared.stop();
+        let threads = std::mem::take(&mut *self.threads.lock());
+        // A handler may be the one who stops.
+        let others = threads.into_iter();
+        for other in others.filter(|other| other.thread().id() != thread::current().id()) {
+            if other.join().is_err() {
+                tracing::error!("a thread of the client has panicked");
+            }
+        }
+        self.shared.leave_folder();
+    }
+
+    fn spawn(&self, name: &str, work: fn(&Arc<Shared>)) -> Result<JoinHandle<()>> {
+        let shared = Arc::clone(&self.shared);
+        let thread = thread::Builder::new().name(name.to_owned());
+        let spawned = thread.spawn(move || work(&shared));
+        spawned.map_err(|error| Error::file(self.shared.folder.path(), error))
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut client = to.debug_struct("Client");
+        client.field("device_id", &self.device_id());
+        client.finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,124 @@
+//! Shadows over MQTT.
+
+use serde_json::{Value, json};
+
+use super::{
+    handlers::call,
+    shared::{Due, Shared},
+};
+use crate::{Result, address::check_name, folder::Object, mqtt::Link};
+
+fn topic(shared: &Shared, name: Option<&str>, rest: &str) -> String {
+    let device = &shared.access.device;
+    match name {
+        None => format!("$aws/things/{device}/shadow/{rest}"),
+        Some(name) => format!("$aws/things/{device}/shadow/name/{name}/{rest}"),
+    }
+}
+
+fn delta_topic(shared: &Shared, name: Option<&str>) -> String {
+    topic(shared, name, "update/delta")
+}
+
+pub(super) fn filters(shared: &Shared) -> Vec<String> {
+    let mut filters = vec![delta_topic(shared, Some(&shared.settings.shadow))];
+    let heard = shared.handlers.deltas.keys();
+    filters.extend(heard.map(|name| delta_topic(shared, name.as_deref())));
+    for name in [None, Some("+")] {
+        filters.extend(["+/accepted", "+/rejected"].map(|rest| topic(shared, name, rest)));
+    }
+    filters
+}
+
+/// What a message on this topic makes due.
+pub(super) fn due(shared: &Shared, topic: &str) -> Vec<Due> {
+    let is_of = |name| topic == delta_topic(shared, name);
+    let is_heard = shared
+        .handlers
+        .deltas
+        .keys()
+        .any(|name| is_of(name.as_deref()));
+    let configuration = is_of(Some(&shared.settings.shadow)).then_some(Due::Configuration);
+    let all = configuration.into_iter();
+    all.chain(is_heard.then_some(Due::Deltas)).collect()
+}
+
+/// Tells the application of deltas. They are read anew, so that one that comes late is never taken for the last.
+pub(super) fn run(shared: &Shared) {
+    let handlers = &shared.handlers.deltas;
+    let mut told = vec![None; handlers.len()];
+    while !handlers.is_empty() && shared.wait_for(&Due::Deltas) {
+        for ((name, handler), told) in handlers.iter().zip(&mut told) {
+            let document = match shared.persist(|link| get(shared, link, name.as_deref())) {
+                None => return,
+                Some(Ok(document)) => document.unwrap_or_default(),
+                Some(Err(error)) => {
+                    tracing::warn!(shadow = name.as_deref(), %error, "a shadow cannot be read");
+                    continue;
+                },
+            };
+            let connects = shared.state.with(|state| state.connects);
+            let now = Some((connects, document.get("version").cloned()));
+            if let Some(delta) = document.pointer("/state/delta")
+                && *told != now
+                && let Err(why) = call(|| handler(delta))
+            {
+                tracing::error!(shadow = name.as_deref(), "{why}");
+            }
+            *told = now;
+        }
+    }
+}
+
+pub(super) fn get(shared: &Shared, link: &Link, name: Option<&str>) -> Result<Option<Value>> {
+    optional(ask(shared, link, (name, "get"), json!({})))
+}
+
+pub(super) fn update(
+    shared: &Shared,
+    link: &Link,
+    name: Option<&str>,
+    state: Value,
+) -> Result<Value> {
+    let body = Object::from_iter([("state".to_owned(), state)]);
+    ask(shared, link, (name, "update"), body.into())
+}
+
+pub(super) fn ask(
+    shared: &Shared,
+    link: &Link,
+    what: (Option<&str>, &str),
+    body: Value,
+) -> Result<Value> {
+    let (topic, body) = request(shared, what, body)?;
+    link.request(&topic, &body)
+}
+
+/// Topic and body of a request, by the name of the shadow and the verb.
+pub(super) fn request(
+    shared: &Shared,
+    (name, verb): (Option<&str>, &str),
+    body: Value,
+) -> Result<(String, Value)> {
+    if let Some(name) = name {
+        check_name("the shadow", name)?;
+    }
+    Ok((topic(shared, name, verb), with_token(body)))
+}
+
+/// Nothing, in place of "not found".
+pub(super) fn optional(answer: Result<Value>) -> Result<Option<Value>> {
+    match answer {
+        Err(error) if error.status() == Some(404) => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
+/// A request whose answer can be told from others.
+pub(super) fn with_token(mut body: Value) -> Value {
+    if let Some(members) = body.as_object_mut() {
+        let token = format!("{:016x}", rand::random::<u64>());
+        members.insert("clientToken".to_owned(), token.into());
+    }
+    body
+}

@@ -1,0 +1,178 @@
+//! What the threads of a client have in common, and how they wait.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    fs::File,
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+
+use super::{Execution, access::Access, builder::Settings, handlers::Handlers};
+use crate::{Error, Queue, Result, folder::Folder, monitor::Monitor, mqtt::Link, status::Live};
+
+/// How often a device asks without having been told: a notice can be lost between two nodes.
+const RECHECK: Duration = Duration::from_hours(1);
+
+pub(super) struct Shared {
+    pub(super) folder: Folder,
+    pub(super) queue: Queue,
+    pub(super) access: Access,
+    pub(super) settings: Settings,
+    pub(super) handlers: Handlers,
+    pub(super) state: Monitor<State>,
+    /// Held by whoever renews.
+    pub(super) renewing: Mutex<()>,
+    /// The folder is this client's while it is open.
+    lock: Mutex<Option<File>>,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) is_stopping: bool,
+    /// The connection that is open or being made.
+    pub(super) dialed: Option<Arc<Link>>,
+    /// The same, once it is subscribed.
+    pub(super) link: Option<Arc<Link>>,
+    /// A renewal has ended the connection, and waits for the next.
+    pub(super) is_redial_wanted: bool,
+    /// Counters, which wake those who remember them.
+    pub(super) connects: u64,
+    pub(super) pushes: u64,
+    pub(super) flushes: u64,
+    /// What the server is to be asked about.
+    pub(super) due: BTreeSet<Due>,
+    pub(super) commands: VecDeque<Execution>,
+    pub(super) live: Live,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Due {
+    Configuration,
+    Jobs,
+    Deltas,
+}
+
+impl Shared {
+    pub(super) fn new(
+        (folder, lock): (Folder, File),
+        queue: Queue,
+        access: Access,
+        settings: Settings,
+        handlers: Handlers,
+    ) -> Self {
+        let shared = Self {
+            folder,
+            queue,
+            access,
+            settings,
+            handlers,
+            state: Monitor::default(),
+            renewing: Mutex::default(),
+            lock: Mutex::new(Some(lock)),
+        };
+        let broker = shared.access.broker.as_ref().map(ToString::to_string);
+        let server = shared.access.server.as_ref().map(|server| &server.url);
+        shared.note(|live| live.server = broker.or_else(|| server.cloned()));
+        shared
+    }
+
+    /// The connection that is open now.
+    pub(super) fn link(&self) -> Result<Arc<Link>> {
+        self.link_within(Duration::ZERO)
+    }
+
+    pub(super) fn link_within(&self, within: Duration) -> Result<Arc<Link>> {
+        let not = |reason: &str| Error::NotConnected {
+            reason: reason.to_owned(),
+        };
+        if self.access.broker.is_none() {
+            return Err(not("this client speaks no MQTT"));
+        }
+        let found = self.state.wait(within, |state| {
+            let stopped = state
+                .is_stopping
+                .then(|| Err(not("the client has stopped")));
+            stopped.or_else(|| state.link.clone().map(Ok))
+        });
+        found.unwrap_or_else(|| {
+            let why = self.state.with(|state| state.live.connection_error.clone());
+            Err(not(why.as_deref().unwrap_or("it is connecting")))
+        })
+    }
+
+    /// Waits until `is_over` says so, or the time is. False if the client stops.
+    pub(super) fn rest_until(
+        &self,
+        within: Duration,
+        mut is_over: impl FnMut(&mut State) -> bool,
+    ) -> bool {
+        let is_stopping = self.state.wait(within, |state| {
+            (state.is_stopping || is_over(state)).then_some(state.is_stopping)
+        });
+        is_stopping != Some(true)
+    }
+
+    pub(super) fn rest(&self, time: Duration) -> bool {
+        self.rest_until(time, |_| false)
+    }
+
+    /// Rests after a failure. A new connection is a reason to try at once, unless the server has asked for the rest.
+    pub(super) fn rest_after(&self, error: &Error, time: Duration) -> bool {
+        let before = self.state.with(|state| state.connects);
+        let is_asked = error.retry_after().is_some();
+        self.rest_until(time, |state| !is_asked && state.connects > before)
+    }
+
+    /// Does something over a connection until it works, or fails in a way that will not pass. Nothing if the client stops.
+    pub(super) fn persist<T>(&self, mut work: impl FnMut(&Link) -> Result<T>) -> Option<Result<T>> {
+        let mut backoff = self.settings.backoff;
+        loop {
+            let link = self.link_within(Duration::MAX).ok()?;
+            match work(&link) {
+                Err(error) if error.is_transient() || matches!(error, Error::Denied { .. }) => {
+                    tracing::debug!(%error, "trying again");
+                    if !self.rest_after(&error, backoff.rest(None)) {
+                        return None;
+                    }
+                },
+                done => return Some(done),
+            }
+        }
+    }
+
+    /// Waits until something is due. False if the client stops.
+    pub(super) fn wait_for(&self, due: &Due) -> bool {
+        self.rest_until(RECHECK, |state| state.due.remove(due))
+    }
+
+    /// Changes what the status says, for other processes too.
+    pub(super) fn note(&self, change: impl FnOnce(&mut Live)) {
+        let lock = self.lock.lock();
+        let changed = self.state.update(|state| {
+            let before = state.live.clone();
+            change(&mut state.live);
+            state.live.set_booted_at(self.access.clock.booted_at());
+            (state.live != before).then(|| state.live.clone())
+        });
+        if let (Some(file), Some(live)) = (&*lock, changed) {
+            live.write(file);
+        }
+    }
+
+    pub(super) fn stop(&self) {
+        let link = self.state.update(|state| {
+            state.is_stopping = true;
+            state.dialed.take()
+        });
+        if let Some(link) = link {
+            link.close();
+        }
+        self.access.hang_up();
+    }
+
+    pub(super) fn leave_folder(&self) {
+        drop(self.lock.lock().take());
+    }
+}

@@ -1,0 +1,196 @@
+//! Time on a device whose clock may be unset, behind or ahead. Moments are milliseconds since 1970.
+
+use std::{
+    fs,
+    sync::LazyLock,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use parking_lot::Mutex;
+use rustix::time::{ClockId, clock_gettime};
+use serde::Serializer;
+use time::{
+    OffsetDateTime,
+    format_description::well_known::{Rfc2822, Rfc3339},
+};
+
+/// A clock that shows less than 2025 was never set.
+pub(crate) const SET_FROM: i64 = 1_735_689_600_000;
+/// A clock that is nearer than this to the server's is right: the server's time comes in whole seconds, and late.
+pub(crate) const TOLERANCE: i64 = 60_000;
+pub(crate) const DAY: i64 = 86_400_000;
+
+/// The best that a device knows of the time.
+#[derive(Debug, Default)]
+pub(crate) struct Clock(Mutex<Knowledge>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Knowledge {
+    /// What the server said, and the uptime then.
+    heard: Option<(i64, i64)>,
+    /// What the server said before this process began.
+    floor: i64,
+    /// When the device's certificate begins and ends.
+    validity: Option<(i64, i64)>,
+}
+
+impl Knowledge {
+    fn now(self, system: i64, uptime: i64) -> i64 {
+        if let Some((server, then)) = self.heard {
+            let server = server + (uptime - then);
+            let is_right = (server - system).abs() < TOLERANCE;
+            return if is_right { system } else { server };
+        }
+        // Beyond the end of its certificate a device gets in nowhere, so it loses nothing by doubting its clock.
+        let (begin, end) = self.validity.unwrap_or((0, i64::MAX));
+        let floor = self.floor.max(begin);
+        if (floor..=end).contains(&system) {
+            system
+        } else {
+            floor
+        }
+    }
+}
+
+impl Clock {
+    /// The server's time if it has told it, else the system's if that can be, else the last time that is sure.
+    pub(crate) fn now(&self) -> i64 {
+        self.0.lock().now(system(), uptime())
+    }
+
+    /// The system's time, unless it is before the device got its certificate.
+    pub(crate) fn credible_system(&self) -> Option<i64> {
+        let begin = self.0.lock().validity.map_or(0, |(begin, _)| begin);
+        Some(system()).filter(|now| *now >= begin)
+    }
+
+    /// The server says which second it is.
+    pub(crate) fn hear(&self, server: i64) {
+        if (SET_FROM..SET_FROM * 100).contains(&server) {
+            self.0.lock().heard = Some((server + 500, uptime()));
+        }
+    }
+
+    /// Whether the server has told the time within the last day.
+    pub(crate) fn is_fresh(&self) -> bool {
+        let heard = self.0.lock().heard;
+        heard.is_some_and(|(_, then)| uptime() - then < DAY)
+    }
+
+    /// When the machine started by the server's clock, if that is known. With the uptime, any process can tell the time from it.
+    pub(crate) fn booted_at(&self) -> Option<i64> {
+        self.0.lock().heard.map(|(server, then)| server - then)
+    }
+
+    pub(crate) fn set_floor(&self, floor: i64) {
+        self.0.lock().floor = floor;
+    }
+
+    pub(crate) fn set_validity(&self, begin: i64, end: i64) {
+        self.0.lock().validity = Some((begin, end));
+    }
+}
+
+/// What the system's clock shows.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the one place of this crate that reads it"
+)]
+pub(crate) fn system() -> i64 {
+    millis_of(SystemTime::now())
+}
+
+/// Milliseconds since the machine started, which nobody can set.
+pub(crate) fn uptime() -> i64 {
+    #[cfg(target_os = "linux")]
+    let now = clock_gettime(ClockId::Boottime);
+    #[cfg(not(target_os = "linux"))]
+    let now = clock_gettime(ClockId::Monotonic);
+    millis(Duration::try_from(now).unwrap_or_default())
+}
+
+/// A number for this start of the machine: uptimes compare only within one.
+pub(crate) fn boot() -> i64 {
+    static BOOT: LazyLock<i64> = LazyLock::new(|| {
+        let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+        let digits: String = id
+            .chars()
+            .filter(char::is_ascii_hexdigit)
+            .take(15)
+            .collect();
+        i64::from_str_radix(&digits, 16).unwrap_or_else(|_unknown| rand::random())
+    });
+    *BOOT
+}
+
+pub(crate) fn millis(time: Duration) -> i64 {
+    i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
+}
+
+pub(crate) fn duration(millis: i64) -> Duration {
+    Duration::from_millis(u64::try_from(millis).unwrap_or(0))
+}
+
+pub(crate) fn millis_of(moment: SystemTime) -> i64 {
+    millis(moment.duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+pub(crate) fn moment(millis: i64) -> SystemTime {
+    UNIX_EPOCH + duration(millis)
+}
+
+pub(crate) fn rfc3339(millis: i64) -> String {
+    let moment = OffsetDateTime::from_unix_timestamp_nanos(i128::from(millis) * 1_000_000);
+    let text = moment.ok().and_then(|moment| moment.format(&Rfc3339).ok());
+    text.unwrap_or_else(|| "9999-12-31T23:59:59Z".to_owned())
+}
+
+/// A moment for people, to the second.
+pub(crate) fn shown(moment: SystemTime) -> String {
+    rfc3339(millis_of(moment) / 1000 * 1000)
+}
+
+/// Reads the date of an HTTP header.
+pub(crate) fn http_date(text: &str) -> Option<i64> {
+    let moment = OffsetDateTime::parse(text.trim(), &Rfc2822).ok()?;
+    Some(moment.unix_timestamp() * 1000)
+}
+
+pub(crate) fn serialize<S: Serializer>(moment: &SystemTime, to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_str(&shown(*moment))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: i64 = SET_FROM + 500 * DAY;
+
+    #[test]
+    fn a_clock_is_believed_only_between_what_is_sure_and_the_end_of_the_certificate() {
+        let known = Knowledge {
+            heard: None,
+            floor: NOW - DAY,
+            validity: Some((NOW - 100 * DAY, NOW + 100 * DAY)),
+        };
+        assert_eq!(known.now(NOW, 0), NOW);
+        assert_eq!(known.now(5000, 0), NOW - DAY);
+        assert_eq!(known.now(NOW + 9000 * DAY, 0), NOW - DAY);
+    }
+
+    #[test]
+    fn the_servers_time_goes_on_with_the_uptime() {
+        let known = Knowledge {
+            heard: Some((NOW, 1000)),
+            ..Knowledge::default()
+        };
+        assert_eq!(known.now(5000, 3000), NOW + 2000);
+        assert_eq!(known.now(NOW + 2700, 3000), NOW + 2700);
+    }
+
+    #[test]
+    fn dates_of_http_are_read() {
+        assert_eq!(http_date("Wed, 01 Jan 2025 00:00:00 GMT"), Some(SET_FROM));
+        assert_eq!(rfc3339(SET_FROM + 250), "2025-01-01T00:00:00.25Z");
+    }
+}

@@ -1,0 +1,209 @@
+//! Files that are whole after a power cut, and room for them on a full disk.
+
+use std::{
+    fs::{self, DirBuilder, File, OpenOptions, TryLockError},
+    io::{self, ErrorKind, Write as _},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, lchown},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{Error, Result, monitor::sleep};
+
+pub(crate) const PRIVATE: u32 = 0o600;
+pub(crate) const PUBLIC: u32 = 0o644;
+
+/// The folder of a file.
+pub(crate) fn parent(path: &Path) -> &Path {
+    let parent = path.parent().filter(|p| !p.as_os_str().is_empty());
+    parent.unwrap_or_else(|| Path::new("."))
+}
+
+/// The same name with something behind it.
+pub(crate) fn beside(path: &Path, ending: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(ending);
+    name.into()
+}
+
+/// Makes a folder and those above it, durably.
+pub(crate) fn create_folder(path: &Path) -> Result<()> {
+    if path.is_dir() {
+        return Ok(());
+    }
+    create_folder(parent(path))?;
+    let made = DirBuilder::new().recursive(true).mode(0o755).create(path);
+    made.and_then(|()| inherit_owner(path))
+        .map_err(|error| Error::file(path, error))?;
+    sync_folder(path)
+}
+
+/// Opens a file for its owner alone, which is made if it is not there.
+pub(crate) fn open(path: &Path) -> Result<File> {
+    let is_new = !path.exists();
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).mode(PRIVATE);
+    let file = options.open(path).map_err(|e| Error::file(path, e))?;
+    if is_new {
+        inherit_owner(path).map_err(|error| Error::file(path, error))?;
+    }
+    Ok(file)
+}
+
+/// Opens a file and holds its lock; nothing if somebody else does.
+pub(crate) fn lock(path: &Path) -> Result<Option<File>> {
+    let file = open(path)?;
+    // Who only asks whether it is held holds it for a moment.
+    for _ in 0..20 {
+        match file.try_lock() {
+            Ok(()) => return Ok(Some(file)),
+            Err(TryLockError::WouldBlock) => sleep(Duration::from_millis(50)),
+            Err(TryLockError::Error(error)) => return Err(Error::file(path, error)),
+        }
+    }
+    Ok(None)
+}
+
+/// Replaces a file at once: after a power cut it is the old one or the new one.
+pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
+    let new = beside(path, ".new");
+    remove_quietly(&new);
+    let mut options = OpenOptions::new();
+    options.write(true).create_new(true).mode(mode);
+    let written = options.open(&new).and_then(|mut file| {
+        inherit_owner(&new)?;
+        file.write_all(bytes)?;
+        file.sync_all()
+    });
+    if let Err(error) = written {
+        remove_quietly(&new);
+        return Err(Error::file(path, error));
+    }
+    rename(&new, path)
+}
+
+pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
+    let text = serde_json::to_string_pretty(value);
+    let text = text.map_err(|error| Error::invalid(path.display(), error))?;
+    write(path, (text + "\n").as_bytes(), PRIVATE)
+}
+
+pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {
+    fs::rename(from, to).map_err(|error| Error::file(to, error))?;
+    sync_folder(to)
+}
+
+/// Removes a file durably, if it is there.
+pub(crate) fn remove(path: &Path) -> Result<()> {
+    match fs::remove_file(path) {
+        Ok(()) => sync_folder(path),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(Error::file(path, error)),
+    }
+}
+
+/// Removes what does no harm if it stays.
+pub(crate) fn remove_quietly(path: &Path) {
+    drop(fs::remove_file(path));
+}
+
+/// Whether a file is there. Not to be allowed to look is an error, and no absence.
+pub(crate) fn exists(path: &Path) -> Result<bool> {
+    path.try_exists().map_err(|error| Error::file(path, error))
+}
+
+/// Reads text as editors save it.
+pub(crate) fn read_text(path: &Path) -> Result<String> {
+    let bytes = fs::read(path).map_err(|error| Error::file(path, error))?;
+    decode(bytes).ok_or_else(|| Error::invalid(path.display(), "it is not text"))
+}
+
+/// Reads JSON; nothing if the file is not there.
+pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
+    if !exists(path)? {
+        return Ok(None);
+    }
+    let value = serde_json::from_str(&read_text(path)?);
+    value.map_err(|error| Error::invalid(path.display(), error))
+}
+
+/// UTF-8, or UTF-16 with a byte order mark.
+pub(crate) fn decode(bytes: Vec<u8>) -> Option<String> {
+    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
+        String::from_utf16(&units).ok()
+    };
+    match bytes.as_slice() {
+        [0xFF, 0xFE, rest @ ..] => wide(rest, u16::from_le_bytes),
+        [0xFE, 0xFF, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xEF, 0xBB, 0xBF, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
+        _ => String::from_utf8(bytes).ok(),
+    }
+}
+
+/// Makes the name of a file durable.
+pub(crate) fn sync_folder(of: &Path) -> Result<()> {
+    let folder = parent(of);
+    let synced = File::open(folder).and_then(|folder| folder.sync_all());
+    synced.map_err(|error| Error::file(folder, error))
+}
+
+/// Whatever root makes in somebody's folder is theirs: one `sudo` must not lock the service out.
+fn inherit_owner(path: &Path) -> io::Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    let folder = fs::metadata(parent(path))?;
+    if folder.uid() == 0 {
+        return Ok(());
+    }
+    lchown(path, Some(folder.uid()), Some(folder.gid()))
+}
+
+/// A file that only takes room, and gives it up when the disk is full: to delete from the queue needs room, and so does the
+/// note of the command that cleans up.
+#[derive(Clone, Debug)]
+pub(crate) struct Reserve(PathBuf);
+
+impl Reserve {
+    const BYTES: u64 = 512 << 10;
+
+    /// That of the queue in this file.
+    pub(crate) fn of(queue: &Path) -> Self {
+        Self(beside(queue, ".reserve"))
+    }
+
+    /// Whether so many bytes can be written beside the reserve, which is made if it is not there.
+    pub(crate) fn leaves(&self, bytes: u64) -> bool {
+        let Ok(disk) = rustix::fs::statvfs(parent(&self.0)) else {
+            return true;
+        };
+        // Some file systems do not say how large they are.
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let free = if disk.f_blocks == 0 { u64::MAX } else { free };
+        if self.0.exists() {
+            return free >= bytes;
+        }
+        free >= bytes.saturating_add(Self::BYTES) && self.make().is_ok()
+    }
+
+    /// Does something again without the reserve, if it fails for want of room.
+    pub(crate) fn spend<T>(&self, mut work: impl FnMut() -> Result<T>) -> Result<T> {
+        match work() {
+            Err(Error::DiskFull { .. }) => {
+                drop(remove(&self.0));
+                work()
+            },
+            done => done,
+        }
+    }
+
+    fn make(&self) -> Result<()> {
+        // Noise, because zeros take no room where files are compressed.
+        let mut noise = vec![0_u8; usize::try_from(Self::BYTES).unwrap_or_default()];
+        rand::fill(noise.as_mut_slice());
+        write(&self.0, &noise, PRIVATE)
+    }
+}

@@ -1,0 +1,179 @@
+//! The folder of a device, laid out as `umbel device` does it.
+//!
+//! The key is written first and the certificate last: a folder without a certificate is that of a device that still has to be
+//! provisioned, whatever else is in it.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::{
+    Error, Result,
+    address::{Broker, Server},
+    files::{self, Reserve},
+    status::Live,
+};
+
+pub(crate) const KEY: &str = "certs/device.key";
+pub(crate) const CERTIFICATE: &str = "certs/device.pem";
+/// A renewed certificate that has not worked yet.
+pub(crate) const NEXT_CERTIFICATE: &str = "certs/device.next.pem";
+pub(crate) const AUTHORITIES: &str = "certs/ca_chain.pem";
+/// Certificates of fleet provisioning that wait for the device's name.
+pub(crate) const CLAIMS: &str = "certs/claims.json";
+/// Held by whoever provisions, `umbel device` included.
+pub(crate) const PROVISIONING_LOCK: &str = "certs/lock";
+pub(crate) const CONFIGURATION: &str = "config/device_config.json";
+/// The file to go back to while another configuration is on trial.
+pub(crate) const LAST_GOOD: &str = "config/last_good.json";
+pub(crate) const QUEUE: &str = "data/pending_events.db";
+/// Held by the client that runs, which writes into it how it is.
+pub(crate) const CLIENT: &str = "data/client.lock";
+pub(crate) const TRIALS: &str = "data/configuration.json";
+pub(crate) const COMMAND: &str = "data/command.json";
+pub(crate) const JOB: &str = "data/job.json";
+/// The server's time when it was last noted.
+pub(crate) const CLOCK: &str = "data/clock.json";
+/// A copy of [`Home`]: a configuration file that somebody has spoilt must not cut the device off.
+const HOME: &str = "data/home.json";
+
+/// Members of the configuration file that are not the configuration's to say.
+const RESERVED: [&str; 6] = [
+    "device_id",
+    "broker_url",
+    "broker_ca",
+    "broker_endpoints",
+    "broker_door",
+    "config_version",
+];
+/// The value of `broker_ca` for the authorities of the system.
+pub(crate) const SYSTEM: &str = "system";
+
+pub(crate) type Object = Map<String, Value>;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Folder(PathBuf);
+
+/// Who a device is and where it goes, as the configuration file has it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Home {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) device_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) broker_url: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) broker_ca: Option<String>,
+    pub(crate) broker_endpoints: Object,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) broker_door: Option<RenewalDoor>,
+}
+
+/// Where a device renews, if not by registering again.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RenewalDoor {
+    Est,
+    Claim {
+        template: String,
+        parameters: BTreeMap<String, String>,
+    },
+}
+
+impl Home {
+    pub(crate) fn server(&self) -> Result<Option<Server>> {
+        self.broker_url.as_deref().map(Server::parse).transpose()
+    }
+
+    pub(crate) fn broker(&self) -> Result<Option<Broker>> {
+        let address = self.broker_endpoints.get("mqtt").and_then(Value::as_str);
+        address.map(Broker::parse).transpose()
+    }
+
+    /// What the configuration file holds with this `desired` of the shadow.
+    pub(crate) fn file_with(&self, desired: &Object) -> Object {
+        let mut file = desired.clone();
+        file.retain(|name, _| !RESERVED.contains(&name.as_str()));
+        if let Some(version) = desired.get("version") {
+            file.insert("config_version".to_owned(), version.clone());
+        }
+        if let Ok(Value::Object(home)) = serde_json::to_value(self) {
+            file.extend(home);
+        }
+        file
+    }
+}
+
+impl Folder {
+    pub(crate) fn new(path: &Path) -> Self {
+        // The process may change its working directory.
+        Self(std::path::absolute(path).unwrap_or_else(|_empty| path.to_owned()))
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    pub(crate) fn file(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+
+    pub(crate) fn reserve(&self) -> Reserve {
+        Reserve::of(&self.file(QUEUE))
+    }
+
+    pub(crate) fn create(&self) -> Result<()> {
+        let mut folders = ["certs", "config", "data"].into_iter();
+        folders.try_for_each(|name| files::create_folder(&self.file(name)))
+    }
+
+    pub(crate) fn lock(&self, name: &str) -> Result<File> {
+        let dir = self.0.clone();
+        files::lock(&self.file(name))?.ok_or(Error::InUse { dir })
+    }
+
+    /// Keeps other clients out, and wipes what the one before has said of itself.
+    pub(crate) fn lock_client(&self) -> Result<File> {
+        self.lock(CLIENT)
+            .inspect(|file| Live::default().write(file))
+    }
+
+    pub(crate) fn not_provisioned(&self, reason: &str) -> Error {
+        Error::NotProvisioned {
+            dir: self.0.clone(),
+            reason: reason.to_owned(),
+        }
+    }
+
+    pub(crate) fn home(&self) -> Result<Home> {
+        let told = files::read_json::<Home>(&self.file(CONFIGURATION));
+        let is_whole = matches!(&told, Ok(Some(home)) if home.device_id.is_some());
+        if !is_whole && let Ok(Some(copy)) = files::read_json(&self.file(HOME)) {
+            return Ok(copy);
+        }
+        told.map(Option::unwrap_or_default)
+    }
+
+    pub(crate) fn keep_copy(&self, home: &Home) -> Result<()> {
+        let path = self.file(HOME);
+        if matches!(files::read_json::<Home>(&path), Ok(Some(copy)) if copy == *home) {
+            return Ok(());
+        }
+        files::write_json(&path, home)
+    }
+
+    /// The configuration in the file, as `desired` of the shadow had it.
+    pub(crate) fn desired(&self) -> Result<Object> {
+        let mut file: Object = files::read_json(&self.file(CONFIGURATION))?.unwrap_or_default();
+        if let Some(version) = file.remove("config_version") {
+            file.entry("version").or_insert(version);
+        }
+        file.retain(|name, _| !RESERVED.contains(&name.as_str()));
+        Ok(file)
+    }
+}

@@ -1,0 +1,275 @@
+//! Requests to the API, over the TLS of [`crate::tls`].
+
+use std::{
+    io::{Read as _, Write as _},
+    sync::Arc,
+    time::Duration,
+};
+
+use rustls::{ClientConfig, ClientConnection, StreamOwned, pki_types::ServerName};
+use serde_json::Value;
+use ureq::{
+    Agent,
+    http::{HeaderValue, Request, header},
+    unversioned::{
+        resolver::DefaultResolver,
+        transport::{
+            Buffers, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, TcpConnector,
+            Transport, TransportAdapter,
+        },
+    },
+};
+
+use crate::{
+    Error, Result,
+    address::Server,
+    clock::{self, Clock},
+    error::line,
+    tls::Failure,
+};
+
+/// The whole enrolment list of a large site fits.
+const ANSWER_BYTES_MAX: u64 = 256 << 20;
+/// One TLS record.
+const BUFFER_BYTES: usize = 16 << 10;
+/// A node closes a connection after 20 idle seconds.
+const IDLE_MAX: Duration = Duration::from_secs(15);
+/// A wrong `Retry-After` must not silence a device for days.
+const RETRY_AFTER_MAX: Duration = Duration::from_hours(1);
+/// The time for a request grows with its size, as on a line this slow.
+const BYTES_PER_SECOND_MIN: usize = 2000;
+
+pub(crate) const JSON: &str = "application/json";
+
+/// What the server answered to [`Client::request`](crate::Client::request).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Response {
+    /// The HTTP status.
+    pub status: u16,
+    /// The body.
+    pub body: Vec<u8>,
+    /// How long the server wants to be left alone; an hour at most.
+    pub retry_after: Option<Duration>,
+}
+
+impl Response {
+    /// The body as JSON.
+    pub fn json(&self) -> Result<Value> {
+        let wrong = |error| Error::protocol(format_args!("it is not JSON: {error}"));
+        serde_json::from_slice(&self.body).map_err(wrong)
+    }
+
+    /// Itself if the status is 2xx, else the refusal in the server's words.
+    pub(crate) fn success(self) -> Result<Self> {
+        if (200..300).contains(&self.status) {
+            return Ok(self);
+        }
+        let problem = self.json().unwrap_or_default();
+        let mut words = ["detail", "error", "title"].into_iter();
+        let words = words.find_map(|name| problem.get(name)?.as_str());
+        let reason = words.map_or_else(|| line(&String::from_utf8_lossy(&self.body)), line);
+        Err(Error::Refused {
+            status: self.status,
+            reason,
+            retry_after: self.retry_after,
+        })
+    }
+}
+
+/// The API of one server, as one caller. Clones share their connections.
+#[derive(Clone)]
+pub(crate) struct Http {
+    agent: Agent,
+    server: Server,
+    clock: Arc<Clock>,
+    timeout: Duration,
+    headers: Vec<(&'static str, HeaderValue)>,
+}
+
+impl Http {
+    pub(crate) fn new(
+        server: &Server,
+        tls: Arc<ClientConfig>,
+        clock: &Arc<Clock>,
+        timeout: Duration,
+    ) -> Self {
+        let config = Agent::config_builder()
+            .http_status_as_error(false)
+            // MQTT would not go through it either.
+            .proxy(None)
+            .max_redirects(0)
+            .max_idle_age(IDLE_MAX)
+            .input_buffer_size(BUFFER_BYTES)
+            .output_buffer_size(BUFFER_BYTES)
+            .user_agent(concat!("umbel-edge/", env!("CARGO_PKG_VERSION")))
+            .timeout_resolve(Some(timeout))
+            .timeout_connect(Some(timeout))
+            .timeout_per_read(Some(timeout))
+            .timeout_per_write(Some(timeout))
+            .build();
+        let host = server.host.clone();
+        let connector = ().chain(TcpConnector::default()).chain(Tls { tls, host });
+        Self {
+            agent: Agent::with_parts(config, connector, DefaultResolver::default()),
+            server: server.clone(),
+            clock: Arc::clone(clock),
+            timeout,
+            headers: Vec::new(),
+        }
+    }
+
+    /// Shows a token with each request.
+    pub(crate) fn with_token(self, token: &str) -> Result<Self> {
+        if !self.server.is_private() {
+            let reason = "over http:// everybody on the way could read it; use https://";
+            return Err(Error::invalid("the token", reason));
+        }
+        self.with_header("authorization", &format!("Bearer {}", token.trim()))
+    }
+
+    pub(crate) fn with_header(mut self, name: &'static str, value: &str) -> Result<Self> {
+        let wrong = |error| Error::invalid(format_args!("the header {name}"), error);
+        let mut value = HeaderValue::from_str(value).map_err(wrong)?;
+        value.set_sensitive(true);
+        self.headers.push((name, value));
+        Ok(self)
+    }
+
+    /// Asks once. A body comes with its content type.
+    pub(crate) fn send(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<(&str, &[u8])>,
+    ) -> Result<Response> {
+        if !path.starts_with('/') {
+            return Err(Error::invalid("the path", "it has to begin with a slash"));
+        }
+        let url = format!("{}{path}", self.server.url);
+        let mut request = Request::builder().method(method).uri(url);
+        for (name, value) in &self.headers {
+            request = request.header(*name, value.clone());
+        }
+        let wrong = |error| Error::invalid("the request", error);
+        let answer = match body {
+            None => self.agent.run(request.body(()).map_err(wrong)?),
+            Some((kind, bytes)) => {
+                let request = request.header(header::CONTENT_TYPE, kind);
+                let request = request.body(bytes).map_err(wrong)?;
+                // What was written may lie in the buffers of a slow line for long.
+                let more = Duration::from_secs((bytes.len() / BYTES_PER_SECOND_MIN) as u64);
+                let patience = Some(self.timeout.saturating_add(more));
+                let request = self.agent.configure_request(request);
+                self.agent.run(request.timeout_per_read(patience).build())
+            },
+        };
+        let mut answer = answer.map_err(|error| self.failed(&error))?;
+        let text = |name| answer.headers().get(name)?.to_str().ok();
+        // Anybody on the way could have written a date that came without TLS.
+        if let Some(now) = text(header::DATE).and_then(clock::http_date)
+            && self.server.is_private()
+        {
+            self.clock.hear(now);
+        }
+        let retry_after = text(header::RETRY_AFTER).and_then(|text| self.rest(text));
+        let body = answer.body_mut().with_config().limit(ANSWER_BYTES_MAX);
+        let body = body.read_to_vec().map_err(|error| self.failed(&error))?;
+        Ok(Response {
+            status: answer.status().as_u16(),
+            body,
+            retry_after,
+        })
+    }
+
+    /// Ends the requests that are on their way.
+    pub(crate) fn shut_down(self) {
+        self.agent.shutdown();
+    }
+
+    /// `Retry-After` is seconds or a date.
+    fn rest(&self, text: &str) -> Option<Duration> {
+        let seconds = text.trim().parse().ok().map(Duration::from_secs);
+        let date = || Some(clock::duration(clock::http_date(text)? - self.clock.now()));
+        Some(seconds.or_else(date)?.min(RETRY_AFTER_MAX))
+    }
+
+    fn failed(&self, error: &ureq::Error) -> Error {
+        let failure = if let ureq::Error::Io(error) = error {
+            Failure::of(error)
+        } else {
+            Failure::of(error)
+        };
+        failure.at(&self.server.url)
+    }
+}
+
+/// Puts our TLS on a connection of `ureq`, whose own cannot be told the time.
+#[derive(Debug)]
+struct Tls {
+    tls: Arc<ClientConfig>,
+    host: String,
+}
+
+impl<In: Transport> Connector<In> for Tls {
+    type Out = Either<In, Secured>;
+
+    fn connect(
+        &self,
+        details: &ConnectionDetails<'_>,
+        plain: Option<In>,
+    ) -> Result<Option<Self::Out>, ureq::Error> {
+        let plain = plain.ok_or(ureq::Error::ConnectionFailed)?;
+        if !details.needs_tls() {
+            return Ok(Some(Either::A(plain)));
+        }
+        let name = ServerName::try_from(self.host.clone()).map_err(std::io::Error::other)?;
+        let session = ClientConnection::new(Arc::clone(&self.tls), name);
+        let mut session = session.map_err(std::io::Error::other)?;
+        let mut socket = TransportAdapter::new(plain.boxed(), Arc::clone(&details.current_time));
+        socket.set_timeout(details.timeout);
+        session.complete_io(&mut socket)?;
+        Ok(Some(Either::B(Secured {
+            stream: StreamOwned::new(session, socket),
+            buffers: LazyBuffers::new(BUFFER_BYTES, BUFFER_BYTES),
+        })))
+    }
+}
+
+struct Secured {
+    stream: StreamOwned<ClientConnection, TransportAdapter>,
+    buffers: LazyBuffers,
+}
+
+impl std::fmt::Debug for Secured {
+    fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        to.write_str("Secured")
+    }
+}
+
+impl Transport for Secured {
+    fn buffers(&mut self) -> &mut dyn Buffers {
+        &mut self.buffers
+    }
+
+    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), ureq::Error> {
+        self.stream.sock.set_timeout(timeout);
+        let output = self.buffers.output().get(..amount).unwrap_or_default();
+        Ok(self.stream.write_all(output)?)
+    }
+
+    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, ureq::Error> {
+        self.stream.sock.set_timeout(timeout);
+        let amount = self.stream.read(self.buffers.input_append_buf())?;
+        self.buffers.input_appended(amount);
+        Ok(amount > 0)
+    }
+
+    fn is_open(&mut self) -> bool {
+        self.stream.sock.get_mut().is_open()
+    }
+
+    fn is_tls(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,171 @@
+//! The private key of a device: made here or brought along, plain or encrypted.
+
+use std::{
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
+};
+
+use pkcs8::{EncryptedPrivateKeyInfoRef, PrivateKeyInfoRef, pkcs5::pbes2};
+use rcgen::{CertificateParams, CertificateSigningRequest, DistinguishedName, DnType, KeyPair};
+use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+use yasna::models::ObjectIdentifier;
+use zeroize::Zeroizing;
+
+use crate::{
+    Error, Result, Secret,
+    certificate::{Chain, pem, unpem},
+    files::{self, PRIVATE},
+};
+
+const PLAIN: &str = "PRIVATE KEY";
+const ENCRYPTED: &str = "ENCRYPTED PRIVATE KEY";
+/// Rounds of PBKDF2, which a small ARM core pays at each start. scrypt would take more memory than all the rest.
+const ROUNDS: u32 = 100_000;
+
+const RSA: &[u64] = &[1, 2, 840, 113_549, 1, 1, 1];
+const EC: &[u64] = &[1, 2, 840, 10045, 2, 1];
+const P256: &[u64] = &[1, 2, 840, 10045, 3, 1, 7];
+const P384: &[u64] = &[1, 3, 132, 0, 34];
+
+/// A key that TLS can sign with.
+pub(crate) struct Key {
+    pkcs8: Zeroizing<Vec<u8>>,
+    public: Vec<u8>,
+    was_encrypted: bool,
+}
+
+impl Key {
+    /// Reads PKCS #8, SEC 1 or PKCS #1 from PEM.
+    pub(crate) fn read(path: &Path, secret: Option<&Secret>) -> Result<Self> {
+        let text = Zeroizing::new(files::read_text(path)?);
+        let block = |label| unpem(&text, label).into_iter().next().map(Zeroizing::new);
+        let wrong = |reason| Error::invalid(path.display(), reason);
+        let key = if let Some(der) = block(ENCRYPTED) {
+            Self::of(&decrypt(path, &der, secret)?, true)
+        } else if let Some(der) = block(PLAIN) {
+            Self::of(&der, false)
+        } else if text.contains("Proc-Type:") {
+            let help =
+                "it is encrypted in OpenSSL's old way; convert it with `openssl pkcs8 -topk8`";
+            return Err(wrong(help));
+        } else if let Some(der) = block("EC PRIVATE KEY") {
+            let on = |curve| Self::of(&wrap(EC, Some(curve), &der), false);
+            on(P256).or_else(|| on(P384))
+        } else if let Some(der) = block("RSA PRIVATE KEY") {
+            Self::of(&wrap(RSA, None, &der), false)
+        } else {
+            return Err(wrong("it holds no private key in PEM"));
+        };
+        key.ok_or_else(|| wrong("the key is not P-256, P-384, Ed25519 or RSA from 2,048 bits"))
+    }
+
+    /// Reads the device's own key, and protects it if it came without.
+    pub(crate) fn own(path: &Path, secret: Option<&Secret>) -> Result<Self> {
+        let key = Self::read(path, secret)?;
+        if secret.is_some() && !key.was_encrypted {
+            key.write(path, secret)?;
+        }
+        let failed = |error| Error::file(path, error);
+        if fs::metadata(path).map_err(failed)?.permissions().mode() & 0o077 != 0
+            && let Err(error) = fs::set_permissions(path, Permissions::from_mode(PRIVATE))
+        {
+            tracing::warn!(path = %path.display(), %error, "others can read the key");
+        }
+        Ok(key)
+    }
+
+    /// The device's own key. A new one is on disk before anybody hears of it: the server knows a device by its key.
+    pub(crate) fn own_or_new(path: &Path, secret: Option<&Secret>) -> Result<Self> {
+        if files::exists(path)? {
+            return Self::own(path, secret);
+        }
+        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).ok();
+        let key = pair.and_then(|pair| Self::of(pair.serialized_der(), false));
+        let key = key.ok_or_else(|| Error::invalid(path.display(), "no key can be made"))?;
+        key.write(path, secret)?;
+        Ok(key)
+    }
+
+    pub(crate) fn write(&self, path: &Path, secret: Option<&Secret>) -> Result<()> {
+        let text = Zeroizing::new(match secret {
+            None => pem(PLAIN, &self.pkcs8),
+            Some(secret) => {
+                let sealed = encrypt(&self.pkcs8, &secret.reveal()?);
+                let sealed = sealed.map_err(|error| Error::invalid(path.display(), error))?;
+                pem(ENCRYPTED, sealed.as_bytes())
+            },
+        });
+        files::write(path, text.as_bytes(), PRIVATE)
+    }
+
+    /// Whether a certificate is for this key.
+    pub(crate) fn fits(&self, chain: &Chain) -> bool {
+        self.public == chain.public_key
+    }
+
+    /// A request for a certificate (PKCS #10).
+    pub(crate) fn request(&self, common_name: &str) -> Result<CertificateSigningRequest> {
+        let mut params = CertificateParams::default();
+        params.distinguished_name = DistinguishedName::new();
+        params
+            .distinguished_name
+            .push(DnType::CommonName, common_name);
+        let pair = KeyPair::try_from(&PrivatePkcs8KeyDer::from(self.pkcs8.as_slice()));
+        let request = pair.and_then(|pair| params.serialize_request(&pair));
+        request.map_err(|error| Error::invalid("the request for a certificate", error))
+    }
+
+    /// The same in PEM.
+    pub(crate) fn request_pem(&self, common_name: &str) -> Result<String> {
+        Ok(pem("CERTIFICATE REQUEST", self.request(common_name)?.der()))
+    }
+
+    pub(crate) fn for_tls(&self) -> PrivateKeyDer<'static> {
+        PrivatePkcs8KeyDer::from(self.pkcs8.to_vec()).into()
+    }
+
+    fn of(pkcs8: &[u8], was_encrypted: bool) -> Option<Self> {
+        let pair = KeyPair::try_from(&PrivatePkcs8KeyDer::from(pkcs8)).ok()?;
+        Some(Self {
+            pkcs8: Zeroizing::new(pkcs8.to_vec()),
+            public: pair.public_key_raw().to_vec(),
+            was_encrypted,
+        })
+    }
+}
+
+/// A key of an older format as PKCS #8 (RFC 5208, 5).
+fn wrap(algorithm: &[u64], curve: Option<&[u64]>, key: &[u8]) -> Zeroizing<Vec<u8>> {
+    Zeroizing::new(yasna::construct_der(|writer| {
+        writer.write_sequence(|info| {
+            info.next().write_u8(0);
+            info.next().write_sequence(|id| {
+                id.next()
+                    .write_oid(&ObjectIdentifier::from_slice(algorithm));
+                match curve {
+                    Some(curve) => id.next().write_oid(&ObjectIdentifier::from_slice(curve)),
+                    None => id.next().write_null(),
+                }
+            });
+            info.next().write_bytes(key);
+        });
+    }))
+}
+
+fn encrypt(key: &[u8], passphrase: &[u8]) -> pkcs8::Result<pkcs8::SecretDocument> {
+    let (salt, iv): ([u8; 16], [u8; 16]) = (rand::random(), rand::random());
+    let scheme = pbes2::Parameters::generate_pbkdf2_sha256_aes256cbc(ROUNDS, &salt, iv)?;
+    PrivateKeyInfoRef::try_from(key)?.encrypt_with_params(scheme, passphrase)
+}
+
+fn decrypt(path: &Path, der: &[u8], secret: Option<&Secret>) -> Result<Zeroizing<Vec<u8>>> {
+    let path = path.display();
+    let missing = || Error::passphrase(format_args!("{path} is encrypted, and none is given"));
+    let passphrase = secret.ok_or_else(missing)?.reveal()?;
+    let sealed = EncryptedPrivateKeyInfoRef::try_from(der);
+    let sealed = sealed.map_err(|error| Error::invalid(&path, error))?;
+    let key = sealed.decrypt(&*passphrase);
+    let key = key.map_err(|_wrong| Error::passphrase(format_args!("it does not open {path}")))?;
+    Ok(Zeroizing::new(key.as_bytes().to_vec()))
+}

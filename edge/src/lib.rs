@@ -1,0 +1,62 @@
+//! The device's side of Umbel: a certificate that is renewed in time, configurations that go back by themselves, commands and
+//! jobs that run at most once, and a queue on disk that outlives power cuts and months without a network.
+//!
+//! All that a device has lies in one folder. [`Provisioning`] fills it, a [`Client`] works in it, and [`Status`] reads it, also
+//! from another process. Calls block and need no async runtime; handles can be shared between threads. The crate logs with
+//! `tracing`, and runs on Unix.
+//!
+//! ```no_run
+//! use std::time::Duration;
+//!
+//! use serde_json::json;
+//! use umbel_edge::{Client, Door, Item, Outcome, Provisioning};
+//!
+//! # fn main() -> umbel_edge::Result<()> {
+//! // Does nothing once the device has its certificate.
+//! Provisioning::new("/var/lib/door", Door::bootstrap("batch-7.pem", "batch-7.key"))
+//!     .device_id("door-7")
+//!     .server("https://fleet.example.com:8444")
+//!     .ca("ca.pem")
+//!     .run()?;
+//!
+//! let client = Client::builder("/var/lib/door")
+//!     .on_command(|command| match command.document["command"].as_str() {
+//!         Some("open") => Outcome::succeeded(),
+//!         _ => Outcome::rejected("this door only opens"),
+//!     })
+//!     .start()?;
+//!
+//! client.send(&Item::event(json!({"kind": "opened", "badge": 17}))?)?;
+//! client.flush(Duration::from_secs(10))?;
+//! # Ok(())
+//! # }
+//! ```
+
+mod address;
+mod backoff;
+mod certificate;
+#[cfg(feature = "cli")]
+pub mod cli;
+mod client;
+mod clock;
+mod error;
+mod files;
+mod folder;
+mod http;
+mod key;
+mod monitor;
+mod mqtt;
+mod provision;
+mod queue;
+mod secret;
+mod status;
+mod tls;
+
+pub use certificate::Identity;
+pub use client::{Client, ClientBuilder, Configuration, Execution, ExecutionKind, Outcome};
+pub use error::{Error, Result};
+pub use http::Response;
+pub use provision::{Door, Provisioning};
+pub use queue::{DeadLetter, Entry, Item, Kind, Limits, Overflow, Queue, QueueStats};
+pub use secret::Secret;
+pub use status::{ConfigurationStatus, Status};

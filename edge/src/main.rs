@@ -1,0 +1,7 @@
+//! The program `umbel-edge`.
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    ExitCode::from(umbel_edge::cli::run(std::env::args_os()))
+}

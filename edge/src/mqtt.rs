@@ -1,0 +1,443 @@
+//! One MQTT 5 connection, for plain threads.
+//!
+//! It never reconnects and never sends anything again: the queue on disk decides that. One packet at a time waits for its
+//! acknowledgement, so that a message that the server refuses for the moment is not overtaken by the next.
+
+use std::{sync::Arc, thread, time::Duration};
+
+use parking_lot::Mutex;
+use rumqttc::{
+    NetworkOptions, Outgoing, TlsConfiguration, Transport,
+    v5::{
+        AsyncClient, ClientError, ConnectionError, Event, EventLoop, MqttOptions, StateError,
+        mqttbytes::{
+            self, QoS,
+            v5::{
+                ConnectReturnCode, DisconnectReasonCode, Filter, Packet, PubAck, PubAckReason,
+                SubscribeReasonCode,
+            },
+        },
+    },
+};
+use rustls::ClientConfig;
+use serde_json::Value;
+use tokio::sync::Notify;
+
+use crate::{
+    Error, Result, address::Broker, clock::Clock, error::line, monitor::Monitor, tls::Failure,
+};
+
+/// Short enough for the address translation of mobile networks.
+const KEEP_ALIVE: Duration = Duration::from_mins(1);
+/// More than the largest shadow with its metadata.
+const INCOMING_BYTES_MAX: u32 = 1 << 20;
+/// rumqttc sets memory aside for so many packets, and for 65,535 if it is not told.
+const IN_FLIGHT: u16 = 4;
+/// What a PUBLISH has beside topic and payload, at most.
+const HEADER_BYTES: usize = 10;
+/// How long a DISCONNECT may take to leave.
+const FAREWELL: Duration = Duration::from_secs(1);
+
+/// Takes the messages that answer no request, by topic and payload. It must not block.
+pub(crate) type Inbox = Box<dyn Fn(&str, &[u8]) + Send>;
+
+/// A connection, which ends when it is dropped.
+pub(crate) struct Link {
+    client: AsyncClient,
+    line: Arc<Line>,
+    /// Held from a packet to its acknowledgement.
+    turn: Mutex<()>,
+    server: String,
+    timeout: Duration,
+}
+
+/// What callers share with the thread of the connection.
+#[derive(Default)]
+struct Line {
+    state: Monitor<State>,
+    hang_up: Notify,
+    clock: Arc<Clock>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The largest packet that the server takes, once it has let the device in.
+    packet_bytes_max: Option<usize>,
+    /// The client id, if the server has chosen it.
+    assigned_id: Option<String>,
+    end: Option<Failure>,
+    acknowledgement: Option<Result<()>>,
+    waiters: Vec<Waiter>,
+    waiters_made: u64,
+}
+
+/// A request that waits for its answer.
+struct Waiter {
+    number: u64,
+    accepted: String,
+    rejected: String,
+    token: Option<Value>,
+    answer: Option<Result<Value>>,
+}
+
+impl Link {
+    /// Begins to connect; [`Link::wait_open`] says how it went.
+    pub(crate) fn dial(
+        (broker, tls): (&Broker, Arc<ClientConfig>),
+        clock: &Arc<Clock>,
+        client_id: &str,
+        timeout: Duration,
+        inbox: Inbox,
+    ) -> Result<Self> {
+        let mut network = NetworkOptions::new();
+        network.set_tcp_nodelay(true);
+        let mut options = MqttOptions::new(client_id, &broker.host, broker.port);
+        options
+            .set_transport(Transport::tls_with_config(TlsConfiguration::Rustls(tls)))
+            .set_network_options(network)
+            .set_clean_start(true)
+            .set_keep_alive(KEEP_ALIVE)
+            .set_connection_timeout(timeout.as_secs().max(1))
+            .set_max_packet_size(Some(INCOMING_BYTES_MAX))
+            .set_outgoing_inflight_upper_limit(IN_FLIGHT);
+        let (client, events) = AsyncClient::new(options, IN_FLIGHT.into());
+        let server = broker.to_string();
+        let failed = |error: std::io::Error| Failure::of(&error).at(&server);
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().build().map_err(failed)?;
+        let line = Arc::new(Line {
+            clock: Arc::clone(clock),
+            ..Line::default()
+        });
+        let theirs = Arc::clone(&line);
+        let serve = move || {
+            let end = runtime.block_on(theirs.serve(events, &inbox));
+            theirs.end(end);
+            // A name may still be looked up.
+            runtime.shutdown_background();
+        };
+        let thread = thread::Builder::new().name("umbel-mqtt".to_owned());
+        thread.spawn(serve).map_err(failed)?;
+        Ok(Self {
+            client,
+            line,
+            turn: Mutex::new(()),
+            server,
+            timeout,
+        })
+    }
+
+    pub(crate) fn wait_open(&self) -> Result<()> {
+        self.wait(Duration::MAX, |state| {
+            state.packet_bytes_max.map(|_| Ok(()))
+        })
+    }
+
+    pub(crate) fn assigned_id(&self) -> Option<String> {
+        self.line.state.with(|state| state.assigned_id.clone())
+    }
+
+    /// Waits until it has ended, and says why.
+    pub(crate) fn wait_end(&self) -> Error {
+        loop {
+            if let Err(why) = self.wait::<()>(Duration::MAX, |_| None) {
+                return why;
+            }
+        }
+    }
+
+    /// Subscribes. What the policy does not allow is logged and done without.
+    pub(crate) fn subscribe(&self, filters: &[String]) -> Result<()> {
+        let filters = filters.iter().map(|one| Filter::new(one, QoS::AtLeastOnce));
+        self.exchange(|| self.client.try_subscribe_many(filters).map_err(Box::new))
+    }
+
+    /// Publishes with QoS 1, and waits for the acknowledgement.
+    pub(crate) fn publish(&self, topic: &str, payload: Vec<u8>) -> Result<()> {
+        let most = self.line.state.with(|state| state.packet_bytes_max);
+        let size = topic.len() + payload.len() + HEADER_BYTES;
+        if let Some(most) = most.filter(|most| size > *most) {
+            let reason = format!("the message has {size} bytes, and the server takes {most}");
+            return Err(Error::refused(413, &reason));
+        }
+        let qos = QoS::AtLeastOnce;
+        self.exchange(|| {
+            self.client
+                .try_publish(topic, qos, false, payload)
+                .map_err(Box::new)
+        })
+    }
+
+    /// Asks as AWS is asked: the answer comes on `accepted` or `rejected` below the topic.
+    pub(crate) fn request(&self, topic: &str, body: &Value) -> Result<Value> {
+        let answers = |word| format!("{topic}/{word}");
+        self.request_on(topic, body, answers)
+    }
+
+    /// The same, where `answers` makes the topic of the answer from one of these words.
+    pub(crate) fn request_on(
+        &self,
+        topic: &str,
+        body: &Value,
+        answers: impl Fn(&'static str) -> String,
+    ) -> Result<Value> {
+        let number = self.line.state.with(|state| {
+            state.waiters_made += 1;
+            state.waiters.push(Waiter {
+                number: state.waiters_made,
+                accepted: answers("accepted"),
+                rejected: answers("rejected"),
+                token: body.get("clientToken").cloned(),
+                answer: None,
+            });
+            state.waiters_made
+        });
+        let answer = self.publish(topic, body.to_string().into_bytes());
+        let answer = answer.and_then(|()| {
+            self.wait(self.timeout, |state| {
+                let mut waiters = state.waiters.iter_mut();
+                waiters.find(|one| one.number == number)?.answer.take()
+            })
+        });
+        let forget = |state: &mut State| state.waiters.retain(|one| one.number != number);
+        self.line.state.with(forget);
+        answer
+    }
+
+    /// Says goodbye if it can, and ends.
+    pub(crate) fn close(&self) {
+        let is_open = |state: &mut State| state.packet_bytes_max.is_some() && state.end.is_none();
+        if self.line.state.with(is_open) && self.client.try_disconnect().is_ok() {
+            drop(self.wait::<()>(FAREWELL, |_| None));
+        }
+        self.line.end(closed());
+    }
+
+    fn exchange(&self, send: impl FnOnce() -> Result<(), Box<ClientError>>) -> Result<()> {
+        let _turn = self.turn.lock();
+        self.line.state.with(|state| state.acknowledgement = None);
+        if let Err(error) = send() {
+            self.line.end(Failure::Unreachable(error.to_string()));
+        }
+        let done = self.wait(self.timeout, |state| state.acknowledgement.take());
+        if matches!(done, Err(Error::Timeout { .. })) {
+            // A late acknowledgement would be taken for that of the next packet.
+            let reason = "it does not acknowledge".to_owned();
+            self.line.end(Failure::Unreachable(reason));
+        }
+        done
+    }
+
+    fn wait<T>(
+        &self,
+        within: Duration,
+        mut look: impl FnMut(&mut State) -> Option<Result<T>>,
+    ) -> Result<T> {
+        let found = self.line.state.wait(within, |state| {
+            look(state).or_else(|| Some(Err(state.end.clone()?.at(&self.server))))
+        });
+        let late = || Error::timeout(format_args!("an answer of {}", self.server));
+        found.ok_or_else(late)?
+    }
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl Line {
+    /// Ends the connection. The first cause counts.
+    fn end(&self, why: Failure) {
+        self.state.update(|state| {
+            state.end.get_or_insert(why);
+        });
+        self.hang_up.notify_one();
+    }
+
+    async fn serve(&self, mut events: EventLoop, inbox: &Inbox) -> Failure {
+        let mut is_open = false;
+        loop {
+            let event = tokio::select! {
+                event = Box::pin(events.poll()) => event,
+                () = self.hang_up.notified() => return closed(),
+            };
+            match event {
+                Ok(Event::Incoming(packet)) => {
+                    is_open = true;
+                    self.take(packet, inbox);
+                },
+                Ok(Event::Outgoing(Outgoing::Disconnect)) => return closed(),
+                Ok(Event::Outgoing(_)) => {},
+                Err(error) => {
+                    // What came before the end may say why: the refusal of a message, say.
+                    for event in events.state.events.drain(..) {
+                        if let Event::Incoming(packet) = event {
+                            self.take(packet, inbox);
+                        }
+                    }
+                    return failure(&error, is_open);
+                },
+            }
+        }
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "rumqttc deals with the other packets"
+    )]
+    fn take(&self, packet: Packet, inbox: &Inbox) {
+        match packet {
+            Packet::ConnAck(told) => {
+                let (most, id) = told
+                    .properties
+                    .map(|told| (told.max_packet_size, told.assigned_client_identifier))
+                    .unwrap_or_default();
+                let most = most.and_then(|most| usize::try_from(most).ok());
+                let most = Some(most.unwrap_or(usize::MAX));
+                self.state
+                    .update(|state| (state.packet_bytes_max, state.assigned_id) = (most, id));
+            },
+            Packet::PubAck(told) => {
+                let verdict = Some(verdict(&told));
+                self.state.update(|state| state.acknowledgement = verdict);
+            },
+            Packet::SubAck(told) => {
+                let codes = told.return_codes.iter();
+                let refused = codes.filter(|code| !matches!(code, SubscribeReasonCode::Success(_)));
+                let refused = refused.count();
+                if refused > 0 {
+                    tracing::warn!(refused, "the device's policy refuses subscriptions");
+                }
+                self.state
+                    .update(|state| state.acknowledgement = Some(Ok(())));
+            },
+            Packet::Publish(message) => {
+                let topic = String::from_utf8_lossy(&message.topic);
+                let answer =
+                    |state: &mut State| state.answer(&topic, &message.payload, &self.clock);
+                if !self.state.update(answer) {
+                    inbox(&topic, &message.payload);
+                }
+            },
+            _ => {},
+        }
+    }
+}
+
+impl State {
+    /// Gives a message to the request that waits for it, if any does.
+    fn answer(&mut self, topic: &str, payload: &[u8], clock: &Clock) -> bool {
+        let waiters = self.waiters.iter_mut();
+        let mut waiters = waiters
+            .filter(|one| one.answer.is_none() && (one.accepted == topic || one.rejected == topic))
+            .peekable();
+        if waiters.peek().is_none() {
+            return false;
+        }
+        let body: Value = serde_json::from_slice(payload).unwrap_or_default();
+        let token = body.get("clientToken");
+        // A request that is too large is refused unread, and so without its token.
+        let is_unread = token.is_none() && body.get("code").is_some_and(|code| code == 413);
+        let Some(waiter) = waiters.find(|one| is_unread || one.token.as_ref() == token) else {
+            return false;
+        };
+        if let Some(seconds) = body.get("timestamp").and_then(Value::as_i64) {
+            clock.hear(seconds.saturating_mul(1000));
+        }
+        waiter.answer = Some(if waiter.accepted == topic {
+            Ok(body)
+        } else {
+            Err(rejection(&body))
+        });
+        true
+    }
+}
+
+fn closed() -> Failure {
+    Failure::Unreachable("this device has closed the connection".to_owned())
+}
+
+fn verdict(told: &PubAck) -> Result<()> {
+    let status = match told.reason {
+        PubAckReason::Success | PubAckReason::NoMatchingSubscribers => return Ok(()),
+        PubAckReason::NotAuthorized => 403,
+        PubAckReason::TopicNameInvalid | PubAckReason::PayloadFormatInvalid => 400,
+        PubAckReason::QuotaExceeded => 429,
+        PubAckReason::UnspecifiedError
+        | PubAckReason::ImplementationSpecificError
+        | PubAckReason::PacketIdentifierInUse => 503,
+    };
+    let words = told.properties.as_ref();
+    let words = words.and_then(|told| told.reason_string.clone());
+    let words = words.unwrap_or_else(|| format!("{:?}", told.reason));
+    Err(Error::refused(status, &words))
+}
+
+/// Shadows, jobs, commands and provisioning each have their own names for the same.
+fn rejection(body: &Value) -> Error {
+    let text = |names: &[&str]| names.iter().find_map(|name| body.get(name)?.as_str());
+    let mut numbers = ["code", "statusCode"].into_iter();
+    let number = numbers.find_map(|name| u16::try_from(body.get(name)?.as_u64()?).ok());
+    let code = text(&["code", "errorCode", "error"]);
+    let status = number.unwrap_or(match code {
+        Some("InternalError" | "DataConflict") => 503,
+        Some("RequestThrottled") => 429,
+        Some("ResourceNotFound") => 404,
+        Some("InvalidStateTransition" | "TerminalStateReached" | "VersionMismatch") => 409,
+        _ => 400,
+    });
+    let words = text(&["message", "errorMessage"]).or(code);
+    Error::refused(status, words.unwrap_or("no reason is given"))
+}
+
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the other causes speak for themselves"
+)]
+fn failure(error: &ConnectionError, was_open: bool) -> Failure {
+    use ConnectReturnCode::{BadClientId, Banned, ClientIdentifierNotValid, NotAuthorized};
+    let unreachable = |reason: &str| Failure::Unreachable(reason.to_owned());
+    let failure = match error {
+        ConnectionError::ConnectionRefused(
+            code @ (NotAuthorized | Banned | BadClientId | ClientIdentifierNotValid),
+        ) => {
+            return Failure::Denied(format!(
+                "{code:?}; its certificate may be revoked or inactive, or be that of another name"
+            ));
+        },
+        ConnectionError::ConnectionRefused(code) => {
+            return unreachable(&format!("it refuses for now: {code:?}"));
+        },
+        ConnectionError::Timeout(_) | ConnectionError::MqttState(StateError::AwaitPingResp) => {
+            return unreachable("no answer in time");
+        },
+        ConnectionError::MqttState(StateError::ServerDisconnect {
+            reason_code,
+            reason_string,
+        }) => {
+            let words = line(reason_string.as_deref().unwrap_or_default());
+            return match reason_code {
+                DisconnectReasonCode::SessionTakenOver => {
+                    unreachable("another client has connected with this device's id")
+                },
+                code => {
+                    unreachable(format!("it ended the connection: {code:?} {words}").trim_end())
+                },
+            };
+        },
+        ConnectionError::MqttState(StateError::Deserialization(mqttbytes::Error::Io(error))) => {
+            Failure::of(error)
+        },
+        ConnectionError::MqttState(_) => Failure::of(error),
+        other => return Failure::of(other),
+    };
+    match failure {
+        // As on AWS, that is all that a device hears whose certificate waits for activation.
+        Failure::Unreachable(_) if !was_open => unreachable(
+            "it closed the connection without an answer; the certificate may wait for activation",
+        ),
+        other => other,
+    }
+}

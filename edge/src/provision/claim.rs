@@ -1,0 +1,129 @@
+//! The door of AWS fleet provisioning, with a key that never leaves the device.
+//!
+//! Here the server knows a device by the certificate that it made for it, and gives its name to no second one. So that
+//! certificate is on disk before the device asks for a name.
+
+use std::{collections::BTreeMap, path::Path};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::Grant;
+use crate::{
+    Error, Result,
+    certificate::{self, Chain},
+    files,
+    key::Key,
+    mqtt::Link,
+};
+
+const CREATE: &str = "$aws/certificates/create-from-csr/json";
+/// Certificates of runs that were cut off, of which one may have got the name.
+const TICKETS_MAX: usize = 8;
+
+/// What a device asks for.
+pub(crate) struct Claim<'a> {
+    pub(crate) link: &'a Link,
+    pub(crate) template: &'a str,
+    pub(crate) parameters: &'a BTreeMap<String, String>,
+    /// The name that it has to get, if that is known.
+    pub(crate) device: Option<&'a str>,
+    pub(crate) key: &'a Key,
+}
+
+/// A certificate that is worth nothing yet, and the token that is good for an hour.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Ticket {
+    certificate_pem: String,
+    certificate_ownership_token: String,
+}
+
+impl Claim<'_> {
+    /// For a device that has its name, and so can begin anew at any time.
+    pub(crate) fn renew(&self) -> Result<Grant> {
+        self.subscribe()?;
+        self.redeem(&self.create()?)
+    }
+
+    /// For a new device. `name_of` connects with a certificate, and says as whom it is let in.
+    pub(super) fn enrol(
+        &self,
+        file: &Path,
+        name_of: impl Fn(&Chain) -> Option<String>,
+    ) -> Result<Grant> {
+        self.subscribe()?;
+        let mut tickets: Vec<Ticket> = files::read_json(file).ok().flatten().unwrap_or_default();
+        tickets.retain(|ticket| ticket.chain().is_some_and(|chain| self.key.fits(&chain)));
+        for ticket in &tickets {
+            match self.redeem(ticket) {
+                Err(error) if error.status().is_some() && !error.is_transient() => {},
+                done => return done,
+            }
+            // Its token has run out, perhaps after it had done its work.
+            if let Some(name) = ticket.chain().as_ref().and_then(&name_of) {
+                return self.grant(&name, ticket);
+            }
+        }
+        tickets.truncate(TICKETS_MAX - 1);
+        tickets.insert(0, self.create()?);
+        files::write_json(file, &tickets)?;
+        let given = self.redeem(&tickets.remove(0));
+        if given
+            .as_ref()
+            .is_err_and(|error| error.status().is_some() && !error.is_transient())
+        {
+            files::write_json(file, &tickets)?;
+        }
+        given
+    }
+
+    fn topic(&self) -> String {
+        format!(
+            "$aws/provisioning-templates/{}/provision/json",
+            self.template
+        )
+    }
+
+    fn subscribe(&self) -> Result<()> {
+        let answers = |topic: &str| ["accepted", "rejected"].map(|word| format!("{topic}/{word}"));
+        self.link
+            .subscribe(&[answers(CREATE), answers(&self.topic())].concat())
+    }
+
+    fn create(&self) -> Result<Ticket> {
+        let request = self.key.request_pem(self.device.unwrap_or("device"))?;
+        let made = self
+            .link
+            .request(CREATE, &json!({ "certificateSigningRequest": request }))?;
+        serde_json::from_value(made)
+            .map_err(|_odd| Error::protocol("it has no certificate and token"))
+    }
+
+    fn redeem(&self, ticket: &Ticket) -> Result<Grant> {
+        let token = &ticket.certificate_ownership_token;
+        let body = json!({ "certificateOwnershipToken": token, "parameters": self.parameters });
+        let given = self.link.request(&self.topic(), &body)?;
+        let name = given.get("thingName").and_then(Value::as_str);
+        let name = name.ok_or_else(|| Error::protocol("it has no thingName"))?;
+        let configuration = given.get("deviceConfiguration").and_then(Value::as_object);
+        Ok(Grant {
+            configuration: configuration.cloned().unwrap_or_default(),
+            ..self.grant(name, ticket)?
+        })
+    }
+
+    fn grant(&self, name: &str, ticket: &Ticket) -> Result<Grant> {
+        if self.device.is_some_and(|asked| asked != name) {
+            let reason = format!("the template calls this device {name:?}");
+            return Err(Error::invalid("the device id", reason));
+        }
+        Grant::new(name, self.key, certificate::parse(&ticket.certificate_pem))
+    }
+}
+
+impl Ticket {
+    fn chain(&self) -> Option<Chain> {
+        Chain::of(certificate::parse(&self.certificate_pem))
+    }
+}

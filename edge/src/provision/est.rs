@@ -1,0 +1,61 @@
+//! The door of EST (RFC 7030).
+
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use yasna::{ASN1Result, Tag};
+
+use super::Grant;
+use crate::{
+    Error, Response, Result,
+    certificate::{Chain, Der, unbase64},
+    http::Http,
+    key::Key,
+};
+
+pub(crate) const ENROL: &str = "/.well-known/est/simpleenroll";
+pub(crate) const RENEW: &str = "/.well-known/est/simplereenroll";
+const AUTHORITIES: &str = "/.well-known/est/cacerts";
+
+pub(crate) fn ask(http: &Http, path: &str, device: &str, key: &Key) -> Result<Grant> {
+    let authorities = certificates(http.send("GET", AUTHORITIES, None)?)?;
+    let request = BASE64.encode(key.request(device)?.der());
+    let body = Some(("application/pkcs10", request.as_bytes()));
+    let mut chain = certificates(http.send("POST", path, body)?)?;
+    // They come as a set, and TLS wants the device's first.
+    chain.sort_by_key(|one| !Chain::of(vec![one.clone()]).is_some_and(|one| key.fits(&one)));
+    Ok(Grant {
+        authorities,
+        ..Grant::new(device, key, chain)?
+    })
+}
+
+fn certificates(answer: Response) -> Result<Vec<Der>> {
+    let der = unbase64(&String::from_utf8_lossy(&answer.success()?.body));
+    let all = der.and_then(|der| signed_data(&der).ok());
+    all.ok_or_else(|| Error::protocol("it is not PKCS #7 in base64"))
+}
+
+/// The certificates of a `SignedData` (RFC 5652, 5.1).
+fn signed_data(der: &[u8]) -> ASN1Result<Vec<Der>> {
+    yasna::parse_ber(der, |content| {
+        content.read_sequence(|content| {
+            content.next().read_oid()?;
+            content.next().read_tagged(Tag::context(0), |data| {
+                data.read_sequence(|data| {
+                    // Version, digest algorithms, content.
+                    for _ in 0..3 {
+                        data.next().read_der()?;
+                    }
+                    let all = data.next().read_tagged_implicit(Tag::context(0), |set| {
+                        set.collect_set_of(|one| one.read_der().map(Der::from))
+                    })?;
+                    #[expect(
+                        clippy::redundant_closure_for_method_calls,
+                        reason = "the method is not general over its lifetimes"
+                    )]
+                    while data.read_optional(|rest| rest.read_der())?.is_some() {}
+                    Ok(all)
+                })
+            })
+        })
+    })
+}

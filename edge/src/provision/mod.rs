@@ -1,0 +1,363 @@
+//! Getting a device its certificate, through any door of the server.
+//!
+//! Whatever ends a run, the next one goes on with the same key, by which the server knows the device: there is one identity.
+
+pub(crate) mod claim;
+mod door;
+pub(crate) mod est;
+pub(crate) mod register;
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use serde_json::Value;
+
+pub use self::door::Door;
+use self::{
+    claim::Claim,
+    door::{Proof, Way},
+};
+use crate::{
+    Error, Identity, Result, Secret,
+    address::{Broker, Server, check_name},
+    backoff::Backoff,
+    certificate::{self, Chain, Der},
+    clock::Clock,
+    files,
+    folder::{self, Folder, Home, Object, RenewalDoor},
+    http::Http,
+    key::Key,
+    monitor::sleep,
+    mqtt::Link,
+    tls::Trust,
+};
+
+/// Longer than the server takes at most.
+const TIMEOUT: Duration = Duration::from_secs(35);
+/// How often a busy server is asked, and the longest rest that somebody beside a device is asked to sit through.
+const TRIES: u32 = 5;
+const REST_MAX: Duration = Duration::from_secs(20);
+
+/// What a door gives.
+pub(crate) struct Grant {
+    pub(crate) device: String,
+    pub(crate) chain: Chain,
+    pub(crate) authorities: Vec<Der>,
+    pub(crate) configuration: Object,
+    pub(crate) endpoints: Object,
+}
+
+impl Grant {
+    /// Certificates of which the first has to be for this key.
+    fn new(device: &str, key: &Key, certificates: Vec<Der>) -> Result<Self> {
+        let chain = Chain::of(certificates).filter(|chain| key.fits(chain));
+        let wrong = || Error::protocol("it has no certificate for this device's key");
+        Ok(Self {
+            device: device.to_owned(),
+            chain: chain.ok_or_else(wrong)?,
+            authorities: Vec::new(),
+            configuration: Object::new(),
+            endpoints: Object::new(),
+        })
+    }
+}
+
+/// Fills the folder of a new device: key, certificate, whom to trust, where to go.
+///
+/// It is safe to run at each start, and to cut off at any point.
+///
+/// ```no_run
+/// use umbel_edge::{Door, Provisioning, Secret};
+///
+/// let serial = [("SerialNumber".to_owned(), "4711".to_owned())];
+/// let door = Door::claim("claim.pem", "claim.key", "lamps", serial);
+/// let identity = Provisioning::new("/var/lib/lamp", door)
+///     .server("https://fleet.example.com:8444")
+///     .ca("ca.pem")
+///     .secret(Secret::systemd_credential("device-key"))
+///     .run()?;
+/// assert_eq!(identity.device_id, "lamp-4711");
+/// # Ok::<(), umbel_edge::Error>(())
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "nothing happens before `run`"]
+pub struct Provisioning {
+    folder: Folder,
+    door: Door,
+    device: Option<String>,
+    server: Option<String>,
+    mqtt: Option<String>,
+    ca: Option<PathBuf>,
+    secret: Option<Secret>,
+    facts: Value,
+    is_again: bool,
+}
+
+/// Where a provisioning goes, and whom it believes there.
+struct Route {
+    server: Option<Server>,
+    broker: Broker,
+    trust: Trust,
+    clock: Arc<Clock>,
+}
+
+impl Route {
+    fn connect(&self, shown: (&Chain, &Key), client_id: &str) -> Result<Link> {
+        let tls = self.trust.config(&self.clock, Some(shown))?;
+        let link = Link::dial(
+            (&self.broker, tls),
+            &self.clock,
+            client_id,
+            TIMEOUT,
+            Box::new(|_, _| {}),
+        )?;
+        link.wait_open().map(|()| link)
+    }
+}
+
+impl Provisioning {
+    /// For the device whose folder this is or will be.
+    pub fn new(dir: impl AsRef<Path>, door: Door) -> Self {
+        Self {
+            folder: Folder::new(dir.as_ref()),
+            door,
+            device: None,
+            server: None,
+            mqtt: None,
+            ca: None,
+            secret: None,
+            facts: Value::Null,
+            is_again: false,
+        }
+    }
+
+    /// The name of the device.
+    pub fn device_id(mut self, id: &str) -> Self {
+        self.device = Some(id.to_owned());
+        self
+    }
+
+    /// The server's API, like `https://fleet.example.com:8444`. Without it a device cannot send events.
+    pub fn server(mut self, url: &str) -> Self {
+        self.server = Some(url.to_owned());
+        self
+    }
+
+    /// MQTT over TLS, like `fleet.example.com:8883`. Without it: what the server says, else port 8883 of the server.
+    pub fn mqtt(mut self, address: &str) -> Self {
+        self.mqtt = Some(address.to_owned());
+        self
+    }
+
+    /// A file with the authorities that may have signed the server's certificate. Without it, those of the system.
+    pub fn ca(mut self, file: impl AsRef<Path>) -> Self {
+        self.ca = Some(file.as_ref().to_owned());
+        self
+    }
+
+    /// Encrypts the device's key. It also opens the key of the [`Door`], if that is encrypted.
+    pub fn secret(mut self, secret: Secret) -> Self {
+        self.secret = Some(secret);
+        self
+    }
+
+    /// What the device says of itself when it registers: an object with `device_type`, `location` and whatever else.
+    pub fn facts(mut self, facts: Value) -> Self {
+        self.facts = facts;
+        self
+    }
+
+    /// Asks for a certificate although there is one: after it was revoked, or has ended.
+    pub fn again(mut self, is_again: bool) -> Self {
+        self.is_again = is_again;
+        self
+    }
+
+    /// Does what is still to do.
+    pub fn run(&self) -> Result<Identity> {
+        if let Some(device) = &self.device {
+            check_name("the device id", device)?;
+        }
+        let route = self.route()?;
+        self.folder.create()?;
+        let _alone = self.folder.lock(folder::PROVISIONING_LOCK)?;
+        if let Some(identity) = self.done()?.filter(|_| !self.is_again) {
+            return Ok(identity);
+        }
+        let _no_client = self.folder.lock_client()?;
+        let grant = self.ask(&route)?;
+        check_name("the device id", &grant.device)?;
+        let identity = grant.chain.identity(&grant.device);
+        self.store(&route, grant)?;
+        Ok(identity)
+    }
+
+    fn route(&self) -> Result<Route> {
+        let server = self.server.as_deref().map(Server::parse).transpose()?;
+        if server.as_ref().is_some_and(|server| !server.is_tls) {
+            return Err(Error::invalid(
+                "the server",
+                "it has to begin with https://",
+            ));
+        }
+        let broker = self.mqtt.as_deref().map(Broker::parse).transpose()?;
+        let broker = broker.or_else(|| server.as_ref().map(Broker::beside));
+        let authorities = self.ca.as_deref().map(certificate::read).transpose()?;
+        Ok(Route {
+            server,
+            broker: broker.ok_or_else(|| missing("the server"))?,
+            trust: Trust {
+                has_system: authorities.is_none(),
+                authorities: authorities.unwrap_or_default(),
+                is_blind: false,
+            },
+            clock: Arc::default(),
+        })
+    }
+
+    /// Who the device is, if its folder is complete.
+    fn done(&self) -> Result<Option<Identity>> {
+        let file = |name| self.folder.file(name);
+        let Ok(chain) = Chain::read(&file(folder::CERTIFICATE)) else {
+            return Ok(None);
+        };
+        let Ok(Some(device)) = self.folder.home().map(|home| home.device_id) else {
+            return Ok(None);
+        };
+        if self.device.as_ref().is_some_and(|asked| *asked != device) {
+            let reason = format!("it is the folder of {device}; choose another one");
+            return Err(Error::invalid(self.folder.path().display(), reason));
+        }
+        let is_whole = files::exists(&file(folder::KEY))?
+            && Key::own(&file(folder::KEY), self.secret.as_ref())?.fits(&chain);
+        Ok(is_whole.then(|| chain.identity(&device)))
+    }
+
+    fn ask(&self, route: &Route) -> Result<Grant> {
+        let (secret, key_file) = (self.secret.as_ref(), self.folder.file(folder::KEY));
+        let device = self.device.as_deref();
+        let named = || device.ok_or_else(|| missing("the device id"));
+        match &self.door.0 {
+            Way::Register(proof) => {
+                let (device, http) = (named()?, self.http(route, proof)?);
+                let key = Key::own_or_new(&key_file, secret)?;
+                patiently(|| register::ask(&http, device, &key, &self.facts))
+            },
+            Way::Est(proof) => {
+                let (device, http) = (named()?, self.http(route, proof)?);
+                let key = Key::own_or_new(&key_file, secret)?;
+                patiently(|| est::ask(&http, est::ENROL, device, &key))
+            },
+            Way::Claim(pair, template, parameters) => {
+                check_name("the template", template)?;
+                let (chain, claim_key) = pair.read(secret)?;
+                let key = &Key::own_or_new(&key_file, secret)?;
+                let client_id = format!("claim-{:016x}", rand::random::<u64>());
+                let link = &route.connect((&chain, &claim_key), &client_id)?;
+                let claim = Claim {
+                    link,
+                    template,
+                    parameters,
+                    device,
+                    key,
+                };
+                // A client without an id is given the name of its device.
+                let name_of = |chain: &Chain| route.connect((chain, key), "").ok()?.assigned_id();
+                patiently(|| claim.enrol(&self.folder.file(folder::CLAIMS), name_of))
+            },
+            Way::Certificate(pair) => {
+                let (chain, key) = pair.read(secret)?;
+                let device = device.or(chain.common_name.as_deref());
+                let device = device.ok_or_else(|| missing("the device id"))?;
+                check_name("the device id", device)?;
+                key.write(&key_file, secret)?;
+                Grant::new(device, &key, chain.all.clone())
+            },
+        }
+    }
+
+    fn http(&self, route: &Route, proof: &Proof) -> Result<Http> {
+        let server = route.server.as_ref().ok_or_else(|| missing("the server"))?;
+        let over = |tls| Http::new(server, tls, &route.clock, TIMEOUT);
+        match proof {
+            Proof::Token(token) => over(route.trust.config(&route.clock, None)?).with_token(token),
+            Proof::Certificate(pair) => {
+                let (chain, key) = pair.read(self.secret.as_ref())?;
+                Ok(over(
+                    route.trust.config(&route.clock, Some((&chain, &key)))?,
+                ))
+            },
+        }
+    }
+
+    fn store(&self, route: &Route, mut grant: Grant) -> Result<()> {
+        let file = |name| self.folder.file(name);
+        if self.mqtt.is_some() || !grant.endpoints.contains_key("mqtt") {
+            let broker = route.broker.to_string().into();
+            grant.endpoints.insert("mqtt".to_owned(), broker);
+        }
+        let ca = if route.trust.has_system {
+            folder::SYSTEM
+        } else {
+            folder::AUTHORITIES
+        };
+        let home = Home {
+            device_id: Some(grant.device),
+            broker_url: route.server.as_ref().map(|server| server.url.clone()),
+            broker_ca: Some(ca.to_owned()),
+            broker_endpoints: grant.endpoints,
+            broker_door: match &self.door.0 {
+                Way::Est(_) => Some(RenewalDoor::Est),
+                // The built-in policy lets a device renew over HTTPS only.
+                Way::Claim(_, template, parameters) if route.server.is_none() => {
+                    Some(RenewalDoor::Claim {
+                        template: template.clone(),
+                        parameters: parameters.clone(),
+                    })
+                },
+                Way::Claim(..) | Way::Register(_) | Way::Certificate(_) => None,
+            },
+        };
+        // What a device has confirmed stays: the client tries what is new.
+        let had = self.folder.desired().unwrap_or_default();
+        let desired = if had.is_empty() {
+            grant.configuration
+        } else {
+            had
+        };
+        grant.authorities.extend(route.trust.authorities.clone());
+        if !grant.authorities.is_empty() {
+            certificate::write(&file(folder::AUTHORITIES), &grant.authorities)?;
+        }
+        files::write_json(&file(folder::CONFIGURATION), &home.file_with(&desired))?;
+        self.folder.keep_copy(&home)?;
+        files::remove(&file(folder::NEXT_CERTIFICATE))?;
+        certificate::write(&file(folder::CERTIFICATE), &grant.chain.all)?;
+        files::remove(&file(folder::CLAIMS))
+    }
+}
+
+fn missing(what: &str) -> Error {
+    Error::invalid(what, "it is needed, and not given")
+}
+
+/// Asks again while the server says that it is busy.
+fn patiently(mut ask: impl FnMut() -> Result<Grant>) -> Result<Grant> {
+    let mut backoff = Backoff::new(Duration::from_secs(1), REST_MAX);
+    for _ in 1..TRIES {
+        match ask() {
+            Err(error)
+                if matches!(error.status(), Some(429 | 503))
+                    && error.retry_after().is_none_or(|rest| rest <= REST_MAX) =>
+            {
+                tracing::info!(%error, "the server is busy");
+                sleep(backoff.rest(error.retry_after()));
+            },
+            done => return done,
+        }
+    }
+    ask()
+}

@@ -1,0 +1,216 @@
+//! What goes into the queue, and what comes out.
+
+use std::time::SystemTime;
+
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::{Error, Result, address::check_name, clock, folder::Object};
+
+/// What the server's store of events takes: a request, with room for what is around the event, and the `data` of one.
+const EVENT_BYTES_MAX: usize = (3 << 20) - 1024;
+const DATA_BYTES_MAX: usize = 8 << 10;
+const ID_BYTES_MAX: usize = 128;
+/// Whatever the server says: an item has to fit into the memory of a small device.
+pub(crate) const ITEM_BYTES_MAX: usize = 32 << 20;
+/// The members of an event beside `data`.
+const EVENT_MEMBERS: [&str; 7] = [
+    "id",
+    "kind",
+    "at",
+    "ended_at",
+    "person",
+    "confidence",
+    "attachments",
+];
+
+/// What an item is, and so where it goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Kind {
+    /// For the store of events, over HTTPS.
+    Event,
+    /// Metrics, over MQTT.
+    Telemetry,
+    /// `reported` of a shadow.
+    Report,
+    /// Any MQTT message.
+    Message,
+}
+
+/// Something to send, checked as far as a device can.
+#[derive(Clone, Debug)]
+pub struct Item {
+    pub(super) kind: Kind,
+    pub(super) id: Option<String>,
+    pub(super) topic: Option<String>,
+    pub(super) payload: Vec<u8>,
+}
+
+/// An item in the queue.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Entry {
+    /// What [`Queue::push`](crate::Queue::push) returned.
+    pub id: String,
+    /// What it is.
+    pub kind: Kind,
+    /// The topic of a message, or the name of the shadow of a report.
+    pub topic: Option<String>,
+    /// What is sent: events have their id and time by now, and telemetry its time.
+    pub payload: Vec<u8>,
+    /// When it was queued.
+    pub queued_at: SystemTime,
+    pub(super) position: i64,
+}
+
+/// An item that the server has refused for good.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct DeadLetter {
+    /// The item.
+    pub entry: Entry,
+    /// Why.
+    pub reason: String,
+}
+
+impl Item {
+    /// An event: an object with any of `id`, `kind`, `at`, `ended_at`, `person`, `confidence`, `data` and `attachments`. Other
+    /// members become part of `data`, which may have 8 KiB. The queue adds `id` and `at` if they are absent.
+    ///
+    /// The server stores an id once, however often it comes.
+    ///
+    /// ```
+    /// use serde_json::json;
+    /// use umbel_edge::Item;
+    ///
+    /// assert!(Item::event(json!({"kind": "door_opened", "door": 3})).is_ok());
+    /// assert!(Item::event(json!("door opened")).is_err());
+    /// ```
+    pub fn event(event: Value) -> Result<Self> {
+        let wrong = |reason: &str| Error::invalid("the event", reason);
+        let mut members = object("the event", event)?;
+        let mut data = match members.remove("data") {
+            None | Some(Value::Null) => Object::new(),
+            Some(data) => object("`data` of the event", data)?,
+        };
+        let mut event = Object::new();
+        for (name, value) in members {
+            if !EVENT_MEMBERS.contains(&name.as_str()) {
+                data.entry(name).or_insert(value);
+            } else if !value.is_null() {
+                event.insert(name, value);
+            }
+        }
+        let id = match event.remove("id") {
+            None => None,
+            Some(Value::String(id)) if is_id(&id) => Some(id),
+            Some(Value::Number(id)) => Some(id.to_string()),
+            Some(_) => return Err(wrong("`id` has to be one line of 1 to 128 bytes")),
+        };
+        let data = Value::Object(data);
+        if data.to_string().len() > DATA_BYTES_MAX {
+            return Err(wrong(
+                "its data has more than 8 KiB; large things are `attachments`",
+            ));
+        }
+        event.insert("data".to_owned(), data);
+        let item = Self::json(Kind::Event, None, event)?;
+        if item.payload.len() > EVENT_BYTES_MAX {
+            return Err(wrong("it has more than 3 MiB"));
+        }
+        Ok(Self { id, ..item })
+    }
+
+    /// Metrics: an object, each number of which is one. The queue adds `timestamp` if it is absent.
+    pub fn telemetry(metrics: Value) -> Result<Self> {
+        Self::json(Kind::Telemetry, None, object("the telemetry", metrics)?)
+    }
+
+    /// Values for `reported` of a shadow: of the one with this name, or of the classic one.
+    pub fn report(shadow: Option<&str>, reported: Value) -> Result<Self> {
+        if let Some(name) = shadow {
+            check_name("the shadow", name)?;
+        }
+        Self::json(Kind::Report, shadow, object("the report", reported)?)
+    }
+
+    /// An MQTT message, which is sent as it is with QoS 1.
+    pub fn message(topic: &str, payload: impl Into<Vec<u8>>) -> Result<Self> {
+        let is_odd = |c: char| c.is_control() || matches!(c, '+' | '#');
+        if !(1..=1024).contains(&topic.len()) || topic.contains(is_odd) {
+            let rule = "it has to have 1 to 1,024 bytes, and no +, # or control character";
+            return Err(Error::invalid("the topic", rule));
+        }
+        Self::new(Kind::Message, Some(topic), payload.into())
+    }
+
+    fn json(kind: Kind, topic: Option<&str>, members: Object) -> Result<Self> {
+        let text = Value::Object(members).to_string();
+        // The queue reads it again, and a parser goes only so deep.
+        let again = serde_json::from_str::<Value>(&text);
+        again.map_err(|error| Error::invalid("the item", error))?;
+        Self::new(kind, topic, text.into_bytes())
+    }
+
+    fn new(kind: Kind, topic: Option<&str>, payload: Vec<u8>) -> Result<Self> {
+        if payload.len() > ITEM_BYTES_MAX {
+            return Err(Error::invalid("the item", "it has more than 32 MiB"));
+        }
+        Ok(Self {
+            kind,
+            id: None,
+            topic: topic.map(str::to_owned),
+            payload,
+        })
+    }
+}
+
+impl Kind {
+    /// Its number on disk.
+    pub(super) const fn code(self) -> u8 {
+        match self {
+            Self::Event => 0,
+            Self::Telemetry => 1,
+            Self::Report => 2,
+            Self::Message => 3,
+        }
+    }
+
+    pub(super) fn of(code: u8) -> Option<Self> {
+        let all = [Self::Event, Self::Telemetry, Self::Report, Self::Message];
+        all.into_iter().find(|kind| kind.code() == code)
+    }
+
+    /// The payload with its id and time. What a clock said that was never set is left out: the time of arrival is better.
+    pub(super) fn stamp(self, payload: Vec<u8>, id: &str, at: i64) -> Vec<u8> {
+        let name = match self {
+            Self::Event => "at",
+            Self::Telemetry => "timestamp",
+            Self::Report | Self::Message => return payload,
+        };
+        let Ok(mut members) = serde_json::from_slice::<Object>(&payload) else {
+            return payload;
+        };
+        if self == Self::Event {
+            members.insert("id".to_owned(), id.into());
+        }
+        if at >= clock::SET_FROM {
+            let time = || clock::rfc3339(at).into();
+            members.entry(name).or_insert_with(time);
+        }
+        Value::Object(members).to_string().into_bytes()
+    }
+}
+
+fn object(what: &str, value: Value) -> Result<Object> {
+    let Value::Object(members) = value else {
+        return Err(Error::invalid(what, "it has to be a JSON object"));
+    };
+    Ok(members)
+}
+
+fn is_id(id: &str) -> bool {
+    (1..=ID_BYTES_MAX).contains(&id.len()) && !id.contains(char::is_control)
+}

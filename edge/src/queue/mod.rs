@@ -1,0 +1,408 @@
+//! The queue on disk: store and forward.
+
+mod item;
+mod repair;
+mod row;
+mod store;
+#[cfg(test)]
+mod tests;
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use rusqlite::Connection;
+use serde::{Deserialize, Serialize};
+
+#[cfg(feature = "cli")]
+pub(crate) use self::item::ITEM_BYTES_MAX;
+pub use self::item::{DeadLetter, Entry, Item, Kind};
+pub(crate) use self::row::Lane;
+use self::{
+    row::{DEAD, Ledger, Moment, Row, damage},
+    store::{Fault, Store},
+};
+use crate::{Error, Result, clock, error::line};
+
+/// Dead letters that are kept; they may also take an eighth of the bytes of the queue, beside it.
+const DEAD_LETTERS_MAX: u64 = 1000;
+/// Room that a push leaves on the disk, for the log of SQLite.
+const HEADROOM_BYTES: u64 = 64 << 10;
+/// Old items that are dropped in one transaction, which needs room on the disk.
+const EXPIRED_AT_ONCE: u64 = 1000;
+
+/// The oldest item that waits. Dead letters are few, and the index would have the rest sorted.
+const OLDEST: &str = "NOT INDEXED WHERE reason IS NULL ORDER BY position";
+
+/// How much a [`Queue`] keeps.
+///
+/// ```
+/// let mut limits = umbel_edge::Limits::default();
+/// limits.max_bytes = 8 << 20;
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Limits {
+    /// Bytes of all items, each counted with its id and 64 more. 64 MiB by default. The file can be twice as large.
+    pub max_bytes: u64,
+    /// Number of items. No limit by default.
+    pub max_items: Option<u64>,
+    /// Age at which an item is dropped. 180 days by default.
+    pub max_age: Option<Duration>,
+    /// Who gives way when the queue is full.
+    pub overflow: Overflow,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            max_bytes: 64 << 20,
+            max_items: None,
+            max_age: Some(Duration::from_hours(180 * 24)),
+            overflow: Overflow::default(),
+        }
+    }
+}
+
+/// What a full queue does with another item.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Overflow {
+    /// It drops the oldest items, and counts them.
+    #[default]
+    DropOldest,
+    /// It refuses the new one with [`Error::QueueFull`].
+    RefuseNew,
+}
+
+/// What is in a [`Queue`], and what has become of the rest since its file was made.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct QueueStats {
+    /// Items that wait.
+    pub items: u64,
+    /// Their size, as [`Limits::max_bytes`] counts it.
+    pub bytes: u64,
+    /// How long the oldest has waited.
+    pub oldest_age_seconds: Option<u64>,
+    /// Items that the server has acknowledged.
+    pub delivered: u64,
+    /// Items that the server has refused for good.
+    pub rejected: u64,
+    /// Those of them that are still kept.
+    pub dead_letters: u64,
+    /// Items that gave way to newer ones.
+    pub dropped_full: u64,
+    /// Items that grew too old.
+    pub dropped_old: u64,
+    /// Items that were lost with a damaged part of the file, as far as the rest could tell.
+    pub dropped_damaged: u64,
+    /// Items that were not taken, because the queue or the disk was full.
+    pub refused: u64,
+    /// How often the file was found damaged and made anew.
+    pub repairs: u64,
+    /// Whether the disk has no room for another item.
+    pub is_disk_full: bool,
+}
+
+/// Items in a SQLite file, oldest first. What [`Queue::push`] has taken is there after a power cut.
+///
+/// Any number of threads and processes may push at once; one should deliver, which a [`Client`](crate::Client) does by itself.
+/// A damaged file is replaced by what can be read of it. Clones are the same queue.
+///
+/// ```
+/// use serde_json::json;
+/// use umbel_edge::{Item, Queue};
+///
+/// # let folder = tempfile::tempdir().unwrap();
+/// let queue = Queue::open(folder.path().join("queue.db"))?;
+/// let id = queue.push(&Item::telemetry(json!({"celsius": 21.5}))?)?;
+///
+/// let entries = queue.peek(10, 64 << 10)?;
+/// assert_eq!(entries[0].id, id);
+/// queue.remove(&entries)?;
+/// assert_eq!(queue.stats()?.delivered, 1);
+/// # Ok::<(), umbel_edge::Error>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct Queue(Arc<Mutex<Store>>);
+
+impl Queue {
+    /// Opens the queue in a file, which is made if it is not there. Files whose names begin like it lie beside it.
+    pub fn open(file: impl AsRef<Path>) -> Result<Self> {
+        let queue = Self(Arc::new(Mutex::new(Store::open(file.as_ref())?)));
+        queue.limits()?;
+        queue.has_room(0);
+        Ok(queue)
+    }
+
+    /// Adds an item, and returns its id once it is on disk.
+    pub fn push(&self, item: &Item) -> Result<String> {
+        let ids = self.push_all(std::slice::from_ref(item))?;
+        Ok(ids.into_iter().next().unwrap_or_default())
+    }
+
+    /// Adds all of these items or none, with one write to the disk.
+    pub fn push_all(&self, items: &[Item]) -> Result<Vec<String>> {
+        self.push_at(items, Moment::now(clock::system()))
+    }
+
+    /// The oldest items, which stay in the queue: up to `count`, and up to `bytes` unless the first alone has more.
+    pub fn peek(&self, count: usize, bytes: usize) -> Result<Vec<Entry>> {
+        self.peek_at(None, (count, bytes), Moment::now(clock::system()))
+    }
+
+    /// Takes out items that were delivered. Those that are gone already are passed over.
+    pub fn remove(&self, entries: &[Entry]) -> Result<()> {
+        let removed = self.transact(|db, ledger| {
+            for entry in entries {
+                if let Some(row) = Row::of(db, entry)? {
+                    ledger.delete(db, &row)?;
+                    ledger.delivered += 1;
+                }
+            }
+            Ok(())
+        });
+        if matches!(removed, Err(Error::DiskFull { .. })) && entries.len() > 1 {
+            // Smaller steps need less room, and make some.
+            let (front, back) = entries.split_at(entries.len() / 2);
+            return self.remove(front).and_then(|()| self.remove(back));
+        }
+        removed
+    }
+
+    /// Makes a dead letter of an item, so that those behind it go on. The last 1,000 are kept, within an eighth of
+    /// [`Limits::max_bytes`].
+    pub fn reject(&self, entry: &Entry, reason: &str) -> Result<()> {
+        self.transact(|db, ledger| {
+            let Some(mut row) = Row::of(db, entry)? else {
+                return Ok(());
+            };
+            ledger.delete(db, &row)?;
+            ledger.rejected += 1;
+            let room = (ledger.limits.max_bytes / 8).saturating_sub(row.bytes());
+            while (ledger.dead >= DEAD_LETTERS_MAX || ledger.dead_bytes > room)
+                && let Some(oldest) = oldest_dead(db)?
+            {
+                ledger.delete(db, &oldest)?;
+            }
+            row.reason = Some(line(reason));
+            Ok(ledger.insert(db, &row)?)
+        })
+    }
+
+    /// The dead letters, oldest first.
+    pub fn dead_letters(&self) -> Result<Vec<DeadLetter>> {
+        let now = Moment::now(clock::system());
+        let rows = self.transact(|db, _| Ok(lane(db, Some(DEAD), (usize::MAX, usize::MAX))?))?;
+        let letters = rows.into_iter().map(|mut row| DeadLetter {
+            reason: row.reason.take().unwrap_or_default(),
+            entry: row.entry(now),
+        });
+        Ok(letters.collect())
+    }
+
+    /// Puts the dead letters back where they were in the queue, and says how many.
+    pub fn retry_dead_letters(&self) -> Result<u64> {
+        self.empty_dead_letters(true)
+    }
+
+    /// Deletes the dead letters, and says how many.
+    pub fn clear_dead_letters(&self) -> Result<u64> {
+        self.empty_dead_letters(false)
+    }
+
+    /// Its limits.
+    pub fn limits(&self) -> Result<Limits> {
+        self.transact(|_, ledger| Ok(ledger.limits.clone()))
+    }
+
+    /// Sets its limits, for all who use the file. What is beyond them goes with the next push.
+    pub fn set_limits(&self, limits: &Limits) -> Result<()> {
+        if limits.max_bytes == 0
+            || limits.max_items == Some(0)
+            || limits.max_age.is_some_and(|age| age.is_zero())
+        {
+            return Err(Error::invalid(
+                "the limits of the queue",
+                "0 leaves room for nothing",
+            ));
+        }
+        self.transact(|_, ledger| {
+            ledger.limits = limits.clone();
+            Ok(())
+        })
+    }
+
+    /// Its counts.
+    pub fn stats(&self) -> Result<QueueStats> {
+        let now = Moment::now(clock::system());
+        self.expire(now)?;
+        let is_disk_full = !self.has_room(0);
+        self.transact(|db, ledger| {
+            let oldest = Row::first(db, OLDEST)?;
+            let age = oldest.map(|row| row.queued.age(now, ledger.credible_age()));
+            Ok(QueueStats {
+                items: ledger.items,
+                bytes: ledger.bytes,
+                oldest_age_seconds: age.map(|age| clock::duration(age).as_secs()),
+                delivered: ledger.delivered,
+                rejected: ledger.rejected,
+                dead_letters: ledger.dead,
+                dropped_full: ledger.dropped_full,
+                dropped_old: ledger.dropped_old,
+                dropped_damaged: ledger.dropped_damaged,
+                refused: ledger.refused,
+                repairs: ledger.repairs,
+                is_disk_full,
+            })
+        })
+    }
+
+    /// The oldest items of a lane, with their times as a clock tells them that now shows `now`.
+    pub(crate) fn peek_lane(
+        &self,
+        lane: Lane,
+        most: (usize, usize),
+        now: i64,
+    ) -> Result<Vec<Entry>> {
+        self.peek_at(Some(lane), most, Moment::now(now))
+    }
+
+    fn push_at(&self, items: &[Item], now: Moment) -> Result<Vec<String>> {
+        let mut rows: Vec<Row> = items.iter().map(|item| Row::new(item, now)).collect();
+        let pushed = self.expire(now).and_then(|()| self.insert(&mut rows));
+        if matches!(
+            pushed,
+            Err(Error::QueueFull { .. } | Error::DiskFull { .. })
+        ) {
+            // The caller hears of it in any case.
+            drop(self.transact(|_, ledger| {
+                ledger.refused += items.len() as u64;
+                Ok(())
+            }));
+        }
+        pushed.map(|()| rows.into_iter().map(|row| row.id).collect())
+    }
+
+    fn insert(&self, rows: &mut [Row]) -> Result<()> {
+        if !self.has_room(rows.iter().map(Row::bytes).sum()) {
+            let path = self.0.lock().path().to_owned();
+            return Err(Error::DiskFull { path });
+        }
+        let (dropped, before) = self.transact(|db, ledger| {
+            for row in &mut *rows {
+                if row.bytes() > ledger.limits.max_bytes {
+                    return Err(Error::QueueFull {}.into());
+                }
+                row.position = ledger.last_position + 1;
+                ledger.insert(db, row)?;
+            }
+            let before = ledger.dropped_full;
+            while ledger.is_over() {
+                if ledger.limits.overflow == Overflow::RefuseNew {
+                    return Err(Error::QueueFull {}.into());
+                }
+                let oldest = Row::first(db, OLDEST)?;
+                ledger.delete(db, &oldest.ok_or_else(miscounted)?)?;
+                ledger.dropped_full += 1;
+            }
+            Ok((ledger.dropped_full, before))
+        })?;
+        // At 1, 2, 4, 8 and so on: a full queue must not fill the log, too.
+        if dropped.checked_ilog2() != before.checked_ilog2() {
+            tracing::warn!(dropped, "the queue is full, and drops its oldest items");
+        }
+        Ok(())
+    }
+
+    fn peek_at(&self, of: Option<Lane>, most: (usize, usize), now: Moment) -> Result<Vec<Entry>> {
+        // What is too old may as well be sent, if the disk is too full to drop it.
+        drop(self.expire(now));
+        let rows = self.transact(|db, ledger| {
+            let rows = lane(db, of.map(|lane| lane as u8), most)?;
+            if rows.is_empty() && ledger.items > 0 {
+                // A damaged index can hide rows without any error.
+                Row::first(db, &format!("WHERE lane < {DEAD}"))?.ok_or_else(miscounted)?;
+            }
+            Ok(rows)
+        })?;
+        Ok(rows.into_iter().map(|row| row.entry(now)).collect())
+    }
+
+    fn expire(&self, now: Moment) -> Result<()> {
+        loop {
+            let dropped = self.transact(|db, ledger| {
+                let mut dropped = 0;
+                while dropped < EXPIRED_AT_ONCE
+                    && let Some(row) = Row::first(db, OLDEST)?.filter(|row| ledger.is_old(row, now))
+                {
+                    ledger.delete(db, &row)?;
+                    dropped += 1;
+                }
+                ledger.dropped_old += dropped;
+                Ok(dropped)
+            })?;
+            if dropped < EXPIRED_AT_ONCE {
+                return Ok(());
+            }
+        }
+    }
+
+    fn empty_dead_letters(&self, is_retry: bool) -> Result<u64> {
+        self.transact(|db, ledger| {
+            let mut count = 0;
+            while let Some(mut row) = oldest_dead(db)? {
+                ledger.delete(db, &row)?;
+                if is_retry {
+                    row.reason = None;
+                    ledger.insert(db, &row)?;
+                }
+                count += 1;
+            }
+            Ok(count)
+        })
+    }
+
+    /// Bytes go into the log first and then into the file, in pages that may be half empty.
+    fn has_room(&self, bytes: u64) -> bool {
+        self.0.lock().reserve.leaves(bytes * 4 + HEADROOM_BYTES)
+    }
+
+    fn transact<T>(
+        &self,
+        work: impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
+    ) -> Result<T> {
+        self.0.lock().transact(work)
+    }
+}
+
+/// The first rows of a lane, or of all that wait, within a count and a size.
+fn lane(
+    db: &Connection,
+    lane: Option<u8>,
+    (count, bytes): (usize, usize),
+) -> rusqlite::Result<Vec<Row>> {
+    let rest = lane.map(|lane| format!("WHERE lane = {lane} ORDER BY position"));
+    let rest = rest.as_deref().unwrap_or(OLDEST);
+    let mut query = db.prepare_cached(&format!("SELECT * FROM queue_items {rest}"))?;
+    let (mut rows, mut size) = (Vec::new(), 0);
+    for row in query.query_map([], Row::read)?.take(count) {
+        let row = row?;
+        size += row.bytes();
+        if size > bytes as u64 && !rows.is_empty() {
+            break;
+        }
+        rows.push(row);
+    }
+    Ok(rows)
+}
+
+fn oldest_dead(db: &Connection) -> rusqlite::Result<Option<Row>> {
+    Row::first(db, &format!("WHERE lane = {DEAD} ORDER BY position"))
+}
+
+fn miscounted() -> rusqlite::Error {
+    damage("the ledger counts items that are not there")
+}

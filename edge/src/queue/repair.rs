@@ -1,0 +1,155 @@
+//! A new file with what can still be read of a damaged one.
+//!
+//! The damaged file is called `….salvage` until the new one is complete, so that a repair that is cut off begins again. Then it
+//! is `….damaged`, for whoever wants to look.
+
+use std::{
+    fs::{self, OpenOptions},
+    os::unix::fs::FileExt as _,
+    path::Path,
+};
+
+use rusqlite::{Connection, OpenFlags};
+
+use super::{
+    row::{FORMAT, Ledger, Row},
+    store::{Fault, connect},
+};
+use crate::{
+    Error, Result,
+    files::{self, beside},
+};
+
+const SALVAGE: &str = ".salvage";
+const PAGE_BYTES: usize = 4096;
+/// Where the header of SQLite says how many pages there are; with 0 the size of the file counts.
+const PAGE_COUNT: std::ops::Range<usize> = 28..32;
+
+/// Sets a damaged file aside. Nobody may have it open in this store.
+pub(super) fn begin(path: &Path) -> Result<()> {
+    let salvage = beside(path, SALVAGE);
+    if files::exists(&salvage)? {
+        return Ok(());
+    }
+    files::rename(path, &salvage)
+}
+
+/// Completes a repair, if one has begun.
+pub(super) fn finish(path: &Path) -> Result<(), Fault> {
+    let salvage = beside(path, SALVAGE);
+    if !files::exists(&salvage)? {
+        return Ok(());
+    }
+    let log = beside(path, "-wal");
+    if !files::exists(path)? && files::exists(&log)? {
+        files::rename(&log, &beside(&salvage, "-wal"))?;
+    }
+    for ending in ["-wal", "-shm", "-journal", ""] {
+        files::remove(&beside(path, ending))?;
+    }
+    drop(connect(path)?);
+    let old = match open(&salvage) {
+        Ok(old) => Some(old),
+        Err(_unreadable) => {
+            graft_first_page(path, &salvage)?;
+            open(&salvage).ok()
+        },
+    };
+    let was = old.as_ref().and_then(|old| Ledger::read(old).ok());
+    let was = was.unwrap_or_default();
+    let mut ledger = Ledger {
+        format: FORMAT,
+        items: 0,
+        bytes: 0,
+        dead: 0,
+        dead_bytes: 0,
+        repairs: was.repairs + 1,
+        ..was.clone()
+    };
+    let mut new = connect(path)?;
+    let transaction = new.transaction()?;
+    if let Some(old) = old {
+        copy(&old, &mut |row| ledger.insert(&transaction, row))?;
+    }
+    let (saved, lost) = (ledger.items, was.items.saturating_sub(ledger.items));
+    ledger.dropped_damaged += lost;
+    ledger.write(&transaction)?;
+    transaction.commit()?;
+    for ending in ["-wal", "-shm"] {
+        files::remove_quietly(&beside(path, &format!(".damaged{ending}")));
+    }
+    files::rename(&salvage, &beside(path, ".damaged"))?;
+    for ending in ["-wal", "-shm"] {
+        files::remove(&beside(&salvage, ending))?;
+    }
+    tracing::warn!(saved, lost, "the queue is repaired");
+    Ok(())
+}
+
+/// Opens a damaged file, if it still knows its tables.
+fn open(path: &Path) -> rusqlite::Result<Connection> {
+    let db = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    // With the first, SQLite reads a file that is shorter than its header says.
+    db.execute_batch("PRAGMA writable_schema = ON; PRAGMA cache_size = -256")?;
+    db.prepare("SELECT position, payload FROM queue_items")
+        .map(drop)?;
+    Ok(db)
+}
+
+/// Header and schema are the first page, and are the same in each queue: that of an empty one makes the rest readable.
+fn graft_first_page(empty: &Path, damaged: &Path) -> Result<()> {
+    let mut page = fs::read(empty).map_err(|error| Error::file(empty, error))?;
+    page.truncate(PAGE_BYTES);
+    if let Some(count) = page.get_mut(PAGE_COUNT) {
+        count.fill(0);
+    }
+    let file = OpenOptions::new().write(true).open(damaged);
+    let written = file.and_then(|file| file.write_all_at(&page, 0));
+    written.map_err(|error| Error::file(damaged, error))
+}
+
+type Keep<'a> = dyn FnMut(&Row) -> rusqlite::Result<()> + 'a;
+
+/// Reads forward up to a damaged page, jumps ever further until it can read again, and goes back from there to the damage.
+fn copy(old: &Connection, keep: &mut Keep<'_>) -> rusqlite::Result<()> {
+    const FORWARD: &str = "SELECT * FROM queue_items WHERE position > ? ORDER BY position";
+    const BACK: &str = "SELECT * FROM queue_items WHERE position <= ? ORDER BY position DESC";
+    let (mut from, mut jump) = (0_i64, 1_i64);
+    loop {
+        let (last, is_end) = scan(old, FORWARD, from, keep)?;
+        if from > 0 && (last.is_some() || is_end) {
+            scan(old, BACK, from, keep)?;
+        }
+        if let Some(last) = last.filter(|last| *last > from) {
+            (from, jump) = (last, 1);
+        }
+        match from.checked_add(jump) {
+            Some(next) if !is_end => (from, jump) = (next, jump.saturating_add(jump / 8 + 1)),
+            _ => return Ok(()),
+        }
+    }
+}
+
+/// Keeps the good rows of a query. The position of the last one, and whether the query came to its end.
+fn scan(
+    old: &Connection,
+    sql: &str,
+    from: i64,
+    keep: &mut Keep<'_>,
+) -> rusqlite::Result<(Option<i64>, bool)> {
+    let Ok(mut query) = old.prepare_cached(sql) else {
+        return Ok((None, true));
+    };
+    let (mut rows, mut last) = (query.query([from])?, None);
+    loop {
+        match rows.next() {
+            Ok(Some(columns)) => {
+                if let Ok(row) = Row::read(columns) {
+                    keep(&row)?;
+                    last = Some(row.position);
+                }
+            },
+            end => return Ok((last, end.is_ok())),
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! What the file of a queue holds: a row for each item, and one ledger that counts them.
+
+use rusqlite::{Connection, params};
+use serde::{Deserialize, Serialize};
+
+use super::{Entry, Item, Kind, Limits};
+use crate::clock::{self, DAY, SET_FROM, TOLERANCE};
+
+pub(super) const SCHEMA: &str = "
+    CREATE TABLE queue_ledger (ledger TEXT NOT NULL);
+    CREATE TABLE queue_items (
+        position INTEGER PRIMARY KEY, lane INTEGER NOT NULL, reason TEXT, id TEXT NOT NULL, kind INTEGER NOT NULL, topic TEXT,
+        at INTEGER NOT NULL, boot INTEGER NOT NULL, uptime INTEGER NOT NULL, crc INTEGER NOT NULL, payload BLOB NOT NULL);
+    CREATE INDEX queue_lanes ON queue_items (lane, position);";
+pub(super) const FORMAT: u32 = 1;
+/// What a row takes beside its texts and payload.
+const ROW_BYTES: usize = 64;
+
+/// Items that wait for the same connection. Each lane keeps its order, and none waits for another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lane {
+    Https = 0,
+    Mqtt = 1,
+}
+
+/// The lane of dead letters.
+pub(super) const DEAD: u8 = 2;
+
+impl Lane {
+    pub(super) fn of(kind: Kind) -> Self {
+        if kind == Kind::Event {
+            Self::Https
+        } else {
+            Self::Mqtt
+        }
+    }
+}
+
+/// One moment by two clocks: that of the wall, which may be wrong, and the uptime, which ends with each start of the machine.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Moment {
+    pub(super) at: i64,
+    pub(super) boot: i64,
+    pub(super) uptime: i64,
+}
+
+impl Moment {
+    /// Now, when the wall clock shows this.
+    pub(crate) fn now(at: i64) -> Self {
+        Self {
+            at,
+            boot: clock::boot(),
+            uptime: clock::uptime(),
+        }
+    }
+
+    /// When this was by the wall clock of `now`, which may have been set since.
+    fn seen_from(self, now: Self) -> i64 {
+        let counted = now.at - (now.uptime - self.uptime);
+        let was_wrong = self.boot == now.boot && (counted - self.at).abs() >= TOLERANCE;
+        if was_wrong { counted } else { self.at }
+    }
+
+    /// How long ago this was, at least. A clock that jumps must not empty the queue: one that claims more than `credible` is
+    /// not believed.
+    pub(super) fn age(self, now: Self, credible: i64) -> i64 {
+        if self.boot == now.boot {
+            return now.uptime - self.uptime;
+        }
+        let claimed = now.at - self.at;
+        let is_credible = self.at >= SET_FROM && claimed <= credible;
+        now.uptime.max(if is_credible { claimed } else { 0 })
+    }
+}
+
+/// Counts and limits, written with each change.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Ledger {
+    pub(super) format: u32,
+    pub(super) last_position: i64,
+    pub(super) limits: Limits,
+    pub(super) items: u64,
+    pub(super) bytes: u64,
+    pub(super) dead: u64,
+    pub(super) dead_bytes: u64,
+    pub(super) delivered: u64,
+    pub(super) rejected: u64,
+    pub(super) dropped_full: u64,
+    pub(super) dropped_old: u64,
+    pub(super) dropped_damaged: u64,
+    pub(super) refused: u64,
+    pub(super) repairs: u64,
+}
+
+impl Ledger {
+    pub(super) fn read(db: &Connection) -> rusqlite::Result<Self> {
+        let mut query = db.prepare_cached("SELECT ledger FROM queue_ledger")?;
+        let text: String = query.query_row([], |row| row.get(0))?;
+        serde_json::from_str(&text).map_err(|_odd| damage("the ledger cannot be read"))
+    }
+
+    pub(super) fn write(&self, db: &Connection) -> rusqlite::Result<()> {
+        let text = serde_json::to_string(self).expect("numbers and names are JSON");
+        let sql = "INSERT OR REPLACE INTO queue_ledger (rowid, ledger) VALUES (1, ?)";
+        db.prepare_cached(sql)?.execute([text]).map(drop)
+    }
+
+    /// The longest age that a wall clock is believed.
+    pub(super) fn credible_age(&self) -> i64 {
+        let most = self.limits.max_age.map_or(0, clock::millis);
+        most.saturating_add(365 * DAY)
+    }
+
+    pub(super) fn is_old(&self, row: &Row, now: Moment) -> bool {
+        let age = row.queued.age(now, self.credible_age());
+        let most = self.limits.max_age;
+        most.is_some_and(|most| age > clock::millis(most))
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        let Limits {
+            max_bytes,
+            max_items,
+            ..
+        } = self.limits;
+        self.bytes > max_bytes || max_items.is_some_and(|most| self.items > most)
+    }
+
+    pub(super) fn insert(&mut self, db: &Connection, row: &Row) -> rusqlite::Result<()> {
+        let Moment { at, boot, uptime } = row.queued;
+        let lane = Lane::of(row.kind) as u8;
+        let lane = if row.reason.is_some() { DEAD } else { lane };
+        let sql = "INSERT OR IGNORE INTO queue_items VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
+        let added = db.prepare_cached(sql)?.execute(params![
+            row.position,
+            lane,
+            row.reason,
+            row.id,
+            row.kind.code(),
+            row.topic,
+            at,
+            boot,
+            uptime,
+            row.crc(),
+            row.payload
+        ])?;
+        if added > 0 {
+            self.last_position = self.last_position.max(row.position);
+            let (count, bytes) = self.totals(row);
+            (*count, *bytes) = (*count + 1, *bytes + row.bytes());
+        }
+        Ok(())
+    }
+
+    pub(super) fn delete(&mut self, db: &Connection, row: &Row) -> rusqlite::Result<()> {
+        let sql = "DELETE FROM queue_items WHERE position = ?";
+        if db.prepare_cached(sql)?.execute([row.position])? == 0 {
+            return Err(damage("a row cannot be found again"));
+        }
+        let (count, bytes) = self.totals(row);
+        (*count, *bytes) = (count.saturating_sub(1), bytes.saturating_sub(row.bytes()));
+        Ok(())
+    }
+
+    fn totals(&mut self, row: &Row) -> (&mut u64, &mut u64) {
+        if row.reason.is_some() {
+            (&mut self.dead, &mut self.dead_bytes)
+        } else {
+            (&mut self.items, &mut self.bytes)
+        }
+    }
+}
+
+/// An item on disk.
+#[derive(Debug)]
+pub(super) struct Row {
+    pub(super) position: i64,
+    /// Why it is a dead letter.
+    pub(super) reason: Option<String>,
+    pub(super) id: String,
+    pub(super) kind: Kind,
+    topic: Option<String>,
+    pub(super) queued: Moment,
+    payload: Vec<u8>,
+}
+
+impl Row {
+    pub(super) fn new(item: &Item, now: Moment) -> Self {
+        // Chance alone makes it unique, whatever the clock says and whatever was lost; the time only helps people.
+        let made = || format!("{}-{:016x}", now.at, rand::random::<u64>());
+        Self {
+            position: 0,
+            reason: None,
+            id: item.id.clone().unwrap_or_else(made),
+            kind: item.kind,
+            topic: item.topic.clone(),
+            queued: now,
+            payload: item.payload.clone(),
+        }
+    }
+
+    /// Reads all columns. SQLite does not notice a changed byte in a value, so each row has a checksum.
+    pub(super) fn read(columns: &rusqlite::Row<'_>) -> rusqlite::Result<Self> {
+        let row = Self {
+            position: columns.get(0)?,
+            reason: columns.get(2)?,
+            id: columns.get(3)?,
+            kind: Kind::of(columns.get(4)?).ok_or_else(|| damage("an item is of no kind"))?,
+            topic: columns.get(5)?,
+            queued: Moment {
+                at: columns.get(6)?,
+                boot: columns.get(7)?,
+                uptime: columns.get(8)?,
+            },
+            payload: columns.get(10)?,
+        };
+        if row.crc() != columns.get::<_, u32>(9)? {
+            return Err(damage("an item does not fit its checksum"));
+        }
+        Ok(row)
+    }
+
+    /// The first row that the rest of a `SELECT` finds.
+    pub(super) fn first(db: &Connection, rest: &str) -> rusqlite::Result<Option<Self>> {
+        let mut query = db.prepare_cached(&format!("SELECT * FROM queue_items {rest} LIMIT 1"))?;
+        query.query_map([], Self::read)?.next().transpose()
+    }
+
+    /// The row of an entry, if it still waits. Positions begin anew in a file that was lost, so the id has to fit, too.
+    pub(super) fn of(db: &Connection, entry: &Entry) -> rusqlite::Result<Option<Self>> {
+        let sql = "SELECT * FROM queue_items WHERE position = ? AND id = ? AND reason IS NULL";
+        let mut query = db.prepare_cached(sql)?;
+        let mut rows = query.query_map(params![entry.position, entry.id], Self::read)?;
+        rows.next().transpose()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        let topic = self.topic.as_ref().map_or(0, String::len);
+        (self.payload.len() + self.id.len() + topic + ROW_BYTES) as u64
+    }
+
+    pub(super) fn entry(self, now: Moment) -> Entry {
+        let at = self.queued.seen_from(now);
+        Entry {
+            payload: self.kind.stamp(self.payload, &self.id, at),
+            id: self.id,
+            kind: self.kind,
+            topic: self.topic,
+            queued_at: clock::moment(at),
+            position: self.position,
+        }
+    }
+
+    fn crc(&self) -> u32 {
+        let mut sum = crc32fast::Hasher::new();
+        let Moment { at, boot, uptime } = self.queued;
+        for number in [self.position, self.kind.code().into(), at, boot, uptime] {
+            sum.update(&number.to_le_bytes());
+        }
+        sum.update(self.id.as_bytes());
+        sum.update(self.topic.as_deref().unwrap_or_default().as_bytes());
+        sum.update(&self.payload);
+        sum.finalize()
+    }
+}
+
+/// Damage that we noticed, as SQLite tells of that which it notices.
+pub(super) fn damage(what: &str) -> rusqlite::Error {
+    let code = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_CORRUPT);
+    rusqlite::Error::SqliteFailure(code, Some(what.to_owned()))
+}

@@ -1,0 +1,196 @@
+//! The file of a queue: one user at a time, each change durable, and whatever fails tried again in the way that can help.
+
+use std::{
+    fs::{self, File},
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use rusqlite::{Connection, ErrorCode, OpenFlags, ffi};
+
+use super::{
+    repair,
+    row::{FORMAT, Ledger, SCHEMA},
+};
+use crate::{
+    Error, Result,
+    files::{self, Reserve},
+};
+
+/// A commit is on disk when it returns. The file shrinks as the queue does, the log is used again after 256 KiB, and the cache
+/// has as much.
+const SETTINGS: &str = "
+    PRAGMA synchronous = FULL; PRAGMA wal_autocheckpoint = 64; PRAGMA journal_size_limit = 524288; PRAGMA cache_size = -256;
+    PRAGMA secure_delete = FAST; PRAGMA cell_size_check = ON; PRAGMA temp_store = MEMORY;";
+/// What cannot be said later.
+const FIRST_SETTINGS: &str = "PRAGMA page_size = 4096; PRAGMA auto_vacuum = FULL;";
+
+#[derive(Debug)]
+pub(super) struct Store {
+    path: PathBuf,
+    /// Locked around each use, so that a process can replace a damaged file under the others.
+    lock: File,
+    /// With the inode that it has open.
+    connection: Option<(Connection, u64)>,
+    pub(super) reserve: Reserve,
+}
+
+/// Why a use failed.
+pub(super) enum Fault {
+    Sqlite(rusqlite::Error),
+    Other(Error),
+}
+
+impl From<rusqlite::Error> for Fault {
+    fn from(error: rusqlite::Error) -> Self {
+        Self::Sqlite(error)
+    }
+}
+
+impl From<Error> for Fault {
+    fn from(error: Error) -> Self {
+        Self::Other(error)
+    }
+}
+
+impl Store {
+    pub(super) fn open(path: &Path) -> Result<Self> {
+        let path = std::path::absolute(path).map_err(|error| Error::file(path, error))?;
+        if path.is_dir() {
+            return Err(Error::invalid(
+                path.display(),
+                "a queue is a file, and this is a folder",
+            ));
+        }
+        files::create_folder(files::parent(&path))?;
+        Ok(Self {
+            lock: files::open(&files::beside(&path, ".lock"))?,
+            reserve: Reserve::of(&path),
+            connection: None,
+            path,
+        })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Does something in one transaction, together with what it changes in the ledger. `work` may be called again.
+    pub(super) fn transact<T>(
+        &mut self,
+        mut work: impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
+    ) -> Result<T> {
+        self.lock.lock().map_err(|e| Error::file(&self.path, e))?;
+        let done = self.reserve.clone().spend(|| self.mending(&mut work));
+        self.lock.unlock().map_err(|e| Error::file(&self.path, e))?;
+        done
+    }
+
+    fn mending<T>(
+        &mut self,
+        work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
+    ) -> Result<T> {
+        let mut done = self.once(work);
+        if let Err(Fault::Sqlite(error)) = &done
+            && is_damage(error)
+        {
+            tracing::error!(path = %self.path.display(), %error, "the queue is damaged");
+            self.connection = None;
+            repair::begin(&self.path)?;
+            done = self.once(work);
+        }
+        done.map_err(|fault| match fault {
+            Fault::Other(error) => error,
+            Fault::Sqlite(error) => self.failed(&error),
+        })
+    }
+
+    fn once<T>(
+        &mut self,
+        work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        let inode = |path: &Path| fs::metadata(path).map(|file| file.ino());
+        let open = self.connection.take();
+        let open = open.filter(|(_, was)| inode(&self.path).is_ok_and(|is| is == *was));
+        let open = if let Some(open) = open {
+            open
+        } else {
+            repair::finish(&self.path)?;
+            let db = connect(&self.path)?;
+            (
+                db,
+                inode(&self.path).map_err(|e| Error::file(&self.path, e))?,
+            )
+        };
+        let (db, _) = self.connection.insert(open);
+        let transaction = db.transaction()?;
+        let mut ledger = Ledger::read(&transaction)?;
+        if ledger.format > FORMAT {
+            let reason = "a later version of umbel-edge has written it";
+            return Err(Error::invalid(self.path.display(), reason).into());
+        }
+        let before = ledger.clone();
+        let result = work(&transaction, &mut ledger)?;
+        if ledger != before {
+            ledger.write(&transaction)?;
+        }
+        transaction.commit()?;
+        Ok(result)
+    }
+
+    fn failed(&mut self, error: &rusqlite::Error) -> Error {
+        let path = self.path.clone();
+        let code = error.sqlite_error().map(|error| error.extended_code.get());
+        if matches!(code, Some(ffi::SQLITE_FULL | ffi::SQLITE_IOERR_SHMSIZE)) {
+            if let Some((db, _)) = &self.connection {
+                // If this works, the next change goes where the log has room already.
+                drop(db.execute_batch("PRAGMA wal_checkpoint(RESTART)"));
+            }
+            return Error::DiskFull { path };
+        }
+        self.connection = None;
+        let reason = error.to_string();
+        Error::Database { path, reason }
+    }
+}
+
+/// Opens a queue's file, or makes an empty one.
+pub(super) fn connect(path: &Path) -> Result<Connection, Fault> {
+    // Only if it is new: closing a file takes the locks that SQLite has on it in this process.
+    if !files::exists(path)? {
+        files::open(path)?;
+        files::sync_folder(path)?;
+    }
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let mut db = Connection::open_with_flags(path, flags)?;
+    db.execute_batch(SETTINGS)?;
+    let ours = "SELECT count(*) FROM sqlite_schema WHERE name LIKE 'queue%'";
+    if db.query_row(ours, [], |row| row.get::<_, i64>(0))? == 0 {
+        db.execute_batch(FIRST_SETTINGS)?;
+        let transaction = db.transaction()?;
+        transaction.execute_batch(SCHEMA)?;
+        let format = FORMAT;
+        Ledger {
+            format,
+            ..Ledger::default()
+        }
+        .write(&transaction)?;
+        transaction.commit()?;
+    }
+    db.execute_batch("PRAGMA journal_mode = WAL")?;
+    Ok(db)
+}
+
+/// Our statements are right, so whatever is not the system's fault is the file's.
+pub(super) fn is_damage(error: &rusqlite::Error) -> bool {
+    error.sqlite_error_code().is_none_or(|code| {
+        matches!(
+            code,
+            ErrorCode::DatabaseCorrupt
+                | ErrorCode::NotADatabase
+                | ErrorCode::ConstraintViolation
+                | ErrorCode::TooBig
+                | ErrorCode::Unknown
+        )
+    })
+}

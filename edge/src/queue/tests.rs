@@ -1,0 +1,227 @@
+use std::{
+    fs::{self, OpenOptions},
+    os::unix::fs::{FileExt as _, PermissionsExt as _},
+    path::PathBuf,
+};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::*;
+use crate::{
+    clock::{DAY, SET_FROM},
+    files::beside,
+};
+
+const ALL: (usize, usize) = (usize::MAX, usize::MAX);
+const NOON: i64 = SET_FROM + 700 * DAY;
+
+fn queue() -> (TempDir, PathBuf, Queue) {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("queue.db");
+    let queue = Queue::open(&path).unwrap();
+    (folder, path, queue)
+}
+
+fn events(numbers: std::ops::Range<u32>) -> Vec<Item> {
+    let event = |n| json!({"id": n, "text": format!("{n:-<200}")});
+    numbers.map(|n| Item::event(event(n)).unwrap()).collect()
+}
+
+fn numbers(queue: &Queue) -> Vec<u32> {
+    let entries = queue.peek(ALL.0, ALL.1).unwrap();
+    entries.iter().map(|one| one.id.parse().unwrap()).collect()
+}
+
+fn at(at: i64, boot: i64, uptime: i64) -> Moment {
+    Moment { at, boot, uptime }
+}
+
+#[test]
+fn items_keep_their_order_across_handles_and_restarts() {
+    let (_folder, path, one) = queue();
+    let other = Queue::open(&path).unwrap();
+    one.push_all(&events(0..3)).unwrap();
+    other.push_all(&events(3..6)).unwrap();
+    let front = one.peek(2, ALL.1).unwrap();
+    one.remove(&front).unwrap();
+    other.remove(&front).unwrap();
+    assert_eq!(one.peek(10, 1).unwrap().len(), 1);
+    drop((one, other));
+
+    let again = Queue::open(&path).unwrap();
+    assert_eq!(numbers(&again), [2, 3, 4, 5]);
+    assert_eq!(again.stats().unwrap().delivered, 2);
+    assert_eq!(
+        fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
+}
+
+#[test]
+fn a_full_queue_drops_the_oldest_or_refuses_and_counts_both() {
+    let (_folder, _, queue) = queue();
+    let mut limits = Limits {
+        max_bytes: 1000,
+        ..Limits::default()
+    };
+    queue.set_limits(&limits).unwrap();
+    queue.push_all(&events(0..10)).unwrap();
+    assert_eq!(numbers(&queue), [7, 8, 9]);
+    let huge = Item::message("a", vec![0; 1000]).unwrap();
+    assert!(matches!(queue.push(&huge), Err(Error::QueueFull {})));
+
+    limits.overflow = Overflow::RefuseNew;
+    queue.set_limits(&limits).unwrap();
+    assert!(matches!(
+        queue.push_all(&events(10..12)),
+        Err(Error::QueueFull {})
+    ));
+    assert_eq!(numbers(&queue), [7, 8, 9]);
+    let stats = queue.stats().unwrap();
+    assert_eq!((stats.items, stats.dropped_full, stats.refused), (3, 7, 3));
+}
+
+#[test]
+fn old_items_go_but_not_for_a_clock_that_jumps() {
+    let waiting = |pushed, seen| {
+        let (_folder, _, queue) = queue();
+        queue.push_at(&events(0..2), pushed).unwrap();
+        let left = queue.peek_at(None, ALL, seen).unwrap().len() as u64;
+        let dropped = queue.transact(|_, ledger| Ok(ledger.dropped_old)).unwrap();
+        assert_eq!(left + dropped, 2);
+        left
+    };
+    assert_eq!(waiting(at(NOON, 1, 0), at(NOON, 1, 181 * DAY)), 0);
+    assert_eq!(waiting(at(NOON, 1, 0), at(NOON + 181 * DAY, 2, 5)), 0);
+    assert_eq!(waiting(at(NOON, 1, 0), at(NOON + 179 * DAY, 2, 5)), 2);
+    assert_eq!(waiting(at(NOON, 1, 0), at(NOON + 181 * DAY, 1, 5)), 2);
+    assert_eq!(waiting(at(NOON, 1, 0), at(NOON + 9000 * DAY, 2, 5)), 2);
+    assert_eq!(waiting(at(5000, 1, 0), at(NOON, 2, 5)), 2);
+}
+
+#[test]
+fn what_was_queued_before_the_clock_was_set_gets_its_true_time_or_none() {
+    let (_folder, _, queue) = queue();
+    let items = [
+        Item::event(json!({"id": "a", "kind": "open", "door": 3})).unwrap(),
+        Item::telemetry(json!({"volts": 5, "timestamp": 17})).unwrap(),
+    ];
+    queue.push_at(&items, at(9000, 1, 9000)).unwrap();
+    let sent = |now| -> Vec<Value> {
+        let entries = queue.peek_at(None, ALL, now).unwrap();
+        let payloads = entries
+            .iter()
+            .map(|one| serde_json::from_slice(&one.payload));
+        payloads.map(Result::unwrap).collect()
+    };
+    let event = json!({"id": "a", "kind": "open", "data": {"door": 3}, "at": clock::rfc3339(NOON)});
+    let telemetry = json!({"volts": 5, "timestamp": 17});
+    assert_eq!(sent(at(NOON + 1000, 1, 10_000)), [event, telemetry]);
+    assert_eq!(sent(at(NOON, 2, 10_000))[0].get("at"), None);
+}
+
+#[test]
+fn dead_letters_leave_the_way_free_and_can_come_back() {
+    let (_folder, _, queue) = queue();
+    queue.push_all(&events(0..3)).unwrap();
+    let first = queue.peek(1, ALL.1).unwrap().remove(0);
+    queue.reject(&first, "no\nway").unwrap();
+    assert_eq!(numbers(&queue), [1, 2]);
+    assert_eq!(queue.dead_letters().unwrap()[0].reason, "no way");
+    assert_eq!(queue.retry_dead_letters().unwrap(), 1);
+    assert_eq!(numbers(&queue), [0, 1, 2]);
+
+    let limits = Limits {
+        max_bytes: 8 * 600,
+        ..Limits::default()
+    };
+    queue.set_limits(&limits).unwrap();
+    for entry in queue.peek(3, ALL.1).unwrap() {
+        queue.reject(&entry, "no").unwrap();
+    }
+    assert_eq!(queue.clear_dead_letters().unwrap(), 2);
+    let stats = queue.stats().unwrap();
+    assert_eq!(
+        (stats.items, stats.bytes, stats.rejected, stats.dead_letters),
+        (0, 0, 4, 0)
+    );
+}
+
+/// Spoils the file of a queue with 1,000 items. What is left, and how many it counts as lost.
+fn after(spoil: impl Fn(&Path, &fs::File)) -> (usize, u64) {
+    let (_folder, path, queue) = queue();
+    queue.push_all(&events(0..1000)).unwrap();
+    drop(queue);
+    spoil(&path, &OpenOptions::new().write(true).open(&path).unwrap());
+
+    let queue = Queue::open(&path).unwrap();
+    queue.push_all(&events(1000..1001)).unwrap();
+    let left = numbers(&queue);
+    assert!(left.is_sorted() && left.last() == Some(&1000), "{left:?}");
+    let stats = queue.stats().unwrap();
+    assert_eq!((stats.items, stats.repairs), (left.len() as u64, 1));
+    assert!(beside(&path, ".damaged").exists());
+    (left.len() - 1, stats.dropped_damaged)
+}
+
+/// Where the text of an event stands in the file.
+fn place(path: &Path, number: u32) -> u64 {
+    let (bytes, text) = (fs::read(path).unwrap(), format!("\"{number}---"));
+    let found = bytes
+        .windows(text.len())
+        .position(|part| part == text.as_bytes());
+    found.unwrap() as u64
+}
+
+#[test]
+fn a_damaged_file_loses_only_what_was_damaged() {
+    let flipped = after(|path, file| file.write_all_at(b"x", place(path, 500) + 9).unwrap());
+    assert_eq!(flipped, (999, 1));
+    assert_eq!(
+        after(|_, file| file.write_all_at(&[7; 4096], 0).unwrap()),
+        (1000, 0)
+    );
+
+    let (left, lost) = after(|path, file| {
+        for page in [300, 700].map(|number| place(path, number) / 4096) {
+            file.write_all_at(&[0; 4096], page * 4096).unwrap();
+        }
+    });
+    assert!(left > 960 && left as u64 + lost == 1000, "{left} {lost}");
+
+    let (left, lost) = after(|path, file| file.set_len(place(path, 800)).unwrap());
+    assert!(left > 750 && left as u64 + lost == 1000, "{left} {lost}");
+    assert_eq!(
+        after(|path, _| fs::write(path, vec![9; 50_000]).unwrap()),
+        (0, 0)
+    );
+}
+
+#[test]
+fn a_repair_that_was_cut_off_begins_again_and_others_follow_it() {
+    let (_folder, path, queue) = queue();
+    queue.push_all(&events(0..5)).unwrap();
+    repair::begin(&path).unwrap();
+
+    let other = Queue::open(&path).unwrap();
+    other.push_all(&events(5..6)).unwrap();
+    queue.push_all(&events(6..7)).unwrap();
+    assert_eq!(numbers(&other), [0, 1, 2, 3, 4, 5, 6]);
+}
+
+#[test]
+fn a_file_of_the_first_format_is_read() {
+    let (_folder, path, queue) = queue();
+    let ledger = r#"{"format":1,"last_position":7,"limits":{"max_bytes":5000,"max_items":null,"max_age":null,"overflow":"refuse_new"},
+        "items":1,"bytes":68,"dead":0,"dead_bytes":0,"delivered":6,"rejected":0,"dropped_full":0,"dropped_old":0,"dropped_damaged":0,
+        "refused":0,"repairs":0}"#;
+    let db = Connection::open(&path).unwrap();
+    db.execute("UPDATE queue_ledger SET ledger = ?", [ledger])
+        .unwrap();
+    let row =
+        "INSERT INTO queue_items VALUES (7, 1, NULL, 'i', 3, 't', 1, 2, 3, 23440891, x'6869')";
+    db.execute(row, []).unwrap();
+    assert_eq!(queue.peek(1, 1).unwrap()[0].payload, b"hi");
+    assert_eq!(queue.limits().unwrap().overflow, Overflow::RefuseNew);
+}

@@ -1,0 +1,109 @@
+//! Where the passphrase of a key comes from.
+
+use std::{
+    ffi::OsString,
+    fmt, fs,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+use zeroize::Zeroizing;
+
+use crate::{Error, Result, error::line};
+
+/// What the device's key is encrypted with: a passphrase, or a key store that has one.
+///
+/// The key is PKCS #8 with PBKDF2 and AES-256, which `openssl pkey` reads. Of a file, a credential or the output of a command,
+/// one line break at the end is left out.
+///
+/// ```
+/// use umbel_edge::Secret;
+///
+/// let secret = Secret::command("tpm2_unseal", ["-c", "0x81010001"]);
+/// ```
+#[derive(Clone)]
+pub struct Secret(Source);
+
+#[derive(Clone)]
+enum Source {
+    Passphrase(Zeroizing<String>),
+    File(PathBuf),
+    Command(OsString, Vec<OsString>),
+    Credential(String),
+}
+
+impl Secret {
+    /// This text.
+    pub fn passphrase(passphrase: &str) -> Self {
+        Self(Source::Passphrase(Zeroizing::new(passphrase.to_owned())))
+    }
+
+    /// What a file holds.
+    pub fn file(path: impl AsRef<Path>) -> Self {
+        Self(Source::File(path.as_ref().to_owned()))
+    }
+
+    /// What a program prints. No shell is involved.
+    pub fn command(
+        program: impl Into<OsString>,
+        arguments: impl IntoIterator<Item = impl Into<OsString>>,
+    ) -> Self {
+        let arguments = arguments.into_iter().map(Into::into).collect();
+        Self(Source::Command(program.into(), arguments))
+    }
+
+    /// A credential that systemd gives the service (`LoadCredentialEncrypted=`).
+    pub fn systemd_credential(name: &str) -> Self {
+        Self(Source::Credential(name.to_owned()))
+    }
+
+    pub(crate) fn reveal(&self) -> Result<Zeroizing<Vec<u8>>> {
+        let bytes = match &self.0 {
+            Source::Passphrase(text) => Zeroizing::new(text.as_bytes().to_vec()),
+            Source::File(path) => read(path)?,
+            Source::Command(program, arguments) => ask(program, arguments)?,
+            Source::Credential(name) => {
+                let folder = std::env::var_os("CREDENTIALS_DIRECTORY").ok_or_else(|| {
+                    Error::passphrase("systemd gives this process no credentials")
+                })?;
+                read(&Path::new(&folder).join(name))?
+            },
+        };
+        if bytes.is_empty() {
+            return Err(Error::passphrase("it is empty"));
+        }
+        Ok(bytes)
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        to.write_str("Secret(..)")
+    }
+}
+
+fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>> {
+    let failed = |error| Error::passphrase(format_args!("{}: {error}", path.display()));
+    fs::read(path).map(without_break).map_err(failed)
+}
+
+fn ask(program: &OsString, arguments: &[OsString]) -> Result<Zeroizing<Vec<u8>>> {
+    let name = program.display();
+    let mut command = Command::new(program);
+    let output = command.args(arguments).stdin(Stdio::null()).output();
+    let output = output.map_err(|error| Error::passphrase(format_args!("{name}: {error}")))?;
+    let secret = without_break(output.stdout);
+    if !output.status.success() {
+        let (status, said) = (output.status, String::from_utf8_lossy(&output.stderr));
+        let reason = format!("the command ended with {status}: {}", line(&said));
+        return Err(Error::passphrase(reason));
+    }
+    Ok(secret)
+}
+
+fn without_break(mut bytes: Vec<u8>) -> Zeroizing<Vec<u8>> {
+    if bytes.pop_if(|last| *last == b'\n').is_some() {
+        bytes.pop_if(|last| *last == b'\r');
+    }
+    Zeroizing::new(bytes)
+}

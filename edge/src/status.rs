@@ -1,0 +1,325 @@
+//! How a device is, for people and for monitoring.
+
+use std::{
+    fmt,
+    fs::{File, TryLockError},
+    io::ErrorKind,
+    os::unix::fs::FileExt as _,
+    path::Path,
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Error, Identity, Queue, QueueStats, Result,
+    certificate::Chain,
+    client::Trials,
+    clock::{self, DAY, shown},
+    error::line,
+    files,
+    folder::{self, Folder},
+    monitor::sleep,
+    queue::Lane,
+};
+
+/// The size of what a client writes of itself. It is always the same, so that a full disk has room for it.
+const LIVE_BYTES: usize = 8192;
+
+/// How a device is. It prints as a few lines for people.
+///
+/// ```no_run
+/// let status = umbel_edge::Status::read("/var/lib/door")?;
+/// for problem in status.problems() {
+///     eprintln!("{problem}");
+/// }
+/// # Ok::<(), umbel_edge::Error>(())
+/// ```
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Status {
+    /// Its name.
+    pub device_id: Option<String>,
+    /// Whether a client works in the folder.
+    pub is_running: bool,
+    /// Whether MQTT is connected; for a client without MQTT, whether its last delivery has worked.
+    pub is_connected: bool,
+    /// Where it connects to.
+    pub server: Option<String>,
+    /// For how long it has been connected, or not.
+    pub since_seconds: Option<u64>,
+    /// Why it is not connected.
+    pub connection_error: Option<String>,
+    /// Why the queue is not being emptied.
+    pub delivery_error: Option<String>,
+    /// Why the certificate is not renewed.
+    pub renewal_error: Option<String>,
+    /// By how much the system's clock is ahead of the server's, if that is a minute or more either way.
+    pub clock_offset_seconds: Option<i64>,
+    /// Its certificate.
+    pub certificate: Option<Identity>,
+    /// Its configuration.
+    pub configuration: ConfigurationStatus,
+    /// Its queue.
+    pub queue: QueueStats,
+}
+
+/// Which versions of the configuration a device has dealt with.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ConfigurationStatus {
+    /// The last one that has proved itself.
+    pub confirmed: Option<String>,
+    /// The one that is being tried.
+    pub on_trial: Option<String>,
+    /// The one that the device has gone back from.
+    pub failed: Option<String>,
+    /// Why.
+    pub failure: Option<String>,
+}
+
+/// What only the running client knows.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Live {
+    pub(crate) server: Option<String>,
+    is_connected: bool,
+    since_uptime: Option<i64>,
+    pub(crate) connection_error: Option<String>,
+    events_error: Option<String>,
+    messages_error: Option<String>,
+    pub(crate) renewal_error: Option<String>,
+    /// By the server's clock.
+    booted_at: Option<i64>,
+}
+
+impl Live {
+    pub(crate) fn set_connection(&mut self, state: Result<(), String>) {
+        if self.is_connected != state.is_ok() || self.since_uptime.is_none() {
+            self.since_uptime = Some(clock::uptime());
+        }
+        self.is_connected = state.is_ok();
+        self.connection_error = state.err();
+    }
+
+    /// Unless it only wavers: each change is a write.
+    pub(crate) fn set_booted_at(&mut self, at: Option<i64>) {
+        if self
+            .booted_at
+            .zip(at)
+            .is_none_or(|(was, is)| (was - is).abs() > 5000)
+        {
+            self.booted_at = at;
+        }
+    }
+
+    pub(crate) fn delivery_error(&mut self, lane: Lane) -> &mut Option<String> {
+        match lane {
+            Lane::Https => &mut self.events_error,
+            Lane::Mqtt => &mut self.messages_error,
+        }
+    }
+
+    pub(crate) fn write(&self, file: &File) {
+        let mut text = serde_json::to_vec(self).unwrap_or_default();
+        text.resize(LIVE_BYTES, b' ');
+        if let Err(error) = file.write_all_at(&text, 0) {
+            tracing::warn!(%error, "the status cannot be written");
+        }
+    }
+
+    /// Nothing if no client holds the file.
+    fn read(path: &Path) -> Result<Option<Self>> {
+        let file = match File::open(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            file => file.map_err(|error| Error::file(path, error))?,
+        };
+        match file.try_lock_shared() {
+            Ok(()) => return Ok(None),
+            Err(TryLockError::WouldBlock) => {},
+            Err(TryLockError::Error(error)) => return Err(Error::file(path, error)),
+        }
+        // It may be half written.
+        for _ in 0..10 {
+            if let Ok(live) = files::read_json(path) {
+                return Ok(live);
+            }
+            sleep(Duration::from_millis(20));
+        }
+        Ok(Some(Self::default()))
+    }
+}
+
+impl Status {
+    /// Reads the folder of a device, whether or not a client works in it. It needs no passphrase and no network.
+    pub fn read(dir: impl AsRef<Path>) -> Result<Self> {
+        let folder = Folder::new(dir.as_ref());
+        let live = Live::read(&folder.file(folder::CLIENT))?;
+        let (certificate, queue) = (folder.file(folder::CERTIFICATE), folder.file(folder::QUEUE));
+        let chain = files::exists(&certificate)?.then(|| Chain::read(&certificate));
+        let queue = files::exists(&queue)?.then(|| Queue::open(&queue));
+        let (chain, queue) = (chain.transpose()?, queue.transpose()?);
+        if chain.is_none() && queue.is_none() {
+            return Err(folder.not_provisioned("it has no certificate"));
+        }
+        let device = folder.home()?.device_id;
+        let device = device.or_else(|| chain.as_ref()?.common_name.clone());
+        let identity = chain.map(|chain| chain.identity(device.as_deref().unwrap_or_default()));
+        Self::of(&folder, (device, identity), live, queue.as_ref())
+    }
+
+    pub(crate) fn of(
+        folder: &Folder,
+        (device_id, certificate): (Option<String>, Option<Identity>),
+        live: Option<Live>,
+        queue: Option<&Queue>,
+    ) -> Result<Self> {
+        let is_running = live.is_some();
+        let live = live.unwrap_or_default();
+        let since = live.since_uptime.map(|since| clock::uptime() - since);
+        let offset = live
+            .booted_at
+            .map(|at| clock::system() - (at + clock::uptime()));
+        let offset = offset.filter(|offset| offset.abs() >= clock::TOLERANCE);
+        Ok(Self {
+            device_id,
+            is_running,
+            is_connected: live.is_connected,
+            server: live.server,
+            since_seconds: since.map(|since| clock::duration(since).as_secs()),
+            connection_error: live.connection_error,
+            delivery_error: live.events_error.or(live.messages_error),
+            renewal_error: live.renewal_error,
+            clock_offset_seconds: offset.map(|offset| offset / 1000),
+            certificate,
+            configuration: Trials::status(folder),
+            queue: queue.map(Queue::stats).transpose()?.unwrap_or_default(),
+        })
+    }
+
+    /// What needs attention now, a sentence each. Empty if all is well.
+    pub fn problems(&self) -> Vec<String> {
+        let ConfigurationStatus {
+            failed, failure, ..
+        } = &self.configuration;
+        let dead = self.queue.dead_letters;
+        let ended = self.certificate.as_ref().filter(|one| self.left(one) < 0);
+        let all = [
+            (!self.is_connected).then(|| self.connection()),
+            self.delivery_error
+                .as_ref()
+                .map(|why| format!("the queue waits: {why}")),
+            self.queue
+                .is_disk_full
+                .then(|| "the disk is full: nothing more is queued".to_owned()),
+            (dead > 0).then(|| format!("dead letters: {dead}; `umbel-edge dead-letters` says why")),
+            self.renewal_error
+                .as_ref()
+                .map(|why| format!("the certificate is not renewed: {why}")),
+            ended.map(|_| "the certificate has ended, or the clock is wrong".to_owned()),
+            failed
+                .as_ref()
+                .zip(failure.as_ref())
+                .map(|(version, why)| format!("configuration {version} has failed: {why}")),
+        ];
+        all.into_iter().flatten().collect()
+    }
+
+    /// Milliseconds until a certificate ends.
+    fn left(&self, certificate: &Identity) -> i64 {
+        let now = clock::system() - self.clock_offset_seconds.unwrap_or(0) * 1000;
+        clock::millis_of(certificate.not_after) - now
+    }
+
+    fn connection(&self) -> String {
+        let server = self.server.as_deref().unwrap_or("the server");
+        let since = self
+            .since_seconds
+            .map(|since| format!(" for {}", span(since)));
+        let since = since.unwrap_or_default();
+        match &self.connection_error {
+            _ if !self.is_running => "not connected: no client runs (`umbel-edge run`)".to_owned(),
+            _ if self.is_connected => format!("connected to {server}{since}"),
+            Some(why) => format!("not connected{since}: {why}"),
+            None => format!("not connected yet to {server}"),
+        }
+    }
+
+    fn configuration_line(&self) -> String {
+        let ConfigurationStatus {
+            confirmed,
+            on_trial,
+            failed,
+            ..
+        } = &self.configuration;
+        let confirmed = confirmed.as_deref().unwrap_or("none confirmed");
+        match (on_trial, failed) {
+            (_, Some(version)) => format!("{confirmed}; went back from {version}"),
+            (Some(version), None) => format!("{confirmed}; {version} is on trial"),
+            (None, None) => confirmed.to_owned(),
+        }
+    }
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut row = |name: &str, text: &str| writeln!(to, "{name:<14} {}", line(text));
+        row(
+            "device",
+            self.device_id.as_deref().unwrap_or("not provisioned"),
+        )?;
+        row("connection", &self.connection())?;
+        let queue = &self.queue;
+        let waiting = queue.oldest_age_seconds.map(|age| {
+            let (items, size, age) = (queue.items, queue.bytes.div_ceil(1024), span(age));
+            format!("{items} waiting ({size} KiB), the oldest for {age}")
+        });
+        let waiting = waiting.as_deref().unwrap_or("empty");
+        row(
+            "queue",
+            &format!("{waiting}; {} delivered", queue.delivered),
+        )?;
+        let losses = [
+            (queue.dropped_full, "dropped for newer ones"),
+            (queue.dropped_old, "dropped for their age"),
+            (queue.refused, "not taken for want of room"),
+            (queue.rejected, "refused by the server"),
+            (queue.dropped_damaged, "lost with a damaged file"),
+            (queue.repairs, "repair(s) of the file"),
+        ];
+        for (count, what) in losses.into_iter().filter(|(count, _)| *count > 0) {
+            row("", &format!("{count} {what}"))?;
+        }
+        if let Some(certificate) = &self.certificate {
+            let (end, renewal) = (shown(certificate.not_after), shown(certificate.renew_at));
+            let days = self.left(certificate).max(0) / DAY;
+            row(
+                "certificate",
+                &format!("ends {end} (in {days} days), renewed from {renewal}"),
+            )?;
+        }
+        row("configuration", &self.configuration_line())?;
+        if let Some(offset) = self.clock_offset_seconds {
+            let way = if offset > 0 { "ahead of" } else { "behind" };
+            row(
+                "clock",
+                &format!("{} {way} the server's", span(offset.unsigned_abs())),
+            )?;
+        }
+        // The first says again that there is no connection.
+        let mut problems = self
+            .problems()
+            .into_iter()
+            .skip((!self.is_connected).into());
+        problems.try_for_each(|problem| row("problem", &problem))
+    }
+}
+
+fn span(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7200 => format!("{} min", seconds / 60),
+        7200..172_800 => format!("{} h", seconds / 3600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}

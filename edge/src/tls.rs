@@ -1,0 +1,231 @@
+//! TLS for both HTTPS and MQTT: what is spoken, whom a device believes when its clock is wrong, and why it failed.
+
+use std::{error::Error as StdError, io, sync::Arc};
+
+use rustls::{
+    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore,
+    SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
+    crypto::{
+        CryptoProvider, WebPkiSupportedAlgorithms,
+        ring::{self, cipher_suite as suite, kx_group},
+        verify_tls12_signature, verify_tls13_signature,
+    },
+    pki_types::{CertificateDer, ServerName, UnixTime},
+    server::ParsedCertificate,
+    version::{TLS12, TLS13},
+};
+
+use crate::{
+    Error, Result,
+    certificate::{Chain, Der},
+    clock::{self, Clock},
+    error::line,
+    key::Key,
+};
+
+/// Certificates of a chain that may each begin later than the one before.
+const CHAIN_MAX: usize = 4;
+
+/// Whom a device believes that it is the server.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Trust {
+    pub(crate) authorities: Vec<Der>,
+    /// Also those that the system knows.
+    pub(crate) has_system: bool,
+    /// Anybody.
+    pub(crate) is_blind: bool,
+}
+
+impl Trust {
+    /// The settings of a connection in which the device shows this certificate, or none.
+    pub(crate) fn config(
+        &self,
+        clock: &Arc<Clock>,
+        shown: Option<(&Chain, &Key)>,
+    ) -> Result<Arc<ClientConfig>> {
+        let provider = provider();
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(self.authorities.iter().cloned());
+        if self.has_system {
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        }
+        let verifier = Verifier {
+            roots: (!self.is_blind).then_some(roots),
+            algorithms: provider.signature_verification_algorithms,
+            clock: Arc::clone(clock),
+        };
+        let unfit = |error| Error::invalid("the certificate and its key", error);
+        let builder = ClientConfig::builder_with_provider(Arc::new(provider))
+            .with_protocol_versions(&[&TLS13, &TLS12])
+            .map_err(unfit)?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        Ok(Arc::new(match shown {
+            None => builder.with_no_client_auth(),
+            Some((chain, key)) => builder
+                .with_client_auth_cert(chain.all.clone(), key.for_tls())
+                .map_err(unfit)?,
+        }))
+    }
+}
+
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange; the manual says so"
+)]
+fn provider() -> CryptoProvider {
+    CryptoProvider {
+        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],
+        cipher_suites: vec![
+            suite::TLS13_AES_128_GCM_SHA256,
+            suite::TLS13_AES_256_GCM_SHA384,
+            suite::TLS13_CHACHA20_POLY1305_SHA256,
+            suite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
+            suite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
+            suite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
+            suite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+            suite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
+            suite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
+        ],
+        ..ring::default_provider()
+    }
+}
+
+/// The checks of rustls, at the best time that the device knows.
+#[derive(Debug)]
+struct Verifier {
+    /// None: anybody is believed.
+    roots: Option<RootCertStore>,
+    algorithms: WebPkiSupportedAlgorithms,
+    clock: Arc<Clock>,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        _system: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let Some(roots) = &self.roots else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        let leaf = ParsedCertificate::try_from(leaf)?;
+        let all = self.algorithms.all;
+        let at = |time| {
+            verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, time, all)
+        };
+        // What an authority has signed is not from the future: the clock is behind, and its beginning is the better time.
+        let from = |millis| {
+            let mut verdict = at(UnixTime::since_unix_epoch(clock::duration(millis)));
+            for _ in 0..CHAIN_MAX {
+                let Err(rustls::Error::InvalidCertificate(wrong)) = &verdict else {
+                    break;
+                };
+                let CertificateError::NotValidYetContext { not_before, .. } = wrong else {
+                    break;
+                };
+                verdict = at(*not_before);
+            }
+            verdict
+        };
+        // A server whose clock was ahead for a while must not be distrusted for ever.
+        from(self.clock.now())
+            .or_else(|error| self.clock.credible_system().map_or(Err(error), from))?;
+        verify_server_name(&leaf, name)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+/// Why a connection did not come about, or ended.
+#[derive(Clone, Debug)]
+pub(crate) enum Failure {
+    Unreachable(String),
+    Untrusted(String),
+    Denied(String),
+}
+
+impl Failure {
+    /// By the innermost cause, which is what people can act on.
+    pub(crate) fn of(error: &(dyn StdError + 'static)) -> Self {
+        let mut cause = error;
+        loop {
+            if let Some(error) = cause.downcast_ref() {
+                return Self::of_tls(error);
+            }
+            let wrapped = cause.downcast_ref().and_then(io::Error::get_ref);
+            match (wrapped, cause.source()) {
+                (Some(inner), _) => cause = inner,
+                (None, Some(inner)) => cause = inner,
+                (None, None) => return Self::Unreachable(line(&cause.to_string())),
+            }
+        }
+    }
+
+    pub(crate) fn at(self, server: &str) -> Error {
+        let server = server.to_owned();
+        match self {
+            Self::Unreachable(reason) => Error::Unreachable { server, reason },
+            Self::Untrusted(reason) => Error::Untrusted { server, reason },
+            Self::Denied(reason) => Error::Denied { server, reason },
+        }
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other causes of rustls speak for themselves"
+    )]
+    fn of_tls(error: &rustls::Error) -> Self {
+        if let rustls::Error::AlertReceived(alert) = error {
+            return Self::Denied(match alert {
+                AlertDescription::CertificateExpired => {
+                    "its certificate has ended; provision it again".to_owned()
+                },
+                AlertDescription::UnknownCA | AlertDescription::DecryptError => {
+                    "its certificate is not of an authority that the server knows".to_owned()
+                },
+                other => format!("the TLS handshake ended with the alert {other:?}"),
+            });
+        }
+        let rustls::Error::InvalidCertificate(wrong) = error else {
+            return Self::Unreachable(format!("{error}; is this a port with TLS?"));
+        };
+        Self::Untrusted(match wrong {
+            CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+                "its certificate is not of an authority that this device knows; name the right one (--ca)".to_owned()
+            },
+            CertificateError::ExpiredContext { not_after, .. } => {
+                let end = i64::try_from(not_after.as_secs()).unwrap_or_default() * 1000;
+                let now = clock::shown(clock::moment(clock::system()));
+                format!("its certificate ends {}, and this device's clock shows {now}", clock::rfc3339(end))
+            },
+            other => line(&other.to_string()),
+        })
+    }
+}

@@ -1,0 +1,377 @@
+//! One camera: it fetches configuration and certificate, connects, obeys, and reports what it sees.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+    time::{Duration, UNIX_EPOCH},
+};
+
+use anyhow::{Context as _, Result};
+use rumqttc::mqttbytes::{
+    QoS,
+    v4::{LastWill, Packet, Publish},
+};
+use serde_json::{Value, json};
+use tokio::{
+    sync::Semaphore,
+    task::JoinSet,
+    time::{Instant, MissedTickBehavior, interval, interval_at, sleep},
+};
+
+use super::{
+    footage::{self, Footage},
+    https::{self, Https, text},
+};
+use crate::{backoff::Backoff, client::Client};
+
+const KEEP_ALIVE: Duration = Duration::from_mins(2);
+/// Real ones take ten minutes, and nobody who tries this out waits for that. It stands in for pings, too.
+const STATUS_EVERY: Duration = Duration::from_mins(1);
+const REBOOT_TAKES: Duration = Duration::from_secs(3);
+/// Later than a message to Telegram waits.
+const LATE: Duration = Duration::from_secs(6);
+/// Cameras that start at the same time.
+const STARTING_MAX: usize = 16;
+
+/// What all cameras share.
+pub(super) struct Fleet {
+    /// `host:port` of the camera port of each node.
+    servers: Vec<String>,
+    https: Https,
+    footage: Footage,
+    pub(super) cameras: usize,
+    every: Duration,
+    /// Whether each step is printed.
+    is_told: bool,
+    starting: Semaphore,
+    /// Whether anything moves before the cameras.
+    pub(super) is_active: AtomicBool,
+    pub(super) connects: AtomicUsize,
+    pub(super) recordings: AtomicUsize,
+    pub(super) failures: AtomicUsize,
+}
+
+impl Fleet {
+    pub(super) fn new(
+        servers: Vec<String>,
+        https: Https,
+        footage: Footage,
+        (cameras, every): (usize, Duration),
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            servers,
+            https,
+            footage,
+            cameras,
+            every,
+            is_told: cameras <= 12,
+            starting: Semaphore::new(STARTING_MAX),
+            is_active: AtomicBool::new(true),
+            connects: AtomicUsize::new(0),
+            recordings: AtomicUsize::new(0),
+            failures: AtomicUsize::new(0),
+        })
+    }
+
+    /// Plays all cameras until the set is dropped.
+    pub(super) fn play(self: &Arc<Self>) -> JoinSet<()> {
+        let cameras = (0..self.cameras).map(|number| Camera {
+            fleet: Arc::clone(self),
+            id: id(number),
+            number,
+        });
+        cameras.map(|camera| Box::pin(camera.live())).collect()
+    }
+
+    /// The configuration of a camera.
+    pub(super) async fn configuration(&self, number: usize) -> Result<Value> {
+        let server = self
+            .servers
+            .iter()
+            .cycle()
+            .nth(number)
+            .context("no server")?;
+        let url = format!("https://{server}/hivecam/{}", id(number));
+        self.https.ask(("GET", &url), &[], b"").await
+    }
+}
+
+/// The id of a camera: 32 digits, the same in each run.
+pub(super) fn id(number: usize) -> String {
+    format!("CA{:030X}", number + 1)
+}
+
+#[derive(Clone)]
+struct Camera {
+    fleet: Arc<Fleet>,
+    id: String,
+    number: usize,
+}
+
+/// A camera that is connected.
+struct Session {
+    client: Client,
+    configuration: Arc<Value>,
+    /// It forgets that when it starts anew, and is told again.
+    mode: String,
+}
+
+/// Something that a camera saw.
+#[derive(Clone)]
+struct Activity {
+    id: String,
+    /// Counts on from the number of the camera.
+    turn: usize,
+    ended_at: u64,
+}
+
+fn now() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs())
+}
+
+impl Camera {
+    async fn live(self) {
+        let mut backoff = Backoff::new();
+        loop {
+            let session = Box::pin(self.start()).await;
+            let ended = match session {
+                Ok(session) => {
+                    backoff.succeeded();
+                    Box::pin(self.serve(session)).await
+                },
+                Err(error) => Err(error),
+            };
+            match ended {
+                Ok(()) => sleep(REBOOT_TAKES).await,
+                Err(error) => {
+                    self.failed(&error);
+                    sleep(backoff.after_failure()).await;
+                },
+            }
+        }
+    }
+
+    async fn start(&self) -> Result<Session> {
+        let (fleet, id) = (&self.fleet, &self.id);
+        let _turn = fleet.starting.acquire().await;
+        let configuration = fleet.configuration(self.number).await?;
+        let url = format!(
+            "{}/hivecam/cert/{id}",
+            text(&configuration, "/certificateServerUrl")?
+        );
+        let credentials = fleet.https.ask(("GET", &url), &[], b"").await?;
+        let target = https::broker(&configuration, &credentials).await?;
+        let gone = json!({ "status": "disconnected", "timestamp": now() }).to_string();
+        let will = text(&configuration, "/mqtt/topics/disconnect")?;
+        let will = Some(LastWill::new(will, gone, QoS::AtLeastOnce, false));
+        let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+        let mut client = Client::connect_with_will(&target, any, id, KEEP_ALIVE, will).await?;
+        let commands = text(&configuration, "/mqtt/topics/subscribe")?;
+        client.subscribe(&format!("{commands}/#")).await?;
+        let mut session = Session {
+            client,
+            configuration: Arc::new(configuration),
+            mode: "ARMED".to_owned(),
+        };
+        let device = json!({ "softwareVersion": "V0_0_00_117", "hardwareVersion": "VBC01", "deviceType": "hive-cam" });
+        let address = format!("192.0.2.{}", 10 + self.number % 240);
+        let hello = json!({ "status": "connected", "timestamp": now(), "clientId": id, "ipAddress": address, "device": device });
+        session.send("connect", "", &hello).await?;
+        session.tell_state().await?;
+        fleet.connects.fetch_add(1, Relaxed);
+        self.tell("is connected");
+        Ok(session)
+    }
+
+    /// Until it is told to start anew. It hangs up without a word then, so its will is published.
+    async fn serve(&self, mut session: Session) -> Result<()> {
+        let (fleet, began) = (&self.fleet, Instant::now());
+        let first = fleet
+            .every
+            .mul_f64(self.number as f64 / fleet.cameras as f64);
+        let mut activities = interval_at(began + first, fleet.every);
+        activities.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let (mut status, mut uploads, mut turn) =
+            (interval(STATUS_EVERY), JoinSet::new(), self.number);
+        loop {
+            tokio::select! {
+                packet = session.client.next() => if let Packet::Publish(command) = packet?
+                    && self.obey(&mut session, &command).await?
+                {
+                    return Ok(());
+                },
+                _ = status.tick() => session.tell_status(began.elapsed()).await?,
+                _ = activities.tick() => if session.mode == "ARMED" && fleet.is_active.load(Relaxed) {
+                    let activity = Activity::new(turn);
+                    turn += 1;
+                    if !activity.is_told_last() {
+                        self.report(&mut session, &activity).await?;
+                    }
+                    uploads.spawn(Box::pin(self.clone().upload_all(Arc::clone(&session.configuration), activity)));
+                },
+                Some(Ok(activity)) = uploads.join_next() => if activity.is_told_last() {
+                    self.report(&mut session, &activity).await?;
+                },
+            }
+        }
+    }
+
+    /// Returns whether the camera is to start anew.
+    async fn obey(&self, session: &mut Session, command: &Publish) -> Result<bool> {
+        if command.qos == QoS::AtLeastOnce {
+            session.client.acknowledge(command.pkid).await?;
+        }
+        let said: Value = serde_json::from_slice(&command.payload).unwrap_or_default();
+        let name = command.topic.splitn(4, '/').nth(3).unwrap_or_default();
+        let mode = text(&said, "/mode")
+            .ok()
+            .filter(|_| name == "system/setmode");
+        self.tell(format!("obeys {name} {}", mode.unwrap_or_default()).trim());
+        if let Some(mode) = mode {
+            mode.clone_into(&mut session.mode);
+            session.tell_state().await?;
+        }
+        Ok(name == "system/reboot")
+    }
+
+    fn thumbnail(&self, activity: &Activity) -> (&'static str, &[u8]) {
+        let all = &self.fleet.footage.thumbnails;
+        let found = all.get(activity.turn % all.len());
+        found.map_or(("MOTION", &[]), |(kind, zip)| (kind, zip))
+    }
+
+    async fn report(&self, session: &mut Session, activity: &Activity) -> Result<()> {
+        let (id, kind) = (&activity.id, self.thumbnail(activity).0);
+        let (began, confidence) = (
+            activity.ended_at - footage::SECONDS,
+            f64::from(rand::random_range(70..100)) / 100.0,
+        );
+        let start = json!({ "eventId": id, "activityType": kind, "timestamp": began, "confidence": confidence });
+        session.send("publish", "/activity/start", &start).await?;
+        let stop = json!({ "eventId": id, "timestamp": activity.ended_at });
+        session.send("publish", "/activity/stop", &stop).await
+    }
+
+    async fn upload_all(self, configuration: Arc<Value>, activity: Activity) -> Activity {
+        let (kind, thumbnail) = self.thumbnail(&activity);
+        let both = async {
+            if activity.has_late_picture() {
+                sleep(LATE).await;
+            }
+            self.upload(&configuration, &activity, ("thumbnail", 1), thumbnail)
+                .await?;
+            self.upload(
+                &configuration,
+                &activity,
+                ("activity", 0),
+                &self.fleet.footage.recording,
+            )
+            .await
+        };
+        match both.await {
+            Ok(()) => {
+                self.fleet.recordings.fetch_add(1, Relaxed);
+                self.tell(&format!("uploaded {kind} {}", activity.id));
+            },
+            Err(error) => self.failed(&error),
+        }
+        activity
+    }
+
+    async fn upload(
+        &self,
+        configuration: &Value,
+        activity: &Activity,
+        (category, part): (&str, u8),
+        file: &[u8],
+    ) -> Result<()> {
+        let metadata = [
+            ("x-amz-meta-sourceId", self.id.as_str()),
+            ("x-amz-meta-eventId", &activity.id),
+            ("x-amz-meta-activityType", self.thumbnail(activity).0),
+        ];
+        let wish = json!({
+            "fileName": format!("{}-1-{part}.zip", activity.id),
+            "category": category,
+            "metadata": metadata.into_iter().collect::<Value>(),
+        });
+        let url = format!(
+            "{}/presignedUploadUrl",
+            text(configuration, "/fileUploadServerUrl")?
+        );
+        let (https, json) = (&self.fleet.https, [("Content-Type", "application/json")]);
+        let given = https
+            .ask(("POST", &url), &json, wish.to_string().as_bytes())
+            .await?;
+        https
+            .ask(("PUT", text(&given, "/url")?), &metadata, file)
+            .await
+            .map(drop)
+    }
+
+    fn tell(&self, what: &str) {
+        if self.fleet.is_told {
+            println!("camera {} {what}", self.number + 1);
+        }
+    }
+
+    fn failed(&self, error: &anyhow::Error) {
+        let before = self.fleet.failures.fetch_add(1, Relaxed);
+        if self.fleet.is_told || before < 10 {
+            eprintln!("camera {}: {error:#}", self.number + 1);
+        }
+    }
+}
+
+impl Session {
+    /// Publishes below a topic of the configuration.
+    async fn send(&mut self, topic: &str, below: &str, message: &Value) -> Result<()> {
+        let topic = text(&self.configuration, &format!("/mqtt/topics/{topic}"))?.to_owned() + below;
+        let message = message.to_string();
+        self.client
+            .publish(&topic, QoS::AtLeastOnce, message.as_bytes())
+            .await
+            .map(drop)
+    }
+
+    async fn tell_state(&mut self) -> Result<()> {
+        let state = json!({ "status": "online", "mode": self.mode, "timestamp": now() });
+        self.send("publish", "/camera/state", &state).await
+    }
+
+    async fn tell_status(&mut self, uptime: Duration) -> Result<()> {
+        let status = json!({
+            "status": "online",
+            "timestamp": now(),
+            "uptime": uptime.as_secs(),
+            "temperature": f64::from(rand::random_range(390..430)) / 10.0,
+            "battery": { "level": 100, "voltage": 5.0, "chargingStatus": "CHARGING" },
+            "radio": { "signalStrength": rand::random_range(-70..-50), "networkType": "WIFI" },
+        });
+        self.send("status", "", &status).await
+    }
+}
+
+impl Activity {
+    fn new(turn: usize) -> Self {
+        let mut id = format!("{:032x}", rand::random::<u128>());
+        for at in [20, 16, 12, 8] {
+            id.insert(at, '-');
+        }
+        let ended_at = now();
+        Self { id, turn, ended_at }
+    }
+
+    /// Some files come before the word of their event.
+    const fn is_told_last(&self) -> bool {
+        self.turn % 5 == 3
+    }
+
+    /// And some after the message about it.
+    const fn has_late_picture(&self) -> bool {
+        self.turn % 5 == 4
+    }
+}

@@ -1,0 +1,71 @@
+//! What the simulated cameras upload. The files in `footage` were drawn for this program: a yard of rectangles, 320 by 180, and
+//! nine seconds of H.264 in which a figure crosses it.
+
+use std::io::{Cursor, Write as _};
+
+use aes::cipher::{BlockModeEncrypt as _, KeyIvInit as _, block_padding::Pkcs7};
+use anyhow::Result;
+use zip::{CompressionMethod, ZipWriter, write::SimpleFileOptions};
+
+/// How long the recording is.
+pub(super) const SECONDS: u64 = 9;
+
+const SEGMENTS: [&[u8]; 3] = [
+    include_bytes!("footage/1.m2ts"),
+    include_bytes!("footage/2.m2ts"),
+    include_bytes!("footage/3.m2ts"),
+];
+/// Types of activity, each with its picture.
+const PICTURES: [(&str, &[u8]); 3] = [
+    ("MOTION_SMART", include_bytes!("footage/person.jpg")),
+    ("MOTION_ALL", include_bytes!("footage/motion.jpg")),
+    ("AUDIO_ALL", include_bytes!("footage/sound.jpg")),
+];
+/// How a packet of MPEG-TS begins that every player passes over.
+const NULL_PACKET: [u8; 4] = [0x47, 0x1f, 0xff, 0x10];
+const PACKET_BYTES: usize = 188;
+
+/// The ZIPs of all cameras, made once: encrypting for each would cost more than what is measured.
+pub(super) struct Footage {
+    pub(super) recording: Vec<u8>,
+    /// With the type of activity that each shows.
+    pub(super) thumbnails: Vec<(&'static str, Vec<u8>)>,
+}
+
+impl Footage {
+    /// With a recording that is filled up to about so many bytes.
+    pub(super) fn new(bytes: usize) -> Result<Self> {
+        let key: [u8; 16] = rand::random();
+        let mut entries = vec![("/aes.key".to_owned(), key.to_vec())];
+        for (number, segment) in (1..).zip(SEGMENTS) {
+            let mut plain = segment.to_vec();
+            while plain.len() < bytes / SEGMENTS.len() {
+                plain.extend(NULL_PACKET);
+                plain.resize(plain.len().next_multiple_of(PACKET_BYTES), 0xff);
+            }
+            let cipher = cbc::Encryptor::<aes::Aes128>::new(&key.into(), &[0; 16].into());
+            let encrypted = cipher.encrypt_padded_vec::<Pkcs7>(&plain);
+            entries.push((format!("/720p/{number}.ts"), encrypted));
+        }
+        let thumbnail = |(kind, picture): (_, &[u8])| {
+            Ok((
+                kind,
+                zip(&[("thumbnail.jpg".to_owned(), picture.to_vec())])?,
+            ))
+        };
+        Ok(Self {
+            recording: zip(&entries)?,
+            thumbnails: PICTURES.into_iter().map(thumbnail).collect::<Result<_>>()?,
+        })
+    }
+}
+
+fn zip(entries: &[(String, Vec<u8>)]) -> Result<Vec<u8>> {
+    let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
+    let stored = SimpleFileOptions::default().compression_method(CompressionMethod::Stored);
+    for (name, bytes) in entries {
+        zip.start_file(name, stored)?;
+        zip.write_all(bytes)?;
+    }
+    Ok(zip.finish()?.into_inner())
+}

@@ -1,0 +1,114 @@
+//! HTTPS as a camera speaks it: TLS 1.2, the certificate checked against the address, a connection for each request.
+
+use std::{net::SocketAddr, path::Path, sync::Arc};
+
+use anyhow::{Context as _, Result, ensure};
+use rustls::{
+    ClientConfig, ConfigBuilder, RootCertStore,
+    client::{Resumption, WantsClientCert},
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
+    version::TLS12,
+};
+use serde_json::Value;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpStream, lookup_host},
+    time::timeout,
+};
+use tokio_rustls::TlsConnector;
+use umbel_testbed::http::Answer;
+
+use crate::{
+    client::{PATIENCE, Target},
+    tls::provider,
+};
+
+/// A client that trusts one authority.
+pub(super) struct Https(TlsConnector);
+
+impl Https {
+    pub(super) fn trusting(ca: &Path) -> Result<Self> {
+        let pem = std::fs::read(ca).with_context(|| format!("{} (--ca)", ca.display()))?;
+        let mut config = builder(&pem)?.with_no_client_auth();
+        config.resumption = Resumption::disabled();
+        Ok(Self(TlsConnector::from(Arc::new(config))))
+    }
+
+    /// The answer as JSON; everything but 200 is an error.
+    pub(super) async fn ask(
+        &self,
+        (method, url): (&str, &str),
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> Result<Value> {
+        let parts = url
+            .strip_prefix("https://")
+            .and_then(|rest| rest.split_once('/'));
+        let (server, path) = parts.with_context(|| format!("{url} is no address"))?;
+        let (host, port) = server
+            .rsplit_once(':')
+            .with_context(|| format!("{server} has no port"))?;
+        let (address, name) = resolve(host, port.parse()?).await?;
+        let mut head =
+            format!("{method} /{path} HTTP/1.1\r\nHost: {server}\r\nConnection: close\r\n");
+        head.extend(
+            headers
+                .iter()
+                .flat_map(|(name, value)| [*name, ": ", *value, "\r\n"]),
+        );
+        let head = format!("{head}Content-Length: {}\r\n\r\n", body.len());
+        let exchange = async {
+            let tcp = TcpStream::connect(address).await?;
+            tcp.set_nodelay(true)?;
+            let mut stream = self.0.connect(name, tcp).await?;
+            stream.write_all(head.as_bytes()).await?;
+            stream.write_all(body).await?;
+            stream.flush().await?;
+            let mut answer = Vec::new();
+            stream.read_to_end(&mut answer).await.map(|_| answer)
+        };
+        let answer = timeout(PATIENCE, Box::pin(exchange)).await;
+        let answer = answer
+            .context("no answer in time")?
+            .context(server.to_owned())?;
+        let answer = Answer::parse(&answer).context("no HTTP answer")?;
+        ensure!(answer.status == 200, "{}: {}", answer.status, answer.text());
+        Ok(answer.json())
+    }
+}
+
+/// Where and how to connect to MQTT, from the two answers that a camera gets first.
+pub(super) async fn broker(configuration: &Value, credentials: &Value) -> Result<Target> {
+    let pem = |name: &str| text(credentials, name).map(str::as_bytes);
+    let certificate = CertificateDer::from_pem_slice(pem("/certificatePem")?)?;
+    let key = PrivateKeyDer::from_pem_slice(pem("/privateKey")?)?;
+    let config = builder(pem("/caCertificate")?)?.with_client_auth_cert(vec![certificate], key)?;
+    let port = configuration.pointer("/mqtt/port").and_then(Value::as_u64);
+    let port = u16::try_from(port.context("the answer has no /mqtt/port")?)?;
+    let (address, name) = resolve(text(configuration, "/mqtt/broker")?, port).await?;
+    let tls = Some((Arc::new(config), name));
+    Ok(Target { address, tls })
+}
+
+/// A text that an answer has to have.
+pub(super) fn text<'a>(answer: &'a Value, pointer: &str) -> Result<&'a str> {
+    let found = answer.pointer(pointer).and_then(Value::as_str);
+    found.with_context(|| format!("the answer has no {pointer}"))
+}
+
+async fn resolve(host: &str, port: u16) -> Result<(SocketAddr, ServerName<'static>)> {
+    let address = lookup_host((host, port)).await?.find(SocketAddr::is_ipv4);
+    let address = address.with_context(|| format!("{host} has no IPv4 address"))?;
+    Ok((address, host.to_owned().try_into()?))
+}
+
+fn builder(ca: &[u8]) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>> {
+    let mut roots = RootCertStore::empty();
+    for certificate in CertificateDer::pem_slice_iter(ca) {
+        roots.add(certificate?)?;
+    }
+    let builder = ClientConfig::builder_with_provider(provider());
+    Ok(builder
+        .with_protocol_versions(&[&TLS12])?
+        .with_root_certificates(roots))
+}

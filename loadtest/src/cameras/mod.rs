@@ -1,0 +1,174 @@
+//! `umbel-loadtest cameras`: cameras of the profile `hive-cam`, to look at in the console or to measure a node with.
+
+mod benchmark;
+mod camera;
+mod footage;
+mod https;
+
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::atomic::Ordering::Relaxed,
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use umbel_core::{text::quantity, time::parse_span};
+use umbel_testbed::http;
+
+use self::{camera::Fleet, footage::Footage, https::Https};
+
+/// Where `umbel dev --profile hive-cam` has the camera port, its API and its authority.
+const DEV: (&str, &str, &str) = ("127.0.0.1:8480", "127.0.0.1:8080", "umbel-data/ca/ca.pem");
+const NAMES: [&str; 4] = ["Front door", "Garden", "Driveway", "Workshop"];
+/// How many cameras, the time between two events of each, and the bytes of a recording.
+const STORY: (usize, Duration, usize) = (4, Duration::from_secs(20), 0);
+const BENCHMARK: (usize, Duration, usize) = (1000, Duration::from_mins(1), 2_000_000);
+
+/// `umbel-loadtest cameras`
+#[derive(Args)]
+pub(crate) struct CamerasArgs {
+    /// The camera port, as `host:port`; that of `umbel dev --profile hive-cam` if not given.
+    #[arg(long, conflicts_with_all = ["ports_file", "benchmark"])]
+    server: Option<String>,
+    /// Who signed its certificate; `umbel-data/ca/ca.pem` if not given.
+    #[arg(long, value_name = "FILE", conflicts_with = "benchmark")]
+    ca: Option<PathBuf>,
+    /// Take both from what `umbel dev --ports-file` wrote.
+    #[arg(long, value_name = "FILE", conflicts_with = "benchmark")]
+    ports_file: Option<PathBuf>,
+    /// How many cameras: 4, or 1000 in a benchmark.
+    #[arg(long)]
+    cameras: Option<usize>,
+    /// Between two events of a camera: 20s, or 1m in a benchmark.
+    #[arg(long, value_parser = span, value_name = "TIME")]
+    every: Option<Duration>,
+    /// Fill recordings up to this size: not at all, or to 2MB in a benchmark.
+    #[arg(long, value_parser = size)]
+    size: Option<usize>,
+    /// How long to play: until interrupted, or 3m in a benchmark.
+    #[arg(long, value_parser = span, value_name = "TIME")]
+    duration: Option<Duration>,
+    /// Start a node, and measure its memory, its disk, and how uploads slow the MQTT of others.
+    #[arg(long)]
+    benchmark: bool,
+    /// The node's `media.keep` in a benchmark, which bounds its disk.
+    #[arg(long, value_parser = span, default_value = "30s", value_name = "TIME")]
+    keep: Duration,
+    /// The umbel program; the one beside this if none is named.
+    #[arg(long, requires = "benchmark")]
+    umbel: Option<PathBuf>,
+    /// Write the result of the benchmark to this file, as JSON.
+    #[arg(long, value_name = "FILE", requires = "benchmark")]
+    json: Option<PathBuf>,
+}
+
+fn span(text: &str) -> Result<Duration, &'static str> {
+    let read = parse_span(text).filter(|span| !span.is_zero());
+    read.ok_or("write it like 20s or 3m")
+}
+
+fn size(text: &str) -> Result<usize, &'static str> {
+    let (thousand, kib) = (1000_u64, 1024);
+    let units = [
+        ("B", 1),
+        ("kB", thousand),
+        ("MB", thousand.pow(2)),
+        ("GB", thousand.pow(3)),
+        ("KiB", kib),
+        ("MiB", kib << 10),
+        ("GiB", kib << 20),
+    ];
+    let read = quantity(text, &units).and_then(|bytes| usize::try_from(bytes).ok());
+    read.ok_or("write it like 500kB or 2MB")
+}
+
+/// Where cameras go.
+struct Site {
+    servers: Vec<String>,
+    ca: PathBuf,
+    /// Where they can be given names without a login.
+    api: Option<SocketAddr>,
+}
+
+impl Site {
+    /// Of a node's ports file, or a cluster's.
+    fn of(ports: &Value) -> Result<Self> {
+        let nodes = ports.get("nodes").and_then(Value::as_array);
+        let nodes = nodes.map_or_else(|| std::slice::from_ref(ports), Vec::as_slice);
+        let all = |name: &'static str| {
+            nodes
+                .iter()
+                .filter_map(move |node| node.get(name)?.as_str())
+        };
+        let servers: Vec<_> = all("camera").map(str::to_owned).collect();
+        ensure!(
+            !servers.is_empty(),
+            "the node has no camera port: start it with --profile hive-cam"
+        );
+        Ok(Self {
+            servers,
+            ca: https::text(ports, "/ca")?.into(),
+            api: all("http").find_map(|at| at.parse().ok()),
+        })
+    }
+
+    fn read(file: &Path) -> Result<Self> {
+        let bytes = std::fs::read(file).with_context(|| file.display().to_string())?;
+        Self::of(&serde_json::from_slice(&bytes)?)
+    }
+}
+
+impl CamerasArgs {
+    fn fleet(&self, site: &Site) -> Result<std::sync::Arc<Fleet>> {
+        let (cameras, every, bytes) = if self.benchmark { BENCHMARK } else { STORY };
+        let https = Https::trusting(self.ca.as_ref().unwrap_or(&site.ca))?;
+        let footage = Footage::new(self.size.unwrap_or(bytes))?;
+        let shape = (self.cameras.unwrap_or(cameras), self.every.unwrap_or(every));
+        Ok(Fleet::new(site.servers.clone(), https, footage, shape))
+    }
+}
+
+/// Plays until the time is over.
+pub(crate) async fn run(args: CamerasArgs) -> Result<()> {
+    if args.benchmark {
+        return benchmark::run(&args).await;
+    }
+    let site = match (&args.ports_file, &args.server) {
+        (Some(file), _) => Site::read(file)?,
+        (None, server) => Site {
+            servers: vec![server.as_deref().unwrap_or(DEV.0).to_owned()],
+            ca: DEV.2.into(),
+            api: DEV.1.parse().ok().filter(|_| server.is_none()),
+        },
+    };
+    let hint = "is `umbel dev --profile hive-cam` running, in this folder?";
+    let fleet = args.fleet(&site).context(hint)?;
+    fleet.configuration(0).await.context(hint)?;
+    if let Some(api) = site.api {
+        name(api, fleet.cameras).await;
+        println!("Look at http://localhost:{}/cameras", api.port());
+    }
+    let _playing = fleet.play();
+    sleep(args.duration.unwrap_or(Duration::MAX)).await;
+    let (recordings, failures) = (fleet.recordings.load(Relaxed), fleet.failures.load(Relaxed));
+    println!("{recordings} recordings were uploaded");
+    ensure!(failures == 0, "{failures} connections or uploads failed");
+    Ok(())
+}
+
+/// Registers the first cameras with names, as their owner would. One that is there keeps the name that it has.
+async fn name(api: SocketAddr, cameras: usize) {
+    for (number, name) in NAMES.iter().enumerate().take(cameras) {
+        let path = format!("/api/v1/devices/{}", camera::id(number));
+        let headers = [("Content-Type", "application/json"), ("If-None-Match", "*")];
+        let body = json!({ "type": "hive-cam", "attributes": { "name": name } }).to_string();
+        if let Err(error) = http::ask(api, "PUT", &path, &headers, body.as_bytes()).await {
+            eprintln!("the cameras get no names: {api}: {error}");
+            return;
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! One controller: it sends frames, has people come through its door, and obeys.
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::{Duration, SystemTime},
+};
+
+use anyhow::Result;
+use rand::random_range;
+use rumqttc::mqttbytes::{
+    QoS,
+    v4::{Packet, Publish},
+};
+use serde_json::{Value, json};
+use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep, sleep_until};
+use umbel_core::time::Timestamp;
+
+use super::{Fleet, metadata::frame};
+use crate::client::{Client, Target};
+
+const KEEP_ALIVE: Duration = Duration::from_mins(1);
+const RECONNECT_AFTER: Duration = Duration::from_secs(2);
+const DOOR: &str = "access-control-mode/J2";
+const ALARM: &str = "alarm-mode/J3";
+/// Controllers write their local time, and name no zone. These stand two hours east of UTC.
+const ZONE: Duration = Duration::from_hours(2);
+
+pub(super) struct Controller {
+    number: u32,
+    /// `f2-` and its address without colons.
+    name: String,
+    fleet: Arc<Fleet>,
+    /// Strikes and sirens that are on, by `mode/connector/component`, and when they go off by themselves.
+    on: BTreeMap<String, Option<Instant>>,
+    /// In hundredths of a degree.
+    temperature: i16,
+    step: u32,
+}
+
+impl Controller {
+    pub(super) fn new(number: u32, fleet: Arc<Fleet>) -> Self {
+        Self {
+            number,
+            name: format!("f2-{}", super::mac(number).replace(':', "")),
+            fleet,
+            on: BTreeMap::new(),
+            // The warehouse is cold.
+            temperature: if number % 4 == 2 { -500 } else { 2150 },
+            step: number,
+        }
+    }
+
+    /// Goes on to the next node whenever its connection ends.
+    pub(super) async fn play(mut self, targets: Vec<Target>) {
+        for target in targets
+            .iter()
+            .cycle()
+            .skip(self.number as usize % targets.len())
+        {
+            if let (Err(error), true) = (
+                Box::pin(self.session(target)).await,
+                self.fleet.is_talkative,
+            ) {
+                eprintln!("{}: {error:#}; it connects again", self.name);
+            }
+            sleep(RECONNECT_AFTER).await;
+        }
+    }
+
+    async fn session(&mut self, target: &Target) -> Result<()> {
+        let (id, any) = (
+            format!("f2-{}", super::mac(self.number)),
+            SocketAddr::from(([0, 0, 0, 0], 0)),
+        );
+        let mut client = Client::connect(target, any, &id, KEEP_ALIVE).await?;
+        self.fleet.connects.fetch_add(1, Relaxed);
+        client
+            .subscribe(&format!("cmnd/{}/+/+/+", self.name))
+            .await?;
+        client
+            .subscribe(&format!("cmnd/{}/+/+/+/success", self.name))
+            .await?;
+        let ip = format!("192.0.2.{}", self.number % 250 + 1);
+        let network = json!({ "interface": "eth0", "status": "UP", "ip": ip, "speed": "100Mb/s" });
+        let topic = format!("stat/{}/network", self.name);
+        client
+            .publish(&topic, QoS::AtLeastOnce, network.to_string().as_bytes())
+            .await?;
+        for switch in [format!("{DOOR}/strike-1"), format!("{ALARM}/siren-1")] {
+            self.answer(&mut client, &switch).await?;
+        }
+        let mut steps = interval(self.fleet.every);
+        steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut pings = interval_at(Instant::now() + KEEP_ALIVE / 2, KEEP_ALIVE / 2);
+        loop {
+            let due = self.on.values().flatten().min().copied();
+            tokio::select! {
+                packet = client.next() => if let Packet::Publish(command) = packet? {
+                    self.obey(&mut client, &command).await?;
+                },
+                _ = steps.tick() => self.step(&mut client).await?,
+                _ = pings.tick() => client.ping().await?,
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.release(&mut client).await?,
+            }
+        }
+    }
+
+    /// Its sensors, and the next moment of somebody's visit.
+    async fn step(&mut self, client: &mut Client) -> Result<()> {
+        self.temperature = (self.temperature + random_range(-12..=12)).clamp(-2000, 4000);
+        let climate = frame(&[
+            self.temperature,
+            random_range(4300..4700),
+            random_range(600..720),
+        ]);
+        let power = frame(&[random_range(2280..2330), random_range(900..1600)]);
+        // Both generations: the older one sent its frames below `stat`.
+        let kind = if self.number.is_multiple_of(2) {
+            "tele"
+        } else {
+            "stat"
+        };
+        self.send(
+            client,
+            kind,
+            "sensor-mode/J1/sensor-1",
+            json!({ "data": climate }),
+        )
+        .await?;
+        self.send(
+            client,
+            "tele",
+            "sensor-mode/J4/sensor-3",
+            json!({ "data": power }),
+        )
+        .await?;
+        self.step += 1;
+        let is_on = self.step % 8 < 4;
+        let (kind, place, payload) = match self.step % 4 {
+            0 => (
+                "tele",
+                format!("{DOOR}/reader-1"),
+                json!({ "data": format!("b'\"badge {}\"'", random_range(1000..9999)) }),
+            ),
+            1 => (
+                "stat",
+                format!("{DOOR}/door-sensors"),
+                json!({ "door-sensor-1": is_on, "door-sensor-2": false }),
+            ),
+            2 => (
+                "stat",
+                format!("{ALARM}/motion-sensor-1"),
+                json!({ "status": is_on }),
+            ),
+            _ => (
+                "stat",
+                format!("{DOOR}/exit-buttons"),
+                json!({ "exit-button-1": is_on, "exit-button-2": false }),
+            ),
+        };
+        self.send(client, kind, &place, payload).await
+    }
+
+    async fn obey(&mut self, client: &mut Client, command: &Publish) -> Result<()> {
+        if command.qos == QoS::AtLeastOnce {
+            client.acknowledge(command.pkid).await?;
+        }
+        let place = command.topic.splitn(3, '/').nth(2).unwrap_or_default();
+        let said: Value = serde_json::from_slice(&command.payload).unwrap_or_default();
+        self.fleet.obeyed.fetch_add(1, Relaxed);
+        if self.fleet.is_talkative {
+            let words = if command.payload.is_empty() {
+                "its state?".to_owned()
+            } else {
+                said.to_string()
+            };
+            println!("{} {place}: {words}", self.name);
+        }
+        // A reader only beeps.
+        if !place.contains("/strike-") && !place.contains("/siren-") {
+            return Ok(());
+        }
+        let number = |member| said.get(member).and_then(Value::as_u64);
+        let period = Duration::from_secs(number("period").unwrap_or_default().min(255));
+        match said.as_u64().or_else(|| number("power-flag")) {
+            Some(0) => self.on.remove(place),
+            Some(1) => self.on.insert(place.to_owned(), None),
+            Some(2) => self
+                .on
+                .insert(place.to_owned(), Some(Instant::now() + period)),
+            // An empty payload asks for the state.
+            _ => None,
+        };
+        self.answer(client, place).await
+    }
+
+    /// Switches off what was on for a period.
+    async fn release(&mut self, client: &mut Client) -> Result<()> {
+        let now = Instant::now();
+        let over = self
+            .on
+            .extract_if(.., |_, until| until.is_some_and(|until| until <= now));
+        for (place, _) in over.collect::<Vec<_>>() {
+            self.answer(client, &place).await?;
+        }
+        Ok(())
+    }
+
+    async fn answer(&self, client: &mut Client, place: &str) -> Result<()> {
+        self.send(
+            client,
+            "stat",
+            place,
+            json!({ "status": self.on.contains_key(place) }),
+        )
+        .await
+    }
+
+    async fn send(
+        &self,
+        client: &mut Client,
+        kind: &str,
+        place: &str,
+        mut payload: Value,
+    ) -> Result<()> {
+        if let Some(members) = payload.as_object_mut() {
+            members.insert("timestamp".to_owned(), local_time().into());
+        }
+        let topic = format!("{kind}/{}/{place}", self.name);
+        client
+            .publish(&topic, QoS::AtMostOnce, payload.to_string().as_bytes())
+            .await?;
+        self.fleet.sent.fetch_add(1, Relaxed);
+        Ok(())
+    }
+}
+
+/// As Python prints one: `2026-12-05 08:00:30.250000`.
+#[expect(clippy::disallowed_methods, reason = "a device has a clock of its own")]
+fn local_time() -> String {
+    let now = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default()
+        + ZONE;
+    let text = Timestamp::from_millis(now.as_secs() * 1000)
+        .rfc3339()
+        .replace('T', " ");
+    format!(
+        "{}.{:06}",
+        text.get(..19).unwrap_or_default(),
+        now.subsec_micros()
+    )
+}

@@ -1,0 +1,193 @@
+//! `umbel-loadtest controllers`: F2 door and sensor controllers, from their certificate to their sirens.
+
+mod controller;
+mod metadata;
+
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result};
+use clap::Args;
+use serde::Deserialize;
+use serde_json::json;
+use tokio::{
+    net::TcpStream,
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+use umbel_core::time::parse_span;
+
+use self::controller::Controller;
+use crate::{client::Target, cluster::api::Api, tls};
+
+/// Each has three rows of devices, four of connectors and two of pins: 1,800 rows in a request.
+const IMPORTED_AT_ONCE: usize = 200;
+const TELL_EVERY: Duration = Duration::from_secs(30);
+/// More are not told of one by one.
+const TALKATIVE_MAX: u32 = 16;
+
+/// `umbel-loadtest controllers`
+#[derive(Args)]
+pub(crate) struct ControllersArgs {
+    /// What `umbel dev --profile f2 --ports-file` wrote; without it, the usual ports of `umbel dev`.
+    #[arg(long, value_name = "FILE")]
+    ports_file: Option<PathBuf>,
+    /// How many controllers; their addresses begin at aa:bb:cc:dd:ee:01.
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    controllers: u32,
+    /// Between two frames of a sensor. Real ones take 30s.
+    #[arg(long, value_parser = span, default_value = "5s", value_name = "TIME")]
+    every: Duration,
+    /// How long to play once all have their certificates; until interrupted if not given.
+    #[arg(long, value_parser = span, value_name = "TIME")]
+    duration: Option<Duration>,
+    /// Only import their metadata, and say how long that took.
+    #[arg(long)]
+    import_only: bool,
+}
+
+fn span(text: &str) -> Result<Duration, &'static str> {
+    let read = parse_span(text).filter(|span| !span.is_zero());
+    read.ok_or("write it like 500ms, 30s or 3m")
+}
+
+/// Where a node listens.
+#[derive(Deserialize)]
+struct Ports {
+    http: SocketAddr,
+    mqtts: SocketAddr,
+    f2_certificates: Option<SocketAddr>,
+    /// Of a cluster: all its nodes.
+    #[serde(default)]
+    nodes: Vec<Ports>,
+}
+
+impl Ports {
+    fn read(file: Option<&Path>) -> Result<Self> {
+        let Some(file) = file else {
+            let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
+            return Ok(Self {
+                http: at(8080),
+                mqtts: at(8883),
+                f2_certificates: Some(at(8081)),
+                nodes: Vec::new(),
+            });
+        };
+        let bytes = std::fs::read(file).with_context(|| file.display().to_string())?;
+        serde_json::from_slice(&bytes).with_context(|| file.display().to_string())
+    }
+}
+
+/// What the certificate service answers.
+#[derive(Deserialize)]
+struct Issued {
+    client_cert: String,
+    private_key: String,
+    ca_cert: String,
+}
+
+/// What all controllers have in common.
+struct Fleet {
+    every: Duration,
+    is_talkative: bool,
+    connects: AtomicU64,
+    sent: AtomicU64,
+    obeyed: AtomicU64,
+}
+
+impl Fleet {
+    fn tell(&self) {
+        let [connects, sent, obeyed] =
+            [&self.connects, &self.sent, &self.obeyed].map(|count| count.load(Relaxed));
+        println!("{connects} connects, {sent} messages sent, {obeyed} commands obeyed");
+    }
+}
+
+/// The address of a controller, with colons. The first has the number 0.
+fn mac(number: u32) -> String {
+    let [_, _, bytes @ ..] = (0xaabb_ccdd_ee01 + u64::from(number)).to_be_bytes();
+    bytes.map(|byte| format!("{byte:02x}")).join(":")
+}
+
+/// Plays until the time is over.
+pub(crate) async fn run(args: ControllersArgs) -> Result<()> {
+    let ports = Ports::read(args.ports_file.as_deref())?;
+    let hint = "there is no certificate service: start `umbel dev --profile f2` first";
+    let service = ports.f2_certificates.context(hint)?;
+    TcpStream::connect(service).await.context(hint)?;
+    import(ports.http, args.controllers).await?;
+    if args.import_only {
+        return Ok(());
+    }
+    let fleet = Arc::new(Fleet {
+        every: args.every,
+        is_talkative: args.controllers <= TALKATIVE_MAX,
+        connects: AtomicU64::new(0),
+        sent: AtomicU64::new(0),
+        obeyed: AtomicU64::new(0),
+    });
+    let mut brokers: Vec<_> = ports.nodes.iter().map(|node| node.mqtts).collect();
+    if brokers.is_empty() {
+        brokers.push(ports.mqtts);
+    }
+    let (mut service, mut playing) = (Api::new(service), JoinSet::new());
+    for number in 0..args.controllers {
+        let answer = service
+            .send_to("POST", "/issue", &json!({ "mac": mac(number) }).to_string())
+            .await?;
+        let issued: Issued = serde_json::from_slice(&answer)?;
+        let config =
+            tls::client_config_of_pem(&issued.ca_cert, &issued.client_cert, &issued.private_key)?;
+        let tls = Some((config, "localhost".try_into()?));
+        let targets = brokers.iter().map(|address| Target {
+            address: *address,
+            tls: tls.clone(),
+        });
+        playing.spawn(Controller::new(number, Arc::clone(&fleet)).play(targets.collect()));
+    }
+    println!(
+        "{} controllers have their certificates: see http://{}/controllers",
+        args.controllers, ports.http
+    );
+    let end = args.duration.map(|duration| Instant::now() + duration);
+    while end.is_none_or(|end| Instant::now() < end) {
+        sleep(end.map_or(TELL_EVERY, |end| TELL_EVERY.min(end - Instant::now()))).await;
+        fleet.tell();
+    }
+    anyhow::ensure!(
+        fleet.sent.load(Relaxed) > 0,
+        "no controller could send anything"
+    );
+    Ok(())
+}
+
+async fn import(api: SocketAddr, controllers: u32) -> Result<()> {
+    let (mut api, began) = (Api::new(api), Instant::now());
+    let numbers: Vec<_> = (0..controllers).collect();
+    api.send(
+        "POST",
+        "controller-metadata",
+        &metadata::templates().to_string(),
+    )
+    .await?;
+    for some in numbers.chunks(IMPORTED_AT_ONCE) {
+        api.send(
+            "POST",
+            "controller-metadata",
+            &metadata::wiring(some).to_string(),
+        )
+        .await?;
+    }
+    let seconds = began.elapsed().as_secs_f64();
+    println!(
+        "the metadata of {controllers} controllers and their sensors is imported: {seconds:.1} s"
+    );
+    Ok(())
+}

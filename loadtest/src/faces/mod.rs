@@ -1,0 +1,239 @@
+//! `umbel-loadtest faces`: face-recognition boxes of all three generations, against a node on this machine.
+
+mod portrait;
+mod wire;
+
+use std::{
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant, UNIX_EPOCH},
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::Args;
+use serde_json::{Value, json};
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+use umbel_core::time::{Timestamp, parse_span};
+use umbel_testbed::http::{Answer, ask};
+
+use self::wire::{Generation, PEOPLE};
+use crate::interrupt::until_interrupted;
+
+const SITE: &str = "site-north-01";
+const HEARTBEAT_EVERY: Duration = Duration::from_secs(30);
+const SYNC_EVERY: Duration = Duration::from_mins(1);
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+/// Seconds before each further try, as boxes have them.
+const PAUSES: [u64; 3] = [0, 1, 2];
+
+/// `umbel-loadtest faces`
+#[derive(Args)]
+pub(crate) struct FacesArgs {
+    /// The API without TLS of a node on this machine.
+    #[arg(long, default_value = "127.0.0.1:8080")]
+    server: SocketAddr,
+    /// Take it from what `umbel dev --ports-file` wrote.
+    #[arg(long, value_name = "FILE", conflicts_with = "server")]
+    ports_file: Option<PathBuf>,
+    /// How many boxes.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
+    boxes: u16,
+    /// Between two requests of a box with events; with 0s it sends as fast as it is answered.
+    #[arg(long, default_value = "5s", value_parser = span, value_name = "TIME")]
+    every: Duration,
+    /// Events in a request, each with a picture.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    batch: u16,
+    /// How long to play; until interrupted if not given.
+    #[arg(long, value_parser = span, value_name = "TIME")]
+    duration: Option<Duration>,
+}
+
+fn span(text: &str) -> Result<Duration, &'static str> {
+    parse_span(text).ok_or("write it like 500ms, 20s or 3m")
+}
+
+impl FacesArgs {
+    /// Of a node, or of all nodes of a cluster.
+    fn servers(&self) -> Result<Vec<SocketAddr>> {
+        let Some(file) = &self.ports_file else {
+            return Ok(vec![self.server]);
+        };
+        let bytes = std::fs::read(file).with_context(|| file.display().to_string())?;
+        let ports: Value = serde_json::from_slice(&bytes)?;
+        let nodes = ports.get("nodes").and_then(Value::as_array);
+        let nodes = nodes.map_or_else(|| std::slice::from_ref(&ports), Vec::as_slice);
+        let all = nodes
+            .iter()
+            .filter_map(|node| node.get("http")?.as_str()?.parse().ok());
+        Ok(all.collect())
+    }
+}
+
+#[derive(Default)]
+struct Counts {
+    accepted: AtomicU64,
+    repeated: AtomicU64,
+    lost: AtomicU64,
+}
+
+#[derive(Clone)]
+struct FaceBox {
+    id: String,
+    generation: Generation,
+    server: SocketAddr,
+    counts: Arc<Counts>,
+}
+
+fn now() -> Timestamp {
+    let since = UNIX_EPOCH.elapsed().unwrap_or_default();
+    Timestamp::from_millis(u64::try_from(since.as_millis()).unwrap_or_default())
+}
+
+impl FaceBox {
+    /// Asks as a box does: again after a pause, as long as the answer says that this may help.
+    async fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Answer> {
+        let headers = [
+            ("Content-Type", "application/json"),
+            ("X-Device-ID", &self.id),
+        ];
+        let body = body.map(Value::to_string).unwrap_or_default();
+        let mut pauses = PAUSES.into_iter();
+        loop {
+            let asked = ask(self.server, method, path, &headers, body.as_bytes());
+            let (why, wanted) = match timeout(ANSWER_WITHIN, asked).await {
+                Ok(Ok(answer)) if answer.status < 300 => return Ok(answer),
+                Ok(Ok(answer)) => {
+                    let why = format!("{} {}", answer.status, answer.text());
+                    let is_transient = [429, 500, 502, 503, 504].contains(&answer.status);
+                    ensure!(is_transient, "{path}: {why}");
+                    (
+                        why,
+                        answer
+                            .header("retry-after")
+                            .and_then(|text| text.parse().ok()),
+                    )
+                },
+                Ok(Err(error)) => (error.to_string(), None),
+                Err(late) => (late.to_string(), None),
+            };
+            let Some(pause) = pauses.next() else {
+                bail!("{}{path}: {why}", self.server);
+            };
+            sleep(Duration::from_secs(wanted.unwrap_or(pause))).await;
+        }
+    }
+
+    /// What an operator does for a box.
+    async fn install(&self) -> Result<()> {
+        let record = json!({"type": "face-box", "site": SITE});
+        let path = format!("/api/v1/devices/{}", self.id);
+        self.ask("PUT", &path, Some(&record)).await.map(drop)
+    }
+
+    async fn beat(self) {
+        loop {
+            let (path, words) = (
+                self.generation.heartbeat_path(&self.id),
+                wire::heartbeat(now()),
+            );
+            if let Err(why) = self.ask("POST", &path, Some(&words)).await {
+                eprintln!("{}: {why}", self.id);
+            }
+            sleep(HEARTBEAT_EVERY).await;
+        }
+    }
+
+    async fn sync(self) {
+        let mut version = 0;
+        loop {
+            let (path, id) = (self.generation.sync_path(), &self.id);
+            let path = format!("{path}?device_id={id}&since_version={version}&model=ArcFace");
+            match self.ask("GET", &path, None).await {
+                Ok(answer) => {
+                    let told = answer.json().get("sync_version").and_then(Value::as_u64);
+                    version = told.unwrap_or(version);
+                },
+                Err(why) => eprintln!("{id}: {why}"),
+            }
+            sleep(SYNC_EVERY).await;
+        }
+    }
+
+    async fn watch(self, every: Duration, batch: u16) {
+        for round in 1_u64.. {
+            let (path, body) = self.generation.events(&self.id, batch, now());
+            let answer = self.ask("POST", path, Some(&body)).await;
+            let answer = answer
+                .inspect_err(|why| eprintln!("{}: {why}", self.id))
+                .ok();
+            let accepted = answer.and_then(|answer| answer.json().get("accepted")?.as_u64());
+            let accepted = accepted.unwrap_or_default();
+            self.counts.accepted.fetch_add(accepted, Relaxed);
+            self.counts
+                .lost
+                .fetch_add(u64::from(batch).saturating_sub(accepted), Relaxed);
+            // As after an answer that got lost.
+            if round % 10 == 0 && self.ask("POST", path, Some(&body)).await.is_ok() {
+                self.counts.repeated.fetch_add(batch.into(), Relaxed);
+            }
+            sleep(every.mul_f64(rand::random_range(0.5..1.5))).await;
+        }
+    }
+}
+
+pub(crate) async fn run(args: FacesArgs) -> Result<()> {
+    let (counts, servers) = (Arc::<Counts>::default(), args.servers()?);
+    let ways = Generation::ALL
+        .into_iter()
+        .cycle()
+        .zip(servers.into_iter().cycle());
+    let boxes = (1..=args.boxes)
+        .zip(ways)
+        .map(|(number, (generation, server))| FaceBox {
+            id: format!("face-box-{number}"),
+            generation,
+            server,
+            counts: Arc::clone(&counts),
+        });
+    let boxes: Vec<_> = boxes.collect();
+    let first = boxes.first().context("the ports file names no `http`")?;
+    let people = json!({"additions": PEOPLE.map(wire::enrollment).collect::<Vec<_>>()});
+    let list = format!("/api/v1/sites/{SITE}/enrollments");
+    let enrolled = first.ask("POST", &list, Some(&people)).await;
+    enrolled.context("no node takes the enrolments; is `umbel dev` running?")?;
+    for one in &boxes {
+        one.install().await?;
+    }
+    let (server, known) = (first.server, PEOPLE.len());
+    println!(
+        "{} boxes at {SITE} know {known} people. Look at http://{server}/events",
+        args.boxes
+    );
+    let (mut tasks, began) = (JoinSet::new(), Instant::now());
+    for one in boxes {
+        tasks.spawn(one.clone().beat());
+        tasks.spawn(one.clone().sync());
+        tasks.spawn(one.watch(args.every, args.batch));
+    }
+    let played = async {
+        sleep(args.duration.unwrap_or(Duration::MAX)).await;
+        Ok(())
+    };
+    // An interruption is the usual end.
+    drop(until_interrupted(played).await);
+    tasks.shutdown().await;
+    let [accepted, repeated, lost] =
+        [&counts.accepted, &counts.repeated, &counts.lost].map(|count| count.load(Relaxed));
+    let rate = accepted as f64 / began.elapsed().as_secs_f64();
+    println!("{accepted} events accepted ({rate:.1} a second), {repeated} sent twice, {lost} lost");
+    ensure!(lost == 0, "events were lost");
+    Ok(())
+}

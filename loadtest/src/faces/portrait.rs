@@ -1,0 +1,90 @@
+//! Pictures of nobody: a head and shoulders of 16 by 16 squares, as a baseline JPEG (ITU-T T.81).
+//!
+//! Each square is one block of one colour, so it has a DC coefficient and nothing else, and needs no transform.
+
+/// Squares along a side.
+const SIDE: u8 = 16;
+
+/// Luma and the two chromas, each less 128.
+type Colour = [i16; 3];
+
+/// The picture of the person with this number.
+pub(super) fn jpeg(person: u16) -> Vec<u8> {
+    let mut out = vec![0xff, 0xd8];
+    let mut segment = |marker: u8, body: &[u8]| {
+        let length = u16::try_from(body.len() + 2).unwrap_or(u16::MAX);
+        out.extend([&[0xff, marker][..], &length.to_be_bytes(), body].concat());
+    };
+    // With steps of 8 a DC coefficient is the value of its pixels.
+    segment(0xdb, &[&[0][..], &[8; 64]].concat());
+    segment(
+        0xc0,
+        &[
+            8,
+            0,
+            SIDE * 8,
+            0,
+            SIDE * 8,
+            3,
+            1,
+            0x11,
+            0,
+            2,
+            0x11,
+            0,
+            3,
+            0x11,
+            0,
+        ],
+    );
+    // The code of a DC size is that size in four bits; the only AC code, one bit, ends the block.
+    let sizes: Vec<u8> = (0..12).collect();
+    segment(0xc4, &[&[0x00, 0, 0, 0, 12][..], &[0; 12], &sizes].concat());
+    segment(0xc4, &[&[0x10, 1][..], &[0; 15], &[0]].concat());
+    segment(0xda, &[3, 1, 0, 2, 0, 3, 0, 0, 63, 0]);
+    for bits in scan(person).chunks(8) {
+        let padded = bits.iter().copied().chain([true; 8]).take(8);
+        let byte = padded.fold(0, |byte, bit| byte << 1 | u8::from(bit));
+        out.push(byte);
+        out.extend((byte == 0xff).then_some(0));
+    }
+    out.extend([0xff, 0xd9]);
+    out
+}
+
+fn scan(person: u16) -> Vec<bool> {
+    let (mut bits, mut before) = (Vec::new(), Colour::default());
+    let side = i16::from(SIDE);
+    for square in 0..side * side {
+        let now = colour(person, square % side, square / side);
+        for (now, before) in now.into_iter().zip(before) {
+            let step = i32::from(now - before);
+            let size = i32::BITS - step.abs().leading_zeros();
+            let value = if step < 0 { step - 1 } else { step };
+            bits.extend((0..4).rev().map(|bit| size >> bit & 1 == 1));
+            bits.extend((0..size).rev().map(|bit| value >> bit & 1 == 1));
+            bits.push(false);
+        }
+        before = now;
+    }
+    bits
+}
+
+fn colour(person: u16, x: i16, y: i16) -> Colour {
+    let tint = |factor: u16| (person.wrapping_mul(factor) % 90).cast_signed() - 45;
+    // From the middle, in half squares.
+    let across = 2 * x - 15;
+    let within = |row: i16, radius: i16| across.pow(2) + (2 * y - row).pow(2) <= radius.pow(2);
+    if within(12, 8) {
+        let is_eye = y == 6 && across.abs() == 3;
+        if is_eye || y < 4 {
+            [-85, 0, 4]
+        } else {
+            [40 + tint(17), -20, 24]
+        }
+    } else if within(36, 14) {
+        [-25, tint(37), tint(53)]
+    } else {
+        [90, tint(37) / 6, tint(53) / 6]
+    }
+}

@@ -1,0 +1,14 @@
+/** The link between a site's own cluster and the cloud's, in words. */
+import type { Schemas } from './api';
+import { count } from './format';
+import type { Tone } from './ui/tone';
+
+const TONES: Record<string, Tone> = { connected: 'ok', behind: 'warn', failing: 'bad', silent: 'bad' };
+
+export function linkStatus({ state }: Schemas['SiteLink']): { tone: Tone; label: string } {
+  return { tone: TONES[state] ?? 'idle', label: state };
+}
+
+export function toSend(link: Schemas['SiteLink']): string {
+  return count(link.to_send) + (link.events_to_send ? ', and events' : '');
+}

@@ -1,0 +1,59 @@
+<!-- @component One event: its recording, or else its picture, and what is known of it. -->
+<script lang="ts">
+  import { request } from '$lib/api';
+  import { percent } from '$lib/format';
+  import { load } from '$lib/load.svelte';
+  import { link } from '$lib/router.svelte';
+  import { Dialog, Loaded, Time } from '$lib/ui';
+  import { kindText, mediaOf, type Activity } from './camera';
+  import Player from './Player.svelte';
+
+  let { event, camera, onclose }: { event: string; camera: string; onclose: () => void } = $props();
+  const found = load(
+    (signal) => request<Activity[]>('GET', '/api/events', { query: { camera_id: camera, event_id: event }, signal }),
+    { every: 3 },
+  );
+  const activity = $derived(found.value?.[0]);
+  const address = (url: string | null | undefined) => (activity && url ? mediaOf(activity, url) : undefined);
+  // Texts, so that the player does not begin again with each reading.
+  const recording = $derived(address(activity?.recording_url));
+  const picture = $derived(address(activity?.thumbnail_url));
+</script>
+
+<Dialog title={activity ? `${kindText(activity)} · ${activity.camera_name}` : 'Event'} wide {onclose}>
+  <Loaded of={found}>
+    {#if !activity}
+      <p class="notice idle">This event is not there. It may have been deleted.</p>
+    {:else}
+      {#if recording}
+        <Player playlist={recording} poster={picture} />
+      {:else}
+        {#if picture}<img src={picture} alt="What the camera saw" />{/if}
+        <p class="notice idle">
+          {activity.upload_status === 'completed' ? 'Its recording is not kept any more.' : 'No recording has come.'}
+        </p>
+      {/if}
+      <dl class="facts">
+        <dt>Camera</dt>
+        <dd><a href={link.device(activity.camera_id)}><bdi>{activity.camera_name}</bdi></a></dd>
+        <dt>Began</dt>
+        <dd><Time at={activity.start_time} absolute /></dd>
+        <dt>Lasted</dt>
+        <dd>{activity.duration_str ?? 'The camera did not say'}</dd>
+        {#if activity.confidence != null}
+          <dt>Confidence</dt>
+          <dd>{percent(activity.confidence, 1)}</dd>
+        {/if}
+        <dt>Event</dt>
+        <dd class="mono"><bdi>{activity.event_id}</bdi></dd>
+      </dl>
+    {/if}
+  </Loaded>
+</Dialog>
+
+<style>
+  img {
+    width: 100%;
+    border-radius: var(--radius);
+  }
+</style>

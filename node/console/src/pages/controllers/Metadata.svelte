@@ -1,0 +1,173 @@
+<!-- @component The six tables, and a form for a row. -->
+<script lang="ts">
+  import { action } from '$lib/action.svelte';
+  import { optional, request } from '$lib/api';
+  import { load } from '$lib/load.svelte';
+  import Pager from '$lib/parts/Pager.svelte';
+  import { router } from '$lib/router.svelte';
+  import { session } from '$lib/session.svelte';
+  import { toast } from '$lib/toast.svelte';
+  import { Button, Card, Dialog, Empty, Field, Loaded, Problem } from '$lib/ui';
+  import { METADATA, TABLES, type Row } from './controller';
+
+  const GOES_WITH: Record<string, string> = {
+    devices:
+      'A controller takes its connectors and pins along. A sensor leaves its pins empty, and goes from the registry.',
+    connectors: 'Its pins go with it.',
+    devicetemplates: 'Its data points go with it, and the frames of its sensors are no longer decoded.',
+  };
+
+  const table = $derived(Object.keys(TABLES).find((name) => name === router.param('table')) ?? 'devices');
+  const page = load((signal) =>
+    request<{ columns: string[]; items: Row[]; next?: string }>('GET', `${METADATA}/${table}`, {
+      query: { cursor: router.param('cursor'), limit: 50 },
+      signal,
+    }),
+  );
+  const columns = $derived(page.value?.columns ?? []);
+  const key = $derived(columns[0] ?? 'id');
+  const mayWrite = $derived(session.reach('devices', 'write') === '*');
+  let form = $state<{ isNew: boolean; cells: Record<string, string> }>();
+  let deleted = $state<string>();
+  let wanted = $state('');
+
+  const path = (id: string) => `${METADATA}/${table}/${encodeURIComponent(id.trim())}`;
+
+  function edit(row?: Row) {
+    form = { isNew: !row, cells: Object.fromEntries(columns.map((name) => [name, String(row?.[name] ?? '')])) };
+  }
+
+  const find = action(async () => edit(await request<Row>('GET', path(wanted))));
+
+  async function save() {
+    const id = form?.cells[key] ?? '';
+    if (form?.isNew && (await optional(request('GET', path(id))))) throw new Error(`There is a row ${id} already`);
+    await request('PUT', path(id), { body: form?.cells });
+    toast(`Row ${id} is saved`);
+    page.reload();
+  }
+
+  async function remove() {
+    await request('DELETE', path(deleted ?? ''));
+    toast(`Row ${deleted} is deleted`);
+    page.reload();
+  }
+</script>
+
+<div class="row">
+  <select
+    aria-label="Table"
+    value={table}
+    onchange={(event) => router.set({ table: event.currentTarget.value, cursor: null })}
+  >
+    {#each Object.entries(TABLES) as [name, label] (name)}<option value={name}>{label}</option>{/each}
+  </select>
+  {#if mayWrite}
+    <form
+      class="row"
+      onsubmit={(event) => {
+        event.preventDefault();
+        void find.run();
+      }}
+    >
+      <input class="id" aria-label="Id of a row" placeholder="Id" inputmode="numeric" required bind:value={wanted} />
+      <Button type="submit" pending={find.pending}>Edit</Button>
+    </form>
+    <Button icon="plus" disabled={!page.value} onclick={() => edit()}>New row</Button>
+  {/if}
+  <span class="grow"></span>
+  <a href="{METADATA}?csv={table}" download>This table as CSV</a>
+  <a href={METADATA} download>All as JSON</a>
+</div>
+<Problem error={find.error} />
+<Card flush title={table}>
+  <Loaded of={page}>
+    {#snippet children({ items, next })}
+      {const shown = $derived(columns.filter((name) => items.some((row) => row[name] !== undefined)))}
+      {#if items.length > 0}
+        <table class="table">
+          <thead>
+            <tr>
+              {#each shown as name (name)}<th>{name}</th>{/each}
+              {#if mayWrite}<th><span class="sr-only">Actions</span></th>{/if}
+            </tr>
+          </thead>
+          <tbody>
+            {#each items as row, at (at)}
+              <tr>
+                {#each shown as name (name)}<td><bdi class="truncate">{row[name] ?? ''}</bdi></td>{/each}
+                {#if mayWrite}
+                  <td class="num">
+                    <Button
+                      small
+                      variant="quiet"
+                      icon="edit"
+                      aria-label="Edit row {row[key]}"
+                      onclick={() => edit(row)}
+                    />
+                    {#if session.may('devices', 'delete')}
+                      <Button
+                        small
+                        variant="quiet"
+                        icon="trash"
+                        aria-label="Delete row {row[key]}"
+                        onclick={() => (deleted = String(row[key]))}
+                      />
+                    {/if}
+                  </td>
+                {/if}
+              </tr>
+            {/each}
+          </tbody>
+        </table>
+      {:else if !next}
+        <Empty title="This table is empty" command="umbel ctl controllers import metadata.json" />
+      {/if}
+      <Pager {next} />
+    {/snippet}
+  </Loaded>
+</Card>
+
+{#if form}
+  <Dialog
+    title={form.isNew ? `New row of ${table}` : `Row ${form.cells[key]} of ${table}`}
+    submit="Save"
+    onsubmit={save}
+    onclose={() => (form = undefined)}
+  >
+    <div class="fields">
+      {#each columns.filter((name) => form?.isNew === true || name !== key) as name (name)}
+        <Field label={name}>
+          <input
+            required={name === key}
+            dir="auto"
+            autocomplete="off"
+            spellcheck="false"
+            bind:value={form.cells[name]}
+          />
+        </Field>
+      {/each}
+    </div>
+  </Dialog>
+{/if}
+{#if deleted}
+  <Dialog
+    title="Delete row {deleted} of {table}?"
+    submit="Delete"
+    danger
+    onsubmit={remove}
+    onclose={() => (deleted = undefined)}
+  >
+    <p>{GOES_WITH[table] ?? 'This takes effect with the next frame.'}</p>
+  </Dialog>
+{/if}
+
+<style>
+  select {
+    width: auto;
+  }
+
+  .id {
+    width: 110px;
+  }
+</style>

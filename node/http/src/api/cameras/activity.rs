@@ -1,0 +1,317 @@
+//! What cameras saw, and how it is deleted before its time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    http::HeaderMap,
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use umbel_core::{
+    camera::{self, THUMBNAIL},
+    event::{Confidence, Event, EventId, Filter},
+    time::Timestamp,
+};
+use utoipa::ToSchema;
+
+use super::media;
+use crate::{
+    api::{
+        Context, body,
+        docs::{Always, OnChange},
+        history::input::time,
+        input::Parameters,
+    },
+    audit::Change,
+    camera_port::{RECORDING_FILE, UPLOADED_AS},
+    events::Events,
+    guard::Scope,
+    problem::Problem,
+    time::Moment,
+};
+
+const LIMIT_DEFAULT: usize = 50;
+/// Records that are asked for at once; some are on other nodes.
+const AT_ONCE: usize = 32;
+const DAYS_DEFAULT: u32 = 28;
+
+/// Something that a camera saw or heard. Whatever has not come yet is null.
+#[derive(Serialize, ToSchema)]
+struct CameraEvent {
+    event_id: String,
+    camera_id: String,
+    camera_name: String,
+    /// Such as `MOTION`, `MOTION_SMART` (a person) or `AUDIO_ALL`.
+    activity_type: Option<String>,
+    /// Seconds since 1970 by the camera's clock; until it says so, when its first file came.
+    start_timestamp: u64,
+    end_timestamp: Option<u64>,
+    duration_seconds: Option<u64>,
+    confidence: Option<f64>,
+    /// As it was uploaded.
+    recording_filename: Option<String>,
+    /// The same as `recording_url`.
+    recording_path: Option<String>,
+    /// The same as `thumbnail_url`.
+    thumbnail_path: Option<String>,
+    /// `completed` once a recording came, else `pending`.
+    upload_status: &'static str,
+    start_time: Moment,
+    end_time: Option<Moment>,
+    /// Like `1m 5s`.
+    duration_str: Option<String>,
+    /// Null also when it is not kept any more.
+    thumbnail_url: Option<String>,
+    /// Its HLS playlist. Null also when it is not kept any more.
+    recording_url: Option<String>,
+}
+
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `Parameters` reads")]
+struct Wanted {
+    /// Of this camera; of all if it is empty.
+    #[param(required = false)]
+    camera_id: String,
+    /// With this id.
+    #[param(required = false)]
+    event_id: String,
+    /// Of exactly this type.
+    #[param(required = false)]
+    activity_type: String,
+    /// At this time or later.
+    #[param(required = false)]
+    from: String,
+    /// Before this time.
+    #[param(required = false)]
+    to: String,
+    /// Most events to answer.
+    #[param(minimum = 1, maximum = 1000, default = 50, required = false)]
+    limit: u16,
+    /// From the `Link` of the page before.
+    #[param(required = false)]
+    cursor: String,
+}
+
+/// The events of cameras, the newest first, also those that have not ended.
+#[utoipa::path(
+    get,
+    path = "/api/events",
+    operation_id = "listCameraEvents",
+    tag = "cameras",
+    params(Wanted),
+    responses(
+        (status = 200, description = "A page of events", body = Vec<CameraEvent>,
+            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
+        Always
+    )
+)]
+pub(super) async fn list(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let single = [
+        "camera_id",
+        "event_id",
+        "activity_type",
+        "from",
+        "to",
+        "limit",
+        "cursor",
+    ];
+    parameters.only(&single, &[])?;
+    let (backend, said) = (&context.backend, |name| {
+        parameters.one(name).filter(|text| !text.is_empty())
+    });
+    let invalid = |name: &str| {
+        Problem::invalid(
+            format!("query:{name}"),
+            "invalid",
+            format!("`{name}` can be no id"),
+        )
+    };
+    let filter = Filter {
+        device: said("camera_id")
+            .map(super::id)
+            .transpose()
+            .map_err(|_no_id| invalid("camera_id"))?,
+        id: said("event_id")
+            .map(EventId::parse)
+            .transpose()
+            .map_err(|_no_id| invalid("event_id"))?,
+        kind: said("activity_type").map(str::to_owned),
+        since: time(&parameters, "from", backend.now())?,
+        until: time(&parameters, "to", backend.now())?,
+        devices: super::cameras(&scope).query,
+        person: None,
+    };
+    let limit = parameters
+        .one("limit")
+        .map_or(Ok(LIMIT_DEFAULT), |_| parameters.limit())?;
+    let before = parameters.after(|key| key.parse().ok())?;
+    let page = backend.event_store()?.list(filter, before, limit).await?;
+    let ids: BTreeSet<_> = page.events.iter().map(|event| &event.device).collect();
+    let asked: Vec<_> = ids.iter().map(|id| backend.device(id)).collect();
+    let devices: Vec<_> = stream::iter(asked).buffered(AT_ONCE).try_collect().await?;
+    let names = devices.iter().flatten().map(|one| {
+        (
+            one.id.as_str(),
+            camera::name(one.id.as_str(), &one.record.attributes),
+        )
+    });
+    let names: BTreeMap<_, _> = names.collect();
+    let shown = |event: &Event| CameraEvent::of(event, names.get(event.device.as_str()).copied());
+    let events: Vec<_> = page.events.iter().map(shown).collect();
+    let next = page.next.map(|next| next.to_string());
+    Ok(parameters.page(next.as_deref(), |_| events))
+}
+
+impl CameraEvent {
+    fn of(event: &Event, name: Option<&str>) -> Self {
+        let (known, data) = (&event.known, event.known.data.members());
+        let text = |name| data.get(name).and_then(Value::as_str).map(str::to_owned);
+        let both = known
+            .at
+            .zip(known.ended_at)
+            .filter(|(start, end)| start <= end);
+        let seconds = both.map(|(start, end)| end.seconds() - start.seconds());
+        let has_picture = known.attachments.contains_key(THUMBNAIL);
+        // Another camera may have an event of the same id, unless chance made it.
+        let is_uuid = known
+            .id
+            .as_str()
+            .split('-')
+            .map(str::len)
+            .eq([8, 4, 4, 4, 12]);
+        let whose = if is_uuid {
+            String::new()
+        } else {
+            format!("?camera_id={}", event.device)
+        };
+        let thumbnail = has_picture.then(|| media::address("thumbnail", &known.id) + &whose);
+        let playlist = || media::address("playlist", &known.id) + media::PLAYLIST + &whose;
+        let recording = media::has_recording(event).then(playlist);
+        let file = text(RECORDING_FILE);
+        Self {
+            event_id: known.id.as_str().to_owned(),
+            camera_id: event.device.as_str().to_owned(),
+            camera_name: name.unwrap_or(event.device.as_str()).to_owned(),
+            activity_type: known.kind.clone().or_else(|| text(UPLOADED_AS)),
+            start_timestamp: event.time().seconds(),
+            end_timestamp: known.ended_at.map(Timestamp::seconds),
+            duration_seconds: seconds,
+            confidence: known.confidence.map(Confidence::get),
+            upload_status: if file.is_some() || recording.is_some() {
+                "completed"
+            } else {
+                "pending"
+            },
+            recording_filename: file,
+            recording_path: recording.clone(),
+            thumbnail_path: thumbnail.clone(),
+            start_time: event.time().into(),
+            end_time: known.ended_at.map(Moment),
+            duration_str: seconds.map(|all| match (all / 60, all % 60) {
+                (0, seconds) => format!("{seconds}s"),
+                (minutes, seconds) => format!("{minutes}m {seconds}s"),
+            }),
+            thumbnail_url: thumbnail,
+            recording_url: recording,
+        }
+    }
+}
+
+/// Which events are to go.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+struct Cleanup {
+    /// Those that began more than so many days ago.
+    #[schema(minimum = 1, maximum = 4_294_967_295_u32)]
+    days: u32,
+    /// Only count them.
+    dry_run: bool,
+}
+
+impl Default for Cleanup {
+    fn default() -> Self {
+        Self {
+            days: DAYS_DEFAULT,
+            dry_run: false,
+        }
+    }
+}
+
+/// What went, or would.
+#[derive(Serialize, ToSchema)]
+struct CleanedUp {
+    /// `true`.
+    success: bool,
+    days: u32,
+    dry_run: bool,
+    deleted_events: u64,
+    /// Their pictures, keys and segments.
+    deleted_files: u64,
+    freed_bytes: u64,
+}
+
+/// Deletes the older events of cameras, with their pictures and recordings.
+#[utoipa::path(
+    post,
+    path = "/api/admin/cleanup",
+    operation_id = "cleanUpCameraEvents",
+    tag = "cameras",
+    request_body(content = Option<Cleanup>),
+    responses((status = 200, description = "How much it was", body = CleanedUp), OnChange)
+)]
+pub(super) async fn cleanup(
+    State(context): State<Context>,
+    scope: Scope,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let Cleanup { days, dry_run } = if body.is_empty() {
+        Cleanup::default()
+    } else {
+        body::shape(&headers, &body)?
+    };
+    if days == 0 {
+        return Err(Problem::invalid(
+            "#/days",
+            "out-of-range",
+            "`days` is at least 1",
+        ));
+    }
+    let until = context
+        .backend
+        .now()
+        .millis()
+        .saturating_sub(u64::from(days) * 86_400_000);
+    let filter = Filter {
+        until: Some(Timestamp::from_millis(until)),
+        devices: super::cameras(&scope).query,
+        ..Filter::default()
+    };
+    let events = Events::of(context.backend.as_ref())?;
+    let deleted = events.store.delete(filter, dry_run).await?;
+    let answer = CleanedUp {
+        success: true,
+        days,
+        dry_run,
+        deleted_events: deleted.events,
+        deleted_files: deleted.files,
+        freed_bytes: deleted.bytes,
+    };
+    let change = if dry_run {
+        Change::Nothing
+    } else {
+        events.collect().await;
+        Change::created(&body::members(&answer))
+    };
+    Ok((Extension(change), Json(answer)).into_response())
+}

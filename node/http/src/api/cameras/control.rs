@@ -1,0 +1,229 @@
+//! Mode, settings and reboot: the commands of the profile, under the dashboard's names.
+
+use std::time::Duration;
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    http::{HeaderMap, StatusCode},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::time::sleep;
+use umbel_core::{
+    camera,
+    device::Presence,
+    json::{Json as Member, Members},
+};
+use utoipa::ToSchema;
+
+use super::list::shadow;
+use crate::{
+    api::{
+        Context, body,
+        catalog::read,
+        docs::{OnChange, OnOne},
+        input::Segments,
+    },
+    audit::{About, Change},
+    guard::{Principal, Scope},
+    problem::{Kind, Problem},
+};
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct CameraPath {
+    /// The camera, in any case.
+    id: String,
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct ModePath {
+    /// The camera, in any case.
+    id: String,
+    /// `armed`, `livestreamonly` or `privacy`, in any case.
+    #[param(example = "armed")]
+    mode: String,
+}
+
+/// A command that was published.
+#[derive(Serialize, ToSchema)]
+struct CameraCommand {
+    /// `true`.
+    success: bool,
+    /// Where.
+    topic: String,
+    /// For people.
+    message: String,
+}
+
+/// What a camera is told when its settings are sent.
+#[derive(Serialize, ToSchema)]
+pub(super) struct CameraSettings {
+    /// `true`.
+    success: bool,
+    /// All of them: what was ordered, and defaults for the rest.
+    #[schema(value_type = Object)]
+    settings: Value,
+}
+
+/// Sets the mode. It is sent again whenever the camera connects.
+#[utoipa::path(
+    post,
+    path = "/api/control/mode/{id}/{mode}",
+    operation_id = "setCameraMode",
+    tag = "cameras",
+    params(ModePath),
+    responses((status = 200, description = "It is stored and published", body = CameraCommand), OnOne)
+)]
+pub(super) async fn set_mode(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    Segments(ModePath { id, mode }): Segments<ModePath>,
+) -> Result<Response, Problem> {
+    after_last_report(&context, &id).await;
+    let mode = Member::Text(mode.to_uppercase().into());
+    let parameters = Members::from_iter([("mode".into(), mode)]);
+    order(&context, (&principal, &scope), &id, "mode", &parameters).await
+}
+
+/// A shadow knows only seconds, and within one the camera has the last word. So an order that follows a report waits for the next.
+async fn after_last_report(context: &Context, id: &str) {
+    let Some(id) = camera::id(id) else { return };
+    let shadow = shadow(context, &id).await.unwrap_or_default();
+    let reported = shadow.pointer("/metadata/reported/mode/timestamp");
+    let now = context.backend.now();
+    if reported.and_then(Value::as_u64) == Some(now.seconds()) {
+        sleep(Duration::from_millis(1000 - now.millis() % 1000)).await;
+    }
+}
+
+/// Has a camera start anew.
+#[utoipa::path(
+    post,
+    path = "/api/control/reboot/{id}",
+    operation_id = "rebootCamera",
+    tag = "cameras",
+    params(CameraPath),
+    responses((status = 200, description = "It is published", body = CameraCommand), OnOne)
+)]
+pub(super) async fn reboot(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    Segments(CameraPath { id }): Segments<CameraPath>,
+) -> Result<Response, Problem> {
+    order(
+        &context,
+        (&principal, &scope),
+        &id,
+        "reboot",
+        &Members::default(),
+    )
+    .await
+}
+
+/// Changes some settings and keeps the others. The camera gets all of them, now and whenever it connects.
+#[utoipa::path(
+    post,
+    path = "/api/control/settings/{id}",
+    operation_id = "changeCameraSettings",
+    tag = "cameras",
+    params(CameraPath),
+    request_body(content = Object, example = json!({"nightVision": "ON"})),
+    responses((status = 200, description = "They are stored and published", body = CameraCommand), OnChange)
+)]
+pub(super) async fn change_settings(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    Segments(CameraPath { id }): Segments<CameraPath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let parameters = body::object(&headers, &body, body::JSON)?;
+    order(&context, (&principal, &scope), &id, "settings", &parameters).await
+}
+
+/// The settings of a camera.
+#[utoipa::path(
+    get,
+    path = "/api/control/settings/{id}",
+    operation_id = "getCameraSettings",
+    tag = "cameras",
+    params(CameraPath),
+    responses((status = 200, description = "Its settings", body = CameraSettings), OnOne)
+)]
+pub(super) async fn settings(
+    State(context): State<Context>,
+    scope: Scope,
+    Segments(CameraPath { id }): Segments<CameraPath>,
+) -> Result<Json<CameraSettings>, Problem> {
+    let id = super::id(&id)?;
+    super::camera(&context, &scope, &id).await?;
+    let shadow = shadow(&context, &id).await?;
+    let desired = body::members(shadow.pointer("/state/desired").unwrap_or(&Value::Null));
+    let profile = read(&context, |catalog| {
+        catalog.profile(&camera::PROFILE.parse().ok()?)
+    });
+    let command = profile
+        .as_ref()
+        .and_then(|profile| profile.command("settings"));
+    let command =
+        command.ok_or_else(|| Problem::not_found("profile with settings", camera::PROFILE))?;
+    Ok(Json(CameraSettings {
+        success: true,
+        settings: Member::Object(command.effective(&desired)).into(),
+    }))
+}
+
+async fn order(
+    context: &Context,
+    (principal, scope): (&Principal, &Scope),
+    id: &str,
+    command: &str,
+    parameters: &Members,
+) -> Result<Response, Problem> {
+    let id = super::id(id)?;
+    let camera = super::camera(context, scope, &id).await.map_err(ours)?;
+    let ordered = async {
+        context
+            .backend
+            .executions()?
+            .order(&id, command, parameters, &principal.name)
+            .await
+    };
+    let ordered = ordered.await.map_err(|refused| ours(refused.into()))?;
+    let published =
+        ordered.map_err(|why| Problem::new(Kind::InvalidRequest).with_detail(why.message))?;
+    let name = camera::name(id.as_str(), &camera.record.attributes);
+    let message = match (camera.record.presence == Presence::Online, command) {
+        (true, "reboot") => format!("{name} was told to reboot"),
+        (true, _) => format!("{name} was sent its {command}"),
+        (false, "reboot") => format!("{name} is not connected, and may never hear of it"),
+        (false, _) => format!("{name} gets its {command} when it connects"),
+    };
+    let answer = CameraCommand {
+        success: true,
+        topic: published.topic,
+        message,
+    };
+    Ok((
+        Extension(About(id)),
+        Extension(Change::created(parameters)),
+        Json(answer),
+    )
+        .into_response())
+}
+
+/// Dashboards know a broker that is away as 500.
+fn ours(mut problem: Problem) -> Problem {
+    if problem.kind.status() == StatusCode::SERVICE_UNAVAILABLE {
+        problem.kind = Kind::Internal;
+    }
+    problem
+}

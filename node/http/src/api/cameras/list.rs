@@ -1,0 +1,156 @@
+//! The cameras, and how each is doing.
+
+use std::time::Duration;
+
+use axum::{extract::State, response::Response};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Serialize;
+use serde_json::Value;
+use umbel_actors::DeviceView;
+use umbel_core::{
+    camera,
+    device::Presence,
+    ids::DeviceId,
+    shadow::{Origin, Reply, Request, ShadowKind, Verb},
+    time::Timestamp,
+};
+use utoipa::ToSchema;
+
+use crate::{
+    api::{Context, docs::Always, input::Parameters},
+    guard::Scope,
+    limits::PAGE_MAX,
+    problem::Problem,
+};
+
+/// Shadows that are asked for at once; some are on other nodes.
+const AT_ONCE: usize = 32;
+
+/// A camera.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Camera {
+    id: String,
+    /// Its attribute `name`, or else its id.
+    name: String,
+    /// As it said last.
+    ip: Option<String>,
+    /// Its mode in lower case, as ordered or reported last: `armed`, `livestreamonly`, `privacy` or `unknown`.
+    status: String,
+    /// `connected` or `disconnected`.
+    connection_status: &'static str,
+    /// The same for people.
+    connection_status_str: &'static str,
+    /// Seconds since 1970.
+    last_seen: Option<u64>,
+    firmware_version: Option<String>,
+    /// Its events in the last 24 hours.
+    activity_24h: u64,
+    /// Its attribute `rtsp_url`.
+    rtsp_url: Option<String>,
+}
+
+/// The cameras, in the order of their ids.
+#[utoipa::path(
+    get,
+    path = "/api/cameras",
+    operation_id = "listCameras",
+    tag = "cameras",
+    params(
+        ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, nullable = false, description = "Most cameras to answer; 1000 without it"),
+        ("cursor" = Option<String>, Query, nullable = false, description = "From the `Link` of the page before"),
+    ),
+    responses(
+        (status = 200, description = "A page of cameras", body = Vec<Camera>,
+            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
+        Always
+    )
+)]
+pub(super) async fn list(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["limit", "cursor"], &[])?;
+    let after = parameters.after(|key| DeviceId::parse(key).ok())?;
+    let limit = parameters
+        .one("limit")
+        .map_or(Ok(PAGE_MAX), |_| parameters.limit())?;
+    let backend = &context.backend;
+    let mut page = backend
+        .devices(super::cameras(&scope), after, limit)
+        .await?;
+    page.devices.retain(|device| scope.has(device));
+    let ids: Vec<_> = page
+        .devices
+        .iter()
+        .filter_map(|one| one.id.as_device())
+        .collect();
+    let mut cameras = Vec::with_capacity(ids.len());
+    if !ids.is_empty() {
+        let day = Duration::from_hours(24).as_secs() * 1000;
+        let since = Timestamp::from_millis(backend.now().millis().saturating_sub(day));
+        let counts = backend.event_store()?.counts(ids.clone(), since).await?;
+        let asked: Vec<_> = ids.iter().map(|id| shadow(&context, id)).collect();
+        let shadows: Vec<_> = stream::iter(asked).buffered(AT_ONCE).try_collect().await?;
+        for ((device, id), shadow) in page.devices.iter().zip(&ids).zip(&shadows) {
+            cameras.push(Camera::of(
+                device,
+                shadow,
+                counts.get(id).copied().unwrap_or_default(),
+            ));
+        }
+    }
+    Ok(parameters.page(page.next.as_ref().map(DeviceId::as_str), |_| cameras))
+}
+
+/// The classic shadow of a camera, which holds its mode and its settings; null if it has none.
+pub(super) async fn shadow(context: &Context, id: &DeviceId) -> Result<Value, Problem> {
+    let request = Request {
+        shadow: ShadowKind::Classic,
+        verb: Verb::Get,
+        payload: Bytes::new(),
+        origin: Origin::Http,
+    };
+    Ok(match context.backend.shadow(id, request).await? {
+        Reply::Accepted(body) => serde_json::from_slice(&body).unwrap_or_default(),
+        Reply::Rejected(_) => Value::Null,
+    })
+}
+
+impl Camera {
+    fn of(device: &DeviceView, shadow: &Value, activity_24h: u64) -> Self {
+        let (record, attributes) = (&device.record, &device.record.attributes);
+        let fact = |name| attributes.derived.first(name).map(str::to_owned);
+        let (connection_status, connection_status_str) = match record.presence {
+            Presence::Online => ("connected", "Connected"),
+            Presence::Stale | Presence::Offline => ("disconnected", "Disconnected"),
+            Presence::Never => ("disconnected", "Never connected"),
+        };
+        Self {
+            id: device.id.as_str().to_owned(),
+            name: camera::name(device.id.as_str(), attributes).to_owned(),
+            ip: fact("network.ip_address"),
+            status: mode(shadow).unwrap_or("unknown").to_lowercase(),
+            connection_status,
+            connection_status_str,
+            last_seen: device.last_seen.map(Timestamp::seconds),
+            firmware_version: fact("firmware"),
+            activity_24h,
+            rtsp_url: attributes.free.get("rtsp_url").cloned(),
+        }
+    }
+}
+
+/// The mode that was ordered or reported last. A shadow knows only seconds: within one, the camera has the last word.
+fn mode(shadow: &Value) -> Option<&str> {
+    let said = |section: &str| {
+        let at = shadow.pointer(&format!("/metadata/{section}/mode/timestamp"));
+        let mode = shadow
+            .pointer(&format!("/state/{section}/mode"))?
+            .as_str()?;
+        Some((at.and_then(Value::as_u64), mode))
+    };
+    let both = ["desired", "reported"].into_iter().filter_map(said);
+    both.max_by_key(|(at, _)| *at).map(|(_, mode)| mode)
+}

@@ -1,0 +1,235 @@
+//! Pictures, and recordings as HLS. Segments leave as they came, encrypted: the player decrypts them.
+
+use axum::{
+    extract::State,
+    http::{HeaderMap, header},
+    response::{IntoResponse, Response},
+};
+use serde::Deserialize;
+use umbel_core::{
+    camera::{self, KEY, THUMBNAIL},
+    event::{Event, EventId, Filter},
+    json::shown,
+};
+
+use crate::{
+    api::{
+        Context,
+        docs::OnOne,
+        input::{Parameters, Segments},
+    },
+    edge,
+    events::Events,
+    guard::Scope,
+    problem::Problem,
+};
+
+/// How the name of a playlist ends.
+pub(super) const PLAYLIST: &str = ".m3u8";
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct EventPath {
+    /// The id of the event; of a playlist, with `.m3u8` behind it.
+    event: String,
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct SegmentPath {
+    /// The id of the event.
+    event: String,
+    /// Like `2.ts`.
+    segment: String,
+}
+
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `Parameters` reads")]
+struct Whose {
+    /// The camera. Without it: the first that used this id.
+    #[param(required = false)]
+    camera_id: String,
+}
+
+/// The path of something of an event.
+pub(super) fn address(what: &str, event: &EventId) -> String {
+    format!("/api/media/{what}/{}", edge::segment(event.as_str()))
+}
+
+fn segments(event: &Event) -> Vec<(u64, &str)> {
+    camera::segments(event.known.attachments.keys().map(String::as_str))
+}
+
+pub(super) fn has_recording(event: &Event) -> bool {
+    !segments(event).is_empty()
+}
+
+fn has_picture(event: &Event) -> bool {
+    event.known.attachments.contains_key(THUMBNAIL)
+}
+
+/// What an event has to have, and what people call that.
+type Need = (fn(&Event) -> bool, &'static str);
+const RECORDING: Need = (has_recording, "recording of the event");
+
+async fn find(
+    context: &Context,
+    scope: &Scope,
+    parameters: &Parameters,
+    id: &str,
+    (has, what): Need,
+) -> Result<Event, Problem> {
+    parameters.only(&["camera_id"], &[])?;
+    let missing = || Problem::not_found(what, &shown(id));
+    let id = EventId::parse(id).map_err(|_no_id| missing())?;
+    let (store, devices) = (context.backend.event_store()?, super::cameras(scope).query);
+    let found = if let Some(camera) = parameters.one("camera_id") {
+        let filter = Filter {
+            device: Some(super::id(camera)?),
+            id: Some(id),
+            devices,
+            ..Filter::default()
+        };
+        store.list(filter, None, 1).await?.events
+    } else {
+        store.find(&id, devices).await?
+    };
+    found.into_iter().find(has).ok_or_else(missing)
+}
+
+async fn respond(
+    context: &Context,
+    event: &Event,
+    name: &str,
+    headers: &HeaderMap,
+) -> Result<Response, Problem> {
+    let attachment = event.known.attachments.get(name);
+    let attachment = attachment.ok_or_else(|| Problem::not_found("file", &shown(name)))?;
+    Events::of(context.backend.as_ref())?
+        .respond(attachment, headers)
+        .await
+}
+
+/// The picture of an event.
+#[utoipa::path(
+    get,
+    path = "/api/media/thumbnail/{event}",
+    operation_id = "getCameraThumbnail",
+    tag = "cameras",
+    params(EventPath, Whose),
+    responses(
+        (status = 200, description = "The picture", content(("image/jpeg"), ("image/png"))),
+        (status = 206, description = "The `Range` that was asked for"),
+        (status = 416, description = "It has no such `Range`"),
+        OnOne
+    )
+)]
+pub(super) async fn thumbnail(
+    State(context): State<Context>,
+    scope: Scope,
+    Segments(EventPath { event }): Segments<EventPath>,
+    parameters: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let event = find(
+        &context,
+        &scope,
+        &parameters,
+        &event,
+        (has_picture, "picture of the event"),
+    )
+    .await?;
+    respond(&context, &event, THUMBNAIL, &headers).await
+}
+
+/// The recording of an event as an HLS playlist, in the best resolution that came.
+#[utoipa::path(
+    get,
+    path = "/api/media/playlist/{event}",
+    operation_id = "getCameraPlaylist",
+    tag = "cameras",
+    params(EventPath, Whose),
+    responses((status = 200, description = "The playlist", content_type = "application/vnd.apple.mpegurl"), OnOne)
+)]
+pub(super) async fn playlist(
+    State(context): State<Context>,
+    scope: Scope,
+    Segments(EventPath { event }): Segments<EventPath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let id = event.strip_suffix(PLAYLIST).unwrap_or(&event);
+    let event = find(&context, &scope, &parameters, id, RECORDING).await?;
+    let whose = parameters
+        .one("camera_id")
+        .map(|_| format!("?camera_id={}", event.device));
+    let (whose, known) = (whose.unwrap_or_default(), &event.known);
+    let key = known
+        .attachments
+        .contains_key(KEY)
+        .then(|| address("key", &known.id) + &whose);
+    let folder = address("segment", &known.id);
+    let segments = segments(&event).into_iter();
+    let text = camera::playlist(
+        key.as_deref(),
+        segments.map(|(number, _)| format!("{folder}/{number}.ts{whose}")),
+    );
+    Ok((
+        [(header::CONTENT_TYPE, "application/vnd.apple.mpegurl")],
+        text,
+    )
+        .into_response())
+}
+
+/// The AES-128 key of a recording.
+#[utoipa::path(
+    get,
+    path = "/api/media/key/{event}",
+    operation_id = "getCameraKey",
+    tag = "cameras",
+    params(EventPath, Whose),
+    responses(
+        (status = 200, description = "16 bytes", content_type = "application/octet-stream"),
+        (status = 206, description = "The `Range` that was asked for"),
+        (status = 416, description = "It has no such `Range`"),
+        OnOne
+    )
+)]
+pub(super) async fn key(
+    State(context): State<Context>,
+    scope: Scope,
+    Segments(EventPath { event }): Segments<EventPath>,
+    parameters: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let event = find(&context, &scope, &parameters, &event, RECORDING).await?;
+    respond(&context, &event, KEY, &headers).await
+}
+
+/// A segment of a recording, encrypted in CBC mode with an IV of zeros.
+#[utoipa::path(
+    get,
+    path = "/api/media/segment/{event}/{segment}",
+    operation_id = "getCameraSegment",
+    tag = "cameras",
+    params(SegmentPath, Whose),
+    responses(
+        (status = 200, description = "The segment", content_type = "video/MP2T"),
+        (status = 206, description = "The `Range` that was asked for"),
+        (status = 416, description = "It has no such `Range`"),
+        OnOne
+    )
+)]
+pub(super) async fn segment(
+    State(context): State<Context>,
+    scope: Scope,
+    Segments(SegmentPath { event, segment }): Segments<SegmentPath>,
+    parameters: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let event = find(&context, &scope, &parameters, &event, RECORDING).await?;
+    let mut all = segments(&event).into_iter();
+    let found = all.find(|(number, _)| segment == format!("{number}.ts"));
+    let (_, name) = found.ok_or_else(|| Problem::not_found("segment", &shown(&segment)))?;
+    respond(&context, &event, name, &headers).await
+}

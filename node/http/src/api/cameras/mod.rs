@@ -1,0 +1,57 @@
+//! The API that dashboards of `hive-cam` cameras know, at its own paths and with its own words. Behind it are the registry, the
+//! shadows, the commands of the profile and the events that `/api/v1` has, too.
+
+mod activity;
+mod control;
+mod list;
+mod media;
+
+use umbel_actors::{DeviceView, Filter};
+use umbel_core::{camera, ids::DeviceId, query::Query};
+use utoipa_axum::{router::OpenApiRouter, routes};
+
+use super::Context;
+use crate::{guard::Scope, problem::Problem};
+
+/// How its paths begin.
+const PATHS: [&str; 5] = ["cameras", "events", "control/", "media/", "admin/"];
+
+pub(super) fn routes() -> OpenApiRouter<Context> {
+    OpenApiRouter::new()
+        .routes(routes!(list::list))
+        .routes(routes!(activity::list))
+        .routes(routes!(activity::cleanup))
+        .routes(routes!(control::set_mode))
+        .routes(routes!(control::reboot))
+        .routes(routes!(control::settings, control::change_settings))
+        .routes(routes!(media::thumbnail))
+        .routes(routes!(media::playlist))
+        .routes(routes!(media::key))
+        .routes(routes!(media::segment))
+}
+
+/// Whether a path is one of these: their errors have `success` and `error`.
+pub(super) fn is_route(path: &str) -> bool {
+    let rest = path.strip_prefix("/api/");
+    rest.is_some_and(|rest| PATHS.iter().any(|begin| rest.starts_with(begin)))
+}
+
+/// The cameras that a right reaches to.
+fn cameras(scope: &Scope) -> Filter {
+    scope.narrow(Filter {
+        query: Some(Query::parse(camera::QUERY).expect("it is a query")),
+        ..Filter::default()
+    })
+}
+
+/// The id of a camera in any case.
+fn id(said: &str) -> Result<DeviceId, Problem> {
+    camera::id(said).ok_or_else(|| Problem::not_found("camera", &umbel_core::json::shown(said)))
+}
+
+/// A camera that a right leaves out looks the same as one that is not there.
+async fn camera(context: &Context, scope: &Scope, id: &DeviceId) -> Result<DeviceView, Problem> {
+    let device = context.backend.device(id).await?;
+    let camera = device.filter(|one| scope.has(one) && camera::is_camera(&one.record.attributes));
+    camera.ok_or_else(|| Problem::not_found("camera", id.as_str()))
+}

@@ -1,0 +1,210 @@
+//! `POST /api/v1/controller-metadata`: tables as JSON, as CSV, or as several files at once.
+
+use std::{collections::BTreeMap, convert::Infallible};
+
+use axum::{
+    Extension, Json,
+    body::Body,
+    http::{HeaderMap, header},
+};
+use bytes::Bytes;
+use futures_util::stream;
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use serde::Serialize;
+use tokio::{sync::Semaphore, task::spawn_blocking};
+use umbel_core::controller::{Counts, Import};
+use utoipa::ToSchema;
+
+use super::{MetadataRow, Tables, invalid, table};
+use crate::{
+    api::{body, docs::OnChange, input::Parameters},
+    audit::Change,
+    problem::{Kind, Problem},
+};
+
+/// A file says itself how its text is encoded.
+const TYPES: [&str; 5] = [
+    "application/json",
+    "text/csv",
+    "text/tab-separated-values",
+    "application/octet-stream",
+    "multipart/form-data",
+];
+
+const BYTES_MAX: usize = 8 << 20;
+
+/// Imports that are in memory as rows, which take many times the room of their text.
+static AT_ONCE: Semaphore = Semaphore::const_new(2);
+
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `import` reads")]
+struct How {
+    /// Check everything, count, and change nothing.
+    #[param(required = false)]
+    dry_run: bool,
+    /// Which table a CSV file is, if its columns do not tell.
+    #[param(
+        required = false,
+        pattern = "^(devicetypes|devicetemplates|datapoints|devices|connectors|pins)$"
+    )]
+    table: String,
+}
+
+/// What an import did, or would do.
+#[derive(Serialize, ToSchema)]
+pub(super) struct MetadataImported {
+    /// Whether nothing was changed.
+    dry_run: bool,
+    /// By table.
+    tables: BTreeMap<String, RowCounts>,
+    /// What was left out, or may not be meant so.
+    warnings: Vec<String>,
+}
+
+/// What became of the rows of a table.
+#[derive(Serialize, ToSchema)]
+struct RowCounts {
+    /// They are new.
+    created: u64,
+    /// They were different.
+    updated: u64,
+    /// They were so already.
+    unchanged: u64,
+}
+
+/// Adds rows, or replaces those with the same ids; others stay. With one fault nothing is changed, and `errors` names table, row
+/// and column. The same again changes nothing, and finishes an import that broke off. At most 20,000 rows and 8 MiB.
+#[utoipa::path(
+    post,
+    path = "/api/v1/controller-metadata",
+    operation_id = "importControllerMetadata",
+    tag = "controllers",
+    params(How),
+    request_body(
+        description = "JSON with a list of rows for each table. Also one table as `text/csv`, or files as `multipart/form-data`",
+        content = BTreeMap<String, Vec<MetadataRow>>,
+        example = json!({"devices": [{"deviceid": 1, "macaddress": "02005e1000a1"}]})
+    ),
+    responses((status = 200, description = "What became of the rows", body = MetadataImported), OnChange)
+)]
+pub(super) async fn import(
+    tables: Tables,
+    parameters: Parameters,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<(Extension<Change>, Json<MetadataImported>), Problem> {
+    parameters.only(&["dry_run", "table"], &[])?;
+    let dry_run = parameters.flag("dry_run")?;
+    let named = parameters
+        .one("table")
+        .map(|name| table("query:table", name));
+    let name = named.transpose()?.map_or("the body", |table| table.name());
+    let _turn = AT_ONCE.acquire().await;
+    let files = files(&headers, name, whole(body).await?).await?;
+    let read = spawn_blocking(move || read(&files)).await;
+    let import = read.map_err(|_panic| Problem::new(Kind::Internal))??;
+    let warnings = import.warnings.iter().cloned().collect();
+    let plan = Box::pin(tables.store.import(import, dry_run)).await?;
+    let counts = plan.map_err(|faults| invalid(&faults))?.counts;
+    let is_change = !dry_run && counts.values().any(|one| one.created + one.updated > 0);
+    let counted = |Counts {
+                       created,
+                       updated,
+                       unchanged,
+                   }| RowCounts {
+        created,
+        updated,
+        unchanged,
+    };
+    let tables: BTreeMap<_, _> = counts
+        .into_iter()
+        .map(|(table, counts)| (table.to_string(), counted(counts)))
+        .collect();
+    let change = if is_change {
+        Change::created(&body::members(&tables))
+    } else {
+        Change::Nothing
+    };
+    Ok((
+        Extension(change),
+        Json(MetadataImported {
+            dry_run,
+            tables,
+            warnings,
+        }),
+    ))
+}
+
+async fn whole(body: Body) -> Result<Bytes, Problem> {
+    match Limited::new(body, BYTES_MAX).collect().await {
+        Ok(collected) => Ok(collected.to_bytes()),
+        Err(error) if error.is::<LengthLimitError>() => Err(too_large()),
+        Err(_broken) => Err(Problem::invalid(
+            "#",
+            "incomplete",
+            "the body ended before its end",
+        )),
+    }
+}
+
+fn too_large() -> Problem {
+    let detail = format!(
+        "a request has {} rows and {} MiB at most; `umbel ctl controllers import` takes more",
+        Import::ROWS_MAX,
+        BYTES_MAX >> 20
+    );
+    Problem::new(Kind::TooLarge).with_detail(detail)
+}
+
+fn read(files: &[(String, Bytes)]) -> Result<Import, Problem> {
+    let mut import = Import::default();
+    for (name, bytes) in files {
+        import.add_file(name, bytes);
+    }
+    if !import.faults.is_empty() {
+        return Err(invalid(&import.faults));
+    }
+    if import.len() > Import::ROWS_MAX {
+        return Err(too_large());
+    }
+    Ok(import)
+}
+
+/// Each with its name.
+async fn files(
+    headers: &HeaderMap,
+    name: &str,
+    body: Bytes,
+) -> Result<Vec<(String, Bytes)>, Problem> {
+    let said = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok());
+    let said = said.unwrap_or_default();
+    let essence = said.split(';').next().unwrap_or_default().trim();
+    if !TYPES
+        .iter()
+        .any(|known| essence.eq_ignore_ascii_case(known))
+    {
+        let detail = "send application/json, text/csv or multipart/form-data";
+        return Err(Problem::new(Kind::UnsupportedMediaType).with_detail(detail));
+    }
+    let Ok(boundary) = multer::parse_boundary(said) else {
+        return Ok(vec![(name.to_owned(), body)]);
+    };
+    let broken = |error: multer::Error| Problem::invalid("#", "malformed", error.to_string());
+    let mut form = multer::Multipart::new(stream::iter([Ok::<_, Infallible>(body)]), boundary);
+    let mut files = Vec::new();
+    while let Some(field) = form.next_field().await.map_err(broken)? {
+        let name = field
+            .file_name()
+            .or_else(|| field.name())
+            .unwrap_or(name)
+            .to_owned();
+        files.push((name, field.bytes().await.map_err(broken)?));
+    }
+    if files.is_empty() {
+        return Err(Problem::invalid("#", "missing", "the form has no file"));
+    }
+    Ok(files)
+}

@@ -1,0 +1,108 @@
+//! The metadata of F2 controllers: whole tables in and out ([`import`], [`export`]), single [`rows`], and what is at the pins of
+//! one controller ([`wiring`]).
+
+mod export;
+mod import;
+mod rows;
+mod wiring;
+
+use axum::{extract::FromRequestParts, http::request::Parts};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use umbel_actors::ControllerStore;
+use umbel_core::{
+    access::{Area, Reach, Verb},
+    controller::{Fault, Row, Table},
+};
+use utoipa::ToSchema;
+use utoipa_axum::{router::OpenApiRouter, routes};
+
+use super::Context;
+use crate::{
+    guard::{Asker, Scope},
+    problem::{FieldError, Kind, Problem},
+};
+
+/// Whoever knows it can make a device theirs.
+const SECRET_COLUMN: &str = "claimingcode";
+
+pub(super) fn routes() -> OpenApiRouter<Context> {
+    OpenApiRouter::new()
+        .routes(routes!(export::export, import::import))
+        .routes(routes!(rows::list))
+        .routes(routes!(rows::get, rows::put, rows::delete))
+        .routes(routes!(wiring::get))
+}
+
+/// A row: its columns by name, without those that are null.
+#[derive(Deserialize, Serialize, ToSchema)]
+#[schema(value_type = BTreeMap<String, Value>, example = json!({"connectorid": 1, "position": 1, "deviceid": 5}))]
+struct MetadataRow(Map<String, Value>);
+
+/// All tables, for somebody whose right is for all devices: any row may change what any device reports.
+#[derive(Clone)]
+struct Tables {
+    store: ControllerStore,
+    may_change: bool,
+}
+
+impl FromRequestParts<Context> for Tables {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, Problem> {
+        if !Scope::from_request_parts(parts, context).await?.is_whole() {
+            let detail = "your rights are for some devices, and these tables are about all; /api/v1/devices/{id}/wiring shows one";
+            return Err(Problem::new(Kind::Forbidden).with_detail(detail));
+        }
+        let asker = parts.extensions.get::<Asker>();
+        let reach = asker.map(|asker| asker.principal.rights.reach(Area::Devices, Verb::Write));
+        Ok(Self {
+            store: store(context)?,
+            may_change: reach == Some(Reach::Everything),
+        })
+    }
+}
+
+impl Tables {
+    /// A row as whoever asks may see it.
+    fn shown(&self, row: &Row) -> Row {
+        let mut row = row.clone();
+        if !self.may_change {
+            row.clear(SECRET_COLUMN);
+        }
+        row
+    }
+}
+
+pub(super) fn store(context: &Context) -> Result<ControllerStore, Problem> {
+    let detail =
+        "there is metadata of controllers once every node of the cluster runs release 0.2 or later";
+    let store = context.backend.controllers();
+    store.ok_or_else(|| Problem::new(Kind::NotOwner).with_detail(detail))
+}
+
+fn table(pointer: &str, name: &str) -> Result<Table, Problem> {
+    Table::parse(name).ok_or_else(|| {
+        let detail = format!("the tables are {}", Table::ALL.map(Table::name).join(", "));
+        Problem::invalid(pointer, "unknown", detail)
+    })
+}
+
+/// Each fault stands in `errors`, with a pointer `table/row/column`.
+fn invalid(faults: &[Fault]) -> Problem {
+    let error = |fault: &Fault| {
+        let place = fault.table.zip(fault.row).zip(fault.column);
+        FieldError {
+            pointer: place.map_or_else(
+                || "#".to_owned(),
+                |((table, row), column)| format!("{table}/{row}/{column}"),
+            ),
+            code: "invalid".to_owned(),
+            detail: fault.to_string(),
+        }
+    };
+    let first = faults.first().map(Fault::to_string).unwrap_or_default();
+    let mut problem = Problem::new(Kind::InvalidRequest).with_detail(first);
+    problem.errors = faults.iter().map(error).collect();
+    problem
+}

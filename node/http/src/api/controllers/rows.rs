@@ -1,0 +1,216 @@
+//! The rows of a table, page by page and one by one.
+
+use axum::{Extension, Json, http::StatusCode, response::Response};
+use serde::{Deserialize, Serialize};
+use umbel_core::{
+    controller::{Id, Import, Row, Table},
+    json::Members,
+};
+use utoipa::ToSchema;
+
+use super::{MetadataRow, SECRET_COLUMN, Tables, invalid, table};
+use crate::{
+    api::{
+        body::{self, Shape},
+        docs::{Always, OnChange, OnOne},
+        input::{Paging, Parameters, Segments},
+    },
+    audit::Change,
+    problem::{Kind, Problem},
+};
+
+/// Groups that one page looks at: connectors may be few among many sensors.
+const LOOKED_AT_MAX: usize = 20_000;
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct TablePath {
+    /// The table.
+    #[param(
+        pattern = "^(devicetypes|devicetemplates|datapoints|devices|connectors|pins)$",
+        example = "pins"
+    )]
+    table: String,
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct RowPath {
+    /// The table.
+    #[param(
+        pattern = "^(devicetypes|devicetemplates|datapoints|devices|connectors|pins)$",
+        example = "pins"
+    )]
+    table: String,
+    /// The id of the row.
+    #[param(value_type = i32, minimum = 0, maximum = 2_147_483_647, example = 1)]
+    row: u32,
+}
+
+impl RowPath {
+    fn parse(&self) -> Result<(Table, Id), Problem> {
+        let too_large =
+            |_| Problem::invalid("path:row", "out-of-range", "an id is 2147483647 at most");
+        Ok((
+            table("path:table", &self.table)?,
+            self.row.try_into().map_err(too_large)?,
+        ))
+    }
+}
+
+/// A page of a table.
+#[derive(Serialize, ToSchema)]
+struct MetadataPage {
+    /// The names of its columns, the id first.
+    columns: Vec<&'static str>,
+    /// In the order of ids; data points by template, connectors and pins by controller.
+    items: Vec<MetadataRow>,
+    /// Cursor of the next page, absent on the last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+/// The rows of a table. Those of one controller or template are on one page, so that may have more than `limit`.
+#[utoipa::path(
+    get,
+    path = "/api/v1/controller-metadata/{table}",
+    operation_id = "listMetadataRows",
+    tag = "controllers",
+    params(TablePath, Paging),
+    responses(
+        (status = 200, description = "A page of rows", body = MetadataPage,
+            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
+        Always
+    )
+)]
+pub(super) async fn list(
+    tables: Tables,
+    Segments(path): Segments<TablePath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["limit", "cursor"], &[])?;
+    let (table, limit) = (table("path:table", &path.table)?, parameters.limit()?);
+    let after = parameters.after(|id| id.parse().ok().filter(|id| *id >= 0))?;
+    let mut scan = tables.store.scan(table, after);
+    let (mut items, mut looked_at, mut last, mut next) = (Vec::new(), 0, after, None);
+    while let Some(group) = scan.advance().await? {
+        let is_full = items.len() >= limit && group.rows(table).next().is_some();
+        if is_full || looked_at >= LOOKED_AT_MAX {
+            next = last.map(|id| id.to_string());
+            break;
+        }
+        items.extend(
+            group
+                .rows(table)
+                .map(|row| MetadataRow(tables.shown(row).members())),
+        );
+        (looked_at, last) = (looked_at + 1, Some(group.id));
+    }
+    let columns = table.columns().iter().map(|column| column.name).collect();
+    Ok(parameters.page(next.as_deref(), |next| MetadataPage {
+        columns,
+        items,
+        next,
+    }))
+}
+
+/// One row.
+#[utoipa::path(
+    get,
+    path = "/api/v1/controller-metadata/{table}/{row}",
+    operation_id = "getMetadataRow",
+    tag = "controllers",
+    params(RowPath),
+    responses((status = 200, description = "The row", body = MetadataRow), OnOne)
+)]
+pub(super) async fn get(
+    tables: Tables,
+    Segments(path): Segments<RowPath>,
+) -> Result<Json<MetadataRow>, Problem> {
+    let (table, id) = path.parse()?;
+    let row = stored(&tables, table, id)
+        .await?
+        .ok_or_else(|| no_row(table, id))?;
+    Ok(Json(MetadataRow(tables.shown(&row).members())))
+}
+
+/// Makes a row, or replaces it: columns that are left out become null. The next frame is decoded by it, on every node.
+#[utoipa::path(
+    put,
+    path = "/api/v1/controller-metadata/{table}/{row}",
+    operation_id = "putMetadataRow",
+    tag = "controllers",
+    params(RowPath),
+    request_body = MetadataRow,
+    responses(
+        (status = 200, description = "The row as it is now", body = MetadataRow),
+        (status = 201, description = "The new row", body = MetadataRow),
+        OnChange
+    )
+)]
+pub(super) async fn put(
+    tables: Tables,
+    Segments(path): Segments<RowPath>,
+    Shape(MetadataRow(members)): Shape<MetadataRow>,
+) -> Result<(StatusCode, Extension<Change>, Json<MetadataRow>), Problem> {
+    let (table, id) = path.parse()?;
+    let mut import = Import::default();
+    import.add_row(table, id, members);
+    let row = import
+        .row(table, id)
+        .cloned()
+        .filter(|_| import.faults.is_empty());
+    let row = row.ok_or_else(|| invalid(&import.faults))?;
+    let before = stored(&tables, table, id).await?;
+    let planned = Box::pin(tables.store.import(import, false)).await?;
+    planned.map_err(|faults| invalid(&faults))?;
+    let status = if before.is_some() {
+        StatusCode::OK
+    } else {
+        StatusCode::CREATED
+    };
+    let change = Change::replaced(before.map(|row| audited(&row)).as_ref(), &audited(&row));
+    Ok((status, Extension(change), Json(MetadataRow(row.members()))))
+}
+
+/// Deletes a row with what belongs to it: the data points of a template, the connectors of a controller, the pins of a connector.
+/// A sensor leaves its pins empty, and goes from the registry.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/controller-metadata/{table}/{row}",
+    operation_id = "deleteMetadataRow",
+    tag = "controllers",
+    params(RowPath),
+    responses((status = 204, description = "It is gone"), OnOne)
+)]
+pub(super) async fn delete(
+    tables: Tables,
+    Segments(path): Segments<RowPath>,
+) -> Result<(StatusCode, Extension<Change>), Problem> {
+    let (table, id) = path.parse()?;
+    let before = stored(&tables, table, id).await?;
+    if !Box::pin(tables.store.delete(table, id)).await? {
+        return Err(no_row(table, id));
+    }
+    let before = before.map(|row| audited(&row)).unwrap_or_default();
+    Ok((StatusCode::NO_CONTENT, Extension(Change::deleted(&before))))
+}
+
+async fn stored(tables: &Tables, table: Table, id: Id) -> Result<Option<Row>, Problem> {
+    let found = tables
+        .store
+        .look(|snapshot| Ok(snapshot.row(table, id).map_err(|key| vec![key])?.cloned()));
+    Ok(found.await?)
+}
+
+fn audited(row: &Row) -> Members {
+    let mut members = row.members();
+    if let Some(secret) = members.get_mut(SECRET_COLUMN) {
+        *secret = umbel_core::catalog::SHOWN.into();
+    }
+    body::members(&members)
+}
+
+fn no_row(table: Table, id: Id) -> Problem {
+    Problem::new(Kind::NotFound).with_detail(format!("{table} has no row with the id {id}"))
+}

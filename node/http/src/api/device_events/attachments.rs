@@ -1,0 +1,136 @@
+//! Pictures and recordings of events, as plain bytes.
+
+use axum::{
+    Extension, Json,
+    body::Body,
+    extract::State,
+    http::{HeaderMap, header},
+    response::{IntoResponse, Response},
+};
+use serde::{Deserialize, Serialize};
+use umbel_core::{
+    event::{EventId, Part},
+    ids::DeviceId,
+};
+use utoipa::ToSchema;
+
+use super::{events, ingest::is_new, large::check_length, model::url, stored};
+use crate::{
+    api::{
+        Context,
+        docs::{OnDevice, OnWrite},
+        input::Segments,
+    },
+    audit::Change,
+    problem::Problem,
+};
+
+/// The path of an attachment.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(in crate::api) struct AttachmentPath {
+    /// The device.
+    #[param(value_type = String, pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "camera-1")]
+    pub(in crate::api) id: DeviceId,
+    /// The event, as the device calls it.
+    #[param(value_type = String, min_length = 1, max_length = 128, example = "e-1")]
+    pub(in crate::api) event: EventId,
+    /// The attachment.
+    #[param(min_length = 1, max_length = 128, example = "image")]
+    pub(in crate::api) name: String,
+}
+
+/// The bytes of a file.
+#[derive(ToSchema)]
+#[schema(value_type = String, format = Binary)]
+#[expect(dead_code, reason = "describes a body")]
+struct FileContent(Vec<u8>);
+
+/// The event has an attachment of this name.
+#[derive(Serialize, ToSchema)]
+struct Attached {
+    /// Its path.
+    url: String,
+}
+
+/// A picture or a recording, through any node. `Range` asks for a part. What a browser might run is served as
+/// `application/octet-stream`.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/events/{event}/attachments/{name}",
+    operation_id = "getAttachment",
+    tag = "events",
+    params(AttachmentPath),
+    responses(
+        (status = 200, description = "Its bytes", body = FileContent, content_type = "*/*"),
+        (status = 206, description = "Some of them", body = FileContent, content_type = "*/*"),
+        (status = 416, description = "It has none of those asked for"),
+        OnDevice
+    )
+)]
+pub(super) async fn get(
+    State(context): State<Context>,
+    Segments(path): Segments<AttachmentPath>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let events = events(&context)?;
+    let event = stored(&events, &path.id, &path.event).await?;
+    let attachment = event.known.attachments.get(&path.name);
+    let attachment = attachment.ok_or_else(|| Problem::not_found("attachment", &path.name))?;
+    events.respond(attachment, &headers).await
+}
+
+/// Adds a file to an event, which need not have come yet. If it has one of this name, that one stays.
+#[utoipa::path(
+    put,
+    path = "/api/v1/devices/{id}/events/{event}/attachments/{name}",
+    operation_id = "putAttachment",
+    tag = "events",
+    params(AttachmentPath),
+    request_body(content = FileContent, content_type = "application/octet-stream"),
+    responses((status = 200, description = "It is stored", body = Attached), OnWrite)
+)]
+pub(super) async fn put(
+    State(context): State<Context>,
+    Segments(path): Segments<AttachmentPath>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let device = context.backend.device(&path.id).await?;
+    device.ok_or_else(|| Problem::not_found("device", path.id.as_str()))?;
+    let url = attach(&context, path, (&headers, body), u64::MAX).await?;
+    Ok((Extension(Change::Nothing), Json(Attached { url })).into_response())
+}
+
+/// What a request says that its body is, without parameters.
+pub(in crate::api) fn content_type(headers: &HeaderMap) -> String {
+    let said = headers.get(header::CONTENT_TYPE);
+    let said = said.and_then(|value| value.to_str().ok()?.split(';').next());
+    let said = said.map(str::trim).filter(|said| !said.is_empty());
+    said.unwrap_or("application/octet-stream")
+        .to_ascii_lowercase()
+}
+
+/// Streams a body of at most so many bytes into an attachment; where it is served then.
+pub(in crate::api) async fn attach(
+    context: &Context,
+    AttachmentPath { id, event, name }: AttachmentPath,
+    (headers, body): (&HeaderMap, Body),
+    bytes_max: u64,
+) -> Result<String, Problem> {
+    let events = events(context)?;
+    check_length(headers, bytes_max.min(events.media().file_bytes_max()))?;
+    let mut upload = events.media().upload(&id, bytes_max).await?;
+    upload.begin(&name, &content_type(headers));
+    let upload = upload.receive(body.into_data_stream()).await?;
+    if upload.bytes() == 0 {
+        return Err(Problem::invalid("#", "empty", "the file is empty"));
+    }
+    let url = url(id.as_str(), event.as_str(), &name);
+    let part = (Part::new(event), Some(upload.finish().await?));
+    let outcomes = events.write(&id, vec![part]).await?;
+    for outcome in outcomes.ok_or_else(|| Problem::not_found("device", id.as_str()))? {
+        is_new(outcome)?.map_err(|why| Problem::invalid("path:name", "invalid", why))?;
+    }
+    Ok(url)
+}

@@ -1,0 +1,175 @@
+//! Deleting one event, or all that is known of a person.
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    response::{IntoResponse, Response},
+};
+use serde::{Deserialize, Serialize};
+use umbel_core::{
+    access::{Area, Verb},
+    event::{Filter, PersonId},
+};
+use utoipa::ToSchema;
+
+use super::{EventPath, events, stored};
+use crate::{
+    api::{
+        Context, body,
+        docs::{Always, OnDevice},
+        input::{Parameters, Segments},
+    },
+    audit::Change,
+    guard::{Asker, Scope},
+    problem::Problem,
+};
+
+/// The path of a person.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct PersonPath {
+    /// The id that events and enrolments have.
+    #[param(value_type = String, min_length = 1, max_length = 128, example = "EMP-20417")]
+    person: PersonId,
+}
+
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `Parameters` reads")]
+struct Trial {
+    /// Only counts.
+    #[param(required = false, default = false)]
+    dry_run: bool,
+}
+
+/// What was deleted.
+#[derive(Serialize, ToSchema)]
+struct EventsDeleted {
+    /// Events.
+    events: u64,
+    /// Their pictures and recordings. Nobody is served them any more.
+    attachments: u64,
+    /// Entries of enrolment lists.
+    enrollments: u64,
+    /// Nodes that could not delete their files now. They do as soon as they can.
+    pending_nodes: Vec<u64>,
+}
+
+async fn delete(
+    context: &Context,
+    filter: Filter,
+    is_dry_run: bool,
+    enrollments: u64,
+) -> Result<Response, Problem> {
+    let events = events(context)?;
+    let deleted = events.store.delete(filter, is_dry_run).await?;
+    let pending = if is_dry_run {
+        Vec::new()
+    } else {
+        events.collect().await
+    };
+    let answer = EventsDeleted {
+        events: deleted.events,
+        attachments: deleted.files,
+        enrollments,
+        pending_nodes: pending.into_iter().map(|node| node.0).collect(),
+    };
+    let audited = Extension(Change::deleted(&body::members(&answer)));
+    Ok((audited, Json(answer)).into_response())
+}
+
+/// Deletes an event with its files.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/devices/{id}/events/{event}",
+    operation_id = "deleteDeviceEvent",
+    tag = "events",
+    params(EventPath),
+    responses((status = 200, description = "It is deleted", body = EventsDeleted), OnDevice)
+)]
+pub(super) async fn event(
+    State(context): State<Context>,
+    Segments(EventPath { id, event }): Segments<EventPath>,
+) -> Result<Response, Problem> {
+    stored(&events(&context)?, &id, &event).await?;
+    let filter = Filter {
+        device: Some(id),
+        id: Some(event),
+        ..Filter::default()
+    };
+    delete(&context, filter, false, 0).await
+}
+
+fn about(person: PersonId, scope: &Scope) -> Filter {
+    Filter {
+        person: Some(person),
+        devices: scope.narrow(umbel_actors::Filter::default()).query,
+        ..Filter::default()
+    }
+}
+
+/// Deletes the events about a person with their files, on all devices that the right is for.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/persons/{person}/events",
+    operation_id = "deleteEventsOfPerson",
+    tag = "events",
+    params(PersonPath, Trial),
+    responses((status = 200, description = "They are deleted", body = EventsDeleted), Always)
+)]
+pub(super) async fn events_of_person(
+    State(context): State<Context>,
+    scope: Scope,
+    Segments(PersonPath { person }): Segments<PersonPath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["dry_run"], &[])?;
+    delete(
+        &context,
+        about(person, &scope),
+        parameters.flag("dry_run")?,
+        0,
+    )
+    .await
+}
+
+/// The same, and takes the person off every enrolment list, so that devices forget the face with their next sync. Needs the right
+/// to delete `enrollments`, too.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/persons/{person}",
+    operation_id = "deletePerson",
+    tag = "events",
+    params(PersonPath, Trial),
+    responses((status = 200, description = "All is deleted", body = EventsDeleted), Always)
+)]
+pub(super) async fn person(
+    State(context): State<Context>,
+    Extension(asker): Extension<Asker>,
+    scope: Scope,
+    Segments(PersonPath { person }): Segments<PersonPath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["dry_run"], &[])?;
+    let is_dry_run = parameters.flag("dry_run")?;
+    let reach = asker.reach(Area::Enrollments, Verb::Delete)?;
+    let lists = context.backend.lists();
+    let lists = lists.ok_or(umbel_actors::Refused::Unavailable)?;
+    let mut holding = lists.holding(person.as_str()).await?;
+    holding.retain(|list| reach.has_site(Verb::Write, &list.site));
+    for list in holding.iter().filter(|_| !is_dry_run) {
+        // A removal meets no bound.
+        drop(
+            lists
+                .change(list, [(person.to_string(), None)].into())
+                .await?,
+        );
+    }
+    delete(
+        &context,
+        about(person, &scope),
+        is_dry_run,
+        holding.len() as u64,
+    )
+    .await
+}

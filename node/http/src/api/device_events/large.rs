@@ -1,0 +1,96 @@
+//! Large JSON bodies, which the edge leaves to their handlers. All of them together have a bound, too.
+
+use std::sync::Arc;
+
+use axum::{
+    body::Body,
+    http::{HeaderMap, header},
+};
+use futures_util::StreamExt as _;
+use serde_json::Value;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    task::spawn_blocking,
+};
+use umbel_core::{
+    json::{self, JsonLimits},
+    text,
+};
+use umbel_media::MediaError;
+
+use crate::problem::{Kind, Problem};
+
+/// Bytes of such bodies that one listener holds at once. Reading one takes about as much again.
+const HELD_BYTES_MAX: usize = 96 << 20;
+/// Values in one of them: each takes far more memory than text.
+const VALUES_MAX: usize = 100_000;
+
+/// The room for large bodies.
+#[derive(Clone)]
+pub(in crate::api) struct Budget(Arc<Semaphore>);
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(HELD_BYTES_MAX)))
+    }
+}
+
+/// Refuses a body that says of itself that it has more bytes.
+pub(in crate::api) fn check_length(headers: &HeaderMap, max: u64) -> Result<(), Problem> {
+    let length = headers.get(header::CONTENT_LENGTH);
+    match length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok()) {
+        Some(length) if length > max => Err(too_large(max)),
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn too_large(max: u64) -> Problem {
+    Problem::new(Kind::TooLarge).with_detail(format!("the body exceeds {max} bytes"))
+}
+
+impl Budget {
+    fn take(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Problem> {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let room = Arc::clone(&self.0).try_acquire_many_owned(bytes);
+        room.map_err(|_full| Problem::new(Kind::Overloaded).with_detail("too many uploads at once"))
+    }
+
+    /// Reads JSON of at most so many bytes. Its room is taken as long as the second is kept.
+    pub(in crate::api) async fn read(
+        &self,
+        headers: &HeaderMap,
+        body: Body,
+        max: usize,
+    ) -> Result<(Value, OwnedSemaphorePermit), Problem> {
+        check_length(headers, max as u64)?;
+        let (mut chunks, mut whole, mut room) =
+            (body.into_data_stream(), Vec::new(), self.take(0)?);
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk.map_err(|_broken| MediaError::Incomplete)?;
+            if whole.len() + chunk.len() > max {
+                return Err(too_large(max as u64));
+            }
+            room.merge(self.take(chunk.len())?);
+            whole.extend_from_slice(&chunk);
+        }
+        let value = spawn_blocking(move || parse(&whole)).await;
+        Ok((
+            value.map_err(|_stopped| Problem::new(Kind::Stopping))??,
+            room,
+        ))
+    }
+}
+
+fn parse(body: &[u8]) -> Result<Value, Problem> {
+    let limits = JsonLimits {
+        bytes: usize::MAX,
+        nodes: VALUES_MAX,
+        wide_numbers: true,
+        repeated_keys: true,
+        ..JsonLimits::default()
+    };
+    let wrong = |why: String| Problem::invalid("#", "syntax", why);
+    let text = text::decode(body).map_err(|why| wrong(why.to_string()))?;
+    let read = json::read(text.as_bytes(), &limits).map_err(|why| wrong(why.to_string()))?;
+    Ok(read.into())
+}

@@ -1,0 +1,236 @@
+//! Reading events: of the fleet, of one device, one of them, and how many.
+
+use std::str::FromStr;
+
+use axum::{Json, extract::State, response::Response};
+use serde::Serialize;
+use umbel_core::{
+    event::{Event, Filter},
+    ids::IdError,
+    time::Timestamp,
+};
+use utoipa::ToSchema;
+
+use super::{
+    EventPath, events,
+    model::{DeviceEvent, DeviceEvents},
+    stored,
+};
+use crate::{
+    api::{
+        Context,
+        devices::filter::{Wanted, filter},
+        docs::{Always, OnDevice},
+        history::input::time,
+        input::{DevicePath, Paging, Parameters, Segments},
+    },
+    guard::Scope,
+    history::when::DAY,
+    problem::Problem,
+};
+
+/// Which events.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `wanted` reads")]
+struct Which {
+    /// About this person.
+    #[param(required = false, min_length = 1, max_length = 128)]
+    person: String,
+    /// Of this kind.
+    #[param(required = false, min_length = 1, max_length = 128)]
+    kind: String,
+    /// From then on: RFC 3339, a date, `-24h`, or seconds or milliseconds since 1970.
+    #[param(required = false, example = "-24h")]
+    from: String,
+    /// Before then.
+    #[param(required = false, example = "now")]
+    to: String,
+}
+
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `wanted` reads")]
+struct Whose {
+    /// Of this device.
+    #[param(required = false, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
+    device: String,
+    /// With this id. Several devices may use the same.
+    #[param(required = false, min_length = 1, max_length = 128)]
+    id: String,
+}
+
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `of_device` reads")]
+struct Order {
+    /// `time`: the latest first, by the device's clock. `arrival`: as they came, the first one first; it takes no filters.
+    #[param(required = false, default = "time", pattern = "^(time|arrival)$")]
+    order: String,
+}
+
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `count` reads")]
+struct Since {
+    /// From then on.
+    #[param(required = false, default = "-24h")]
+    from: String,
+}
+
+/// How many events.
+#[derive(Serialize, ToSchema)]
+pub(super) struct EventCount {
+    /// So many.
+    count: u64,
+}
+
+fn id<T: FromStr<Err = IdError>>(
+    parameters: &Parameters,
+    name: &str,
+) -> Result<Option<T>, Problem> {
+    let id = parameters.one(name).map(str::parse).transpose();
+    id.map_err(|why: IdError| Problem::invalid(format!("query:{name}"), "invalid", why.to_string()))
+}
+
+fn wanted(parameters: &Parameters, now: Timestamp) -> Result<Filter, Problem> {
+    Ok(Filter {
+        device: id(parameters, "device")?,
+        id: id(parameters, "id")?,
+        person: id(parameters, "person")?,
+        kind: parameters.text("kind")?,
+        since: time(parameters, "from", now)?,
+        until: time(parameters, "to", now)?,
+        devices: None,
+    })
+}
+
+fn page(parameters: &Parameters, events: Vec<Event>, next: Option<impl ToString>) -> Response {
+    let items = events.into_iter().map(DeviceEvent::from).collect();
+    let next = next.map(|next| next.to_string());
+    parameters.page(next.as_deref(), |next| DeviceEvents { items, next })
+}
+
+async fn latest(
+    context: &Context,
+    parameters: &Parameters,
+    filter: Filter,
+) -> Result<Response, Problem> {
+    let (before, limit) = (
+        parameters.after(|key| key.parse().ok())?,
+        parameters.limit()?,
+    );
+    let found = events(context)?.store.list(filter, before, limit).await?;
+    Ok(page(parameters, found.events, found.next))
+}
+
+/// Events of all devices, the latest first.
+#[utoipa::path(
+    get,
+    path = "/api/v1/device-events",
+    operation_id = "listDeviceEvents",
+    tag = "events",
+    params(Whose, Which, Wanted, Paging),
+    responses((status = 200, description = "A page", body = DeviceEvents), Always)
+)]
+pub(super) async fn of_fleet(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let others = [
+        "device", "id", "person", "kind", "from", "to", "limit", "cursor",
+    ];
+    let devices = filter(&parameters, &others, context.backend.catalog())?;
+    let filter = Filter {
+        devices: scope.narrow(devices).query,
+        ..wanted(&parameters, context.backend.now())?
+    };
+    latest(&context, &parameters, filter).await
+}
+
+/// Events of a device.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/events",
+    operation_id = "listEventsOfDevice",
+    tag = "events",
+    params(DevicePath, Which, Order, Paging),
+    responses((status = 200, description = "A page", body = DeviceEvents), OnDevice)
+)]
+pub(super) async fn of_device(
+    State(context): State<Context>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(
+        &["person", "kind", "from", "to", "order", "limit", "cursor"],
+        &[],
+    )?;
+    let filter = wanted(&parameters, context.backend.now())?;
+    let wrong = |detail| Problem::invalid("query:order", "invalid", detail);
+    let is_by_arrival = match parameters.one("order") {
+        None | Some("time") => false,
+        Some("arrival") if filter == Filter::default() => true,
+        Some("arrival") => return Err(wrong("the order `arrival` takes no filters")),
+        Some(_) => return Err(wrong("an order is `time` or `arrival`")),
+    };
+    let device = context.backend.device(&id).await?;
+    device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
+    if !is_by_arrival {
+        let device = Some(id);
+        return latest(&context, &parameters, Filter { device, ..filter }).await;
+    }
+    let after = parameters.after(|key| key.parse().ok())?.unwrap_or(0);
+    let store = events(&context)?.store;
+    let found = store.arrivals(&id, after, parameters.limit()?).await?;
+    let mut next = found.last().map(|event| event.number);
+    if let Some(last) = next
+        && store.arrivals(&id, last, 1).await?.is_empty()
+    {
+        next = None;
+    }
+    Ok(page(&parameters, found, next))
+}
+
+/// One event.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/events/{event}",
+    operation_id = "getDeviceEvent",
+    tag = "events",
+    params(EventPath),
+    responses((status = 200, description = "The event", body = DeviceEvent), OnDevice)
+)]
+pub(super) async fn get(
+    State(context): State<Context>,
+    Segments(path): Segments<EventPath>,
+) -> Result<Json<DeviceEvent>, Problem> {
+    let event = stored(&events(&context)?, &path.id, &path.event).await?;
+    Ok(Json(event.into()))
+}
+
+/// How many events a device has had lately.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/event-count",
+    operation_id = "countEventsOfDevice",
+    tag = "events",
+    params(DevicePath, Since),
+    responses((status = 200, description = "How many", body = EventCount), OnDevice)
+)]
+pub(super) async fn count(
+    State(context): State<Context>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    parameters: Parameters,
+) -> Result<Json<EventCount>, Problem> {
+    parameters.only(&["from"], &[])?;
+    let now = context.backend.now();
+    let yesterday = Timestamp::from_millis(now.millis().saturating_sub(DAY));
+    let since = time(&parameters, "from", now)?.unwrap_or(yesterday);
+    let device = context.backend.device(&id).await?;
+    device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
+    let counts = events(&context)?.store.counts(vec![id], since).await?;
+    let count = counts.into_values().sum();
+    Ok(Json(EventCount { count }))
+}

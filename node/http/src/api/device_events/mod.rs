@@ -1,0 +1,56 @@
+//! What devices saw and heard: their events, with pictures and recordings. What happens *to* devices is in `events`.
+
+pub(super) mod attachments;
+mod delete;
+pub(super) mod ingest;
+pub(super) mod large;
+mod list;
+mod model;
+mod post;
+
+use serde::Deserialize;
+use umbel_core::{
+    event::{Event, EventId},
+    ids::DeviceId,
+};
+use utoipa_axum::{router::OpenApiRouter, routes};
+
+use super::Context;
+use crate::{
+    events::Events,
+    problem::{Kind, Problem},
+};
+
+pub(super) fn routes() -> OpenApiRouter<Context> {
+    OpenApiRouter::new()
+        .routes(routes!(list::of_fleet))
+        .routes(routes!(list::of_device, post::post))
+        .routes(routes!(list::count))
+        .routes(routes!(list::get, delete::event))
+        .routes(routes!(attachments::get, attachments::put))
+        .routes(routes!(delete::events_of_person))
+        .routes(routes!(delete::person))
+}
+
+pub(super) fn events(context: &Context) -> Result<Events, Problem> {
+    let detail = "events are kept once every node of the cluster runs release 0.2 or later";
+    Events::of(context.backend.as_ref())
+        .map_err(|_too_old| Problem::new(Kind::NotOwner).with_detail(detail))
+}
+
+/// The path of an event.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+struct EventPath {
+    /// The device.
+    #[param(value_type = String, pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "camera-1")]
+    id: DeviceId,
+    /// The event, as the device calls it.
+    #[param(value_type = String, min_length = 1, max_length = 128, example = "e-1")]
+    event: EventId,
+}
+
+async fn stored(events: &Events, device: &DeviceId, id: &EventId) -> Result<Event, Problem> {
+    let event = events.store.get(device, id).await?;
+    event.ok_or_else(|| Problem::not_found("event", id.as_str()))
+}

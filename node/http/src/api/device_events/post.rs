@@ -1,0 +1,183 @@
+//! `POST /api/v1/devices/{id}/events`: a device, or somebody for it, reports events.
+
+use axum::{
+    Extension, Json,
+    body::Body,
+    extract::State,
+    http::{HeaderMap, StatusCode},
+    response::{IntoResponse, Response},
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use umbel_core::event::{Data, EventId, Part, PersonId};
+use utoipa::ToSchema;
+
+use super::{
+    events,
+    ingest::{self, BATCH_BYTES_MAX, EVENTS_MAX, Incoming, Inline, ingest},
+};
+use crate::{
+    api::{
+        Context, body,
+        docs::OnChange,
+        input::{DevicePath, Segments},
+    },
+    audit::Change,
+    problem::Problem,
+};
+
+/// Events of one device, in their order: at most 1,000 and 3 MiB.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewEvents {
+    /// Each is judged by itself.
+    #[schema(value_type = Vec<NewEvent>, max_items = 1000)]
+    events: Vec<Value>,
+}
+
+/// An event, or a part of one. What is known of an event already stays as it is.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewEvent {
+    /// The device chooses it, and sends the same again if it is not sure that the event arrived.
+    #[schema(value_type = String, min_length = 1, max_length = 128, example = "e-1")]
+    id: EventId,
+    /// What happened: any word.
+    #[schema(example = "door_open")]
+    kind: Option<String>,
+    /// When, in RFC 3339.
+    #[serde(default)]
+    #[schema(value_type = Option<String>, example = "2026-12-05T08:00:00Z")]
+    at: Value,
+    /// When it was over.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    ended_at: Value,
+    /// Whom it is about: an id, not a name.
+    #[schema(value_type = Option<String>)]
+    person: Option<PersonId>,
+    /// How sure the device is.
+    #[serde(default)]
+    #[schema(value_type = Option<f64>, minimum = 0, maximum = 1)]
+    confidence: Value,
+    /// Anything else, up to 8 KiB.
+    #[schema(value_type = Option<Object>)]
+    data: Option<Map<String, Value>>,
+    /// Small pictures.
+    #[serde(default)]
+    attachments: Vec<NewAttachment>,
+}
+
+/// A picture inside its event.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewAttachment {
+    #[schema(example = "image")]
+    name: String,
+    #[schema(example = "image/jpeg")]
+    content_type: String,
+    /// Its bytes.
+    base64: String,
+}
+
+/// What became of events.
+#[derive(Default, Serialize, ToSchema)]
+struct EventsTaken {
+    /// So many are stored, now or before.
+    accepted: usize,
+    /// So many of those are new.
+    created: usize,
+    /// So many will never be taken.
+    rejected: usize,
+    /// Why.
+    errors: Vec<EventRejected>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct EventRejected {
+    /// Its place in the request, from 0.
+    index: usize,
+    /// Its id, if it has one.
+    id: Option<String>,
+    error: String,
+}
+
+fn read(event: Value) -> Incoming {
+    let event: NewEvent = serde_path_to_error::deserialize(event).map_err(|why| why.to_string())?;
+    let part = Part {
+        kind: event.kind,
+        at: ingest::time("at", &event.at)?,
+        ended_at: ingest::time("ended_at", &event.ended_at)?,
+        person: event.person,
+        confidence: ingest::confidence(&event.confidence)?,
+        data: Data::of(&event.data.unwrap_or_default()).map_err(|why| why.to_string())?,
+        ..Part::new(event.id)
+    };
+    let inline = |one: NewAttachment| {
+        Ok(Inline {
+            bytes: ingest::decoded("base64", &one.base64)?,
+            name: one.name,
+            content_type: one.content_type,
+        })
+    };
+    let files = event.attachments.into_iter().map(inline);
+    Ok((part, files.collect::<Result<_, String>>()?))
+}
+
+/// Stores events, and answers when they are replicated. After 429, 503 or 504 the same request can be sent again. A device may
+/// show its own certificate.
+#[utoipa::path(
+    post,
+    path = "/api/v1/devices/{id}/events",
+    operation_id = "postDeviceEvents",
+    tag = "events",
+    params(DevicePath),
+    request_body = NewEvents,
+    responses(
+        (status = 200, description = "All are stored", body = EventsTaken),
+        (status = 207, description = "Some were rejected, and the others are stored", body = EventsTaken),
+        OnChange
+    )
+)]
+pub(super) async fn post(
+    State(context): State<Context>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    body::check_type(&headers, body::JSON)?;
+    let (value, _room) = context.large.read(&headers, body, BATCH_BYTES_MAX).await?;
+    if !value.is_object() {
+        return Err(Problem::invalid(
+            "#",
+            "type",
+            "the body must be a JSON object",
+        ));
+    }
+    let NewEvents { events: all } = body::shaped(value)?;
+    if all.len() > EVENTS_MAX {
+        let detail = format!("a request has at most {EVENTS_MAX} events");
+        return Err(Problem::invalid("#/events", "too-many", detail));
+    }
+    let id_of = |event: &Value| Some(event.get("id")?.as_str()?.to_owned());
+    let ids: Vec<_> = all.iter().map(id_of).collect();
+    let all = all.into_iter().map(read).collect();
+    let results = ingest(&events(&context)?, &id, all).await?;
+    let mut taken = EventsTaken::default();
+    for (index, (id, result)) in ids.into_iter().zip(results).enumerate() {
+        match result {
+            Ok(is_new) => {
+                taken.accepted += 1;
+                taken.created += usize::from(is_new);
+            },
+            Err(error) => taken.errors.push(EventRejected { index, id, error }),
+        }
+    }
+    taken.rejected = taken.errors.len();
+    let status = match taken.rejected {
+        0 => StatusCode::OK,
+        _ => StatusCode::MULTI_STATUS,
+    };
+    // The events are their own record, and an entry in the audit log would be a second commit for each batch.
+    Ok((status, Extension(Change::Nothing), Json(taken)).into_response())
+}

@@ -1,0 +1,106 @@
+//! Errors as boxes expect them.
+
+use std::collections::BTreeMap;
+
+use axum::{
+    Json,
+    response::{IntoResponse, Response},
+};
+use serde::Serialize;
+use serde_json::{Map, Value};
+use utoipa::{
+    IntoResponses, ToSchema,
+    openapi::{self, Content, Ref, RefOr},
+};
+
+use crate::{
+    api::docs::OnChange,
+    problem::{self, Kind, Problem, ProblemBody},
+};
+
+/// What a request of a box is about. In its extensions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    /// Its events. Only boxes use these routes, so errors have only their shape.
+    Events,
+    /// Itself. Others use these routes, too: errors are problem details with the members of both.
+    Device,
+    /// Likewise an entry of an enrolment list.
+    Enrollment,
+    /// No box, but the dashboard of cameras, which looks for `success` and `error`, too.
+    Camera,
+}
+
+/// An error for a face-recognition box.
+#[derive(Serialize, ToSchema)]
+pub(in crate::api) struct FaceError {
+    /// `false`.
+    success: bool,
+    /// What is wrong, for people.
+    error: String,
+    /// Such as `DEVICE_NOT_REGISTERED`, `INVALID_EVENT_FORMAT`, `UPLOAD_TOO_LARGE` or `RATE_LIMITED`.
+    code: String,
+    /// Empty.
+    #[schema(value_type = Object)]
+    details: Map<String, Value>,
+}
+
+#[derive(Serialize)]
+struct Both {
+    #[serde(flatten)]
+    problem: ProblemBody,
+    #[serde(flatten)]
+    error: FaceError,
+}
+
+impl Dialect {
+    pub(crate) fn render(self, problem: Problem, request_id: &str) -> Response {
+        let code = match (problem.kind, self) {
+            (Kind::NotFound, Self::Enrollment) => "ENROLLMENT_NOT_FOUND",
+            (Kind::NotFound | Kind::Unauthorized, Self::Events | Self::Device) => {
+                "DEVICE_NOT_REGISTERED"
+            },
+            (Kind::InvalidRequest | Kind::UnsupportedMediaType, Self::Events) => {
+                "INVALID_EVENT_FORMAT"
+            },
+            (Kind::TooLarge, _) => "UPLOAD_TOO_LARGE",
+            (Kind::TooManyRequests | Kind::Overloaded, _) => "RATE_LIMITED",
+            (other, _) => other.slug(),
+        };
+        let problem = problem.render(request_id);
+        let error = FaceError {
+            success: false,
+            error: problem
+                .detail
+                .as_deref()
+                .unwrap_or(problem.title)
+                .to_owned(),
+            code: code.to_ascii_uppercase().replace('-', "_"),
+            details: Map::new(),
+        };
+        if self == Self::Events {
+            return Json(error).into_response();
+        }
+        ([problem::CONTENT_TYPE], Json(Both { problem, error })).into_response()
+    }
+}
+
+/// What the routes of [`Dialect::Events`] may answer besides.
+pub(super) struct OnEvents;
+
+impl IntoResponses for OnEvents {
+    fn responses() -> BTreeMap<String, RefOr<openapi::Response>> {
+        let mut all = OnChange::responses();
+        for response in all.values_mut() {
+            if let RefOr::T(response) = response
+                && response.content.pop().is_some()
+            {
+                let content = Content::new(Some(Ref::from_schema_name("FaceError")));
+                response
+                    .content
+                    .insert("application/json".to_owned(), content);
+            }
+        }
+        all
+    }
+}

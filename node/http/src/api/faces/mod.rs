@@ -1,0 +1,84 @@
+//! Face-recognition boxes, in their three generations. The later two speak under other paths ([`paths`]), wrap what they say
+//! ([`wire`]), and all expect errors of their own shape ([`errors`]). Behind that it is the code that every device meets.
+
+pub(crate) mod errors;
+mod heartbeat;
+pub(super) mod paths;
+mod post;
+pub(super) mod wire;
+
+use axum::{Router, http::HeaderMap, routing};
+use umbel_actors::DeviceView;
+use umbel_core::{
+    access::{Area, Reach, Verb},
+    ids::DeviceId,
+};
+use utoipa_axum::{router::OpenApiRouter, routes};
+
+use super::Context;
+use crate::{
+    guard::{Asker, Scope},
+    problem::{Kind, Problem},
+};
+
+const DEVICE_ID: &str = "x-device-id";
+
+pub(super) fn routes() -> OpenApiRouter<Context> {
+    OpenApiRouter::new()
+        .routes(routes!(post::batch))
+        .routes(routes!(post::media))
+}
+
+/// What is only another way to say something that the API describes.
+pub(super) fn undescribed() -> Router<Context> {
+    Router::new().route(paths::HEARTBEAT, routing::post(heartbeat::send))
+}
+
+/// Somebody who may speak for some devices: one with its certificate, or whoever has a right.
+struct Speaker<'a> {
+    own: Option<&'a DeviceId>,
+    scope: Scope,
+    header: Option<&'a str>,
+}
+
+impl<'a> Speaker<'a> {
+    fn of(asker: &'a Asker, area: Area, headers: &'a HeaderMap) -> Result<Self, Problem> {
+        let own = asker.device();
+        let reach = match own {
+            Some(_) => Reach::Everything,
+            None => asker.reach(area, Verb::Write)?,
+        };
+        let header = headers
+            .get(DEVICE_ID)
+            .map(|value| value.to_str())
+            .transpose();
+        Ok(Self {
+            own,
+            scope: Scope(reach),
+            header: header.map_err(|_no_text| Problem::header("X-Device-ID"))?,
+        })
+    }
+
+    /// The device that is spoken for. Certificate, header and body have to agree, as far as they name one.
+    async fn device(
+        &self,
+        context: &Context,
+        in_body: Option<&str>,
+    ) -> Result<(DeviceId, DeviceView), Problem> {
+        let mut names = [self.own.map(DeviceId::as_str), self.header, in_body].into_iter();
+        let missing = "`X-Device-ID` must say which device this is";
+        let missing = || Problem::invalid("header:X-Device-ID", "required", missing);
+        let name = names.find_map(|name| name).ok_or_else(missing)?;
+        let unknown = || Problem::not_found("device", name);
+        let id = DeviceId::parse(name).map_err(|_no_id| unknown())?;
+        let device = context.backend.device(&id).await?;
+        let device = device
+            .filter(|device| self.scope.has(device))
+            .ok_or_else(unknown)?;
+        if names.flatten().any(|other| other != name) {
+            let detail = format!("this is the device `{name}`, and the request names another");
+            return Err(Problem::new(Kind::Forbidden).with_detail(detail));
+        }
+        Ok((id, device))
+    }
+}

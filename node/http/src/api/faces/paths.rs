@@ -1,0 +1,64 @@
+//! Which route a box means by a path.
+
+use axum::http::Method;
+
+use super::errors::Dialect;
+
+/// Where the third generation sends heartbeats: the path does not name the device.
+pub(super) const HEARTBEAT: &str = "/heartbeat";
+
+/// The route that a box means, and how it expects errors there; `None` for what boxes do not ask. Its `broker_url` may have a path
+/// of its own: `prefix`.
+pub(in crate::api) fn route(
+    method: &Method,
+    path: &str,
+    prefix: &str,
+) -> Option<(String, Dialect)> {
+    unprefixed(method, path).or_else(|| unprefixed(method, path.strip_prefix(prefix)?))
+}
+
+fn unprefixed(method: &Method, path: &str) -> Option<(String, Dialect)> {
+    let (route, dialect) = match (method.as_str(), path) {
+        ("POST", "/api/v1/events" | "/v1/events" | "/data/events" | "/events") => {
+            ("/api/v1/events", Dialect::Events)
+        },
+        ("POST", "/api/v1/events/media" | "/v1/images" | "/data/events/video" | "/media") => {
+            ("/api/v1/events/media", Dialect::Events)
+        },
+        ("POST", "/api/v1/devices/register" | "/data/devices" | "/registration") => {
+            ("/api/v1/devices/register", Dialect::Device)
+        },
+        ("POST", HEARTBEAT) => (HEARTBEAT, Dialect::Device),
+        (_, "/api/v1/enrollments/sync" | "/data/enrollments/sync") => {
+            ("/api/v1/enrollments/sync", Dialect::Device)
+        },
+        (_, "/api/v1/enrollments/publish" | "/data/enrollment/publish") => {
+            ("/api/v1/enrollments/publish", Dialect::Enrollment)
+        },
+        _ => {
+            let rest = path.strip_prefix("/api/v1/devices/");
+            let rest = rest.or_else(|| path.strip_prefix("/data/devices/"))?;
+            let (_, what) = rest.split_once('/')?;
+            let route = || (format!("/api/v1/devices/{rest}"), Dialect::Device);
+            return ["heartbeat", "config"].contains(&what).then(route);
+        },
+    };
+    Some((route.to_owned(), dialect))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_opens_what_boxes_ask_for_and_takes_nothing_away() {
+        let meant = |path, prefix| route(&Method::POST, path, prefix).map(|(route, _)| route);
+        let beat = "/api/v1/devices/a/heartbeat";
+        assert_eq!(meant("/x/data/devices/a/heartbeat", "/x").unwrap(), beat);
+        assert_eq!(meant(beat, "/api").unwrap(), beat);
+        assert_eq!(meant("/api/events", "/api").unwrap(), "/api/v1/events");
+        assert_eq!(meant("/x/api/v1/users", "/x"), None);
+        assert_eq!(meant("/xevents", "/x"), None);
+        assert_eq!(route(&Method::GET, "/events", ""), None);
+    }
+}

@@ -1,0 +1,230 @@
+//! Events of boxes, and their pictures and clips.
+
+use axum::{
+    Extension, Json,
+    body::Body,
+    extract::State,
+    http::{HeaderMap, StatusCode},
+    response::{IntoResponse, Response},
+};
+use serde::Serialize;
+use umbel_core::{access::Area, event::EventId};
+use utoipa::ToSchema;
+
+use super::{
+    Speaker,
+    errors::OnEvents,
+    wire::{self, IMAGE_BYTES_MAX, Reader, VIDEO_BYTES_MAX},
+};
+use crate::{
+    api::{
+        Context,
+        device_events::{
+            attachments::{AttachmentPath, attach, content_type},
+            events,
+            ingest::{BATCH_BYTES_MAX, EVENTS_MAX, ingest},
+        },
+        input::Parameters,
+        list_sync::is_in_dev_mode,
+    },
+    audit::Change,
+    guard::Asker,
+    problem::{Kind, Problem},
+};
+
+/// The largest clip in base64, and the rest of its event.
+const CLIP_BODY_BYTES_MAX: usize = 22 << 20;
+
+/// Events of a box: `events` in the first generation, `messages` or one `[{"header": …}, {"data": …}]` in the later ones.
+#[derive(ToSchema)]
+#[schema(value_type = Value, example = json!({
+    "device_id": "camera-1",
+    "events": [{"event_id": "EV1-1", "event_type": "facial_id", "user_id": "EMP-20417", "confidence": 0.72}]
+}))]
+struct FaceEvents(());
+
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Header)]
+#[expect(dead_code, reason = "describes what `Speaker` reads")]
+struct Sender {
+    /// Which device this is; otherwise its certificate or the body says so.
+    #[param(rename = "X-Device-ID", required = false, example = "camera-1")]
+    device: String,
+}
+
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `media` reads")]
+struct Belonging {
+    /// The event of a body that is the picture or the clip itself.
+    #[param(required = false)]
+    event_id: String,
+    /// Which device this is, where no header says so.
+    #[param(required = false)]
+    device_id: String,
+}
+
+/// What became of the events of a box.
+#[derive(Serialize, ToSchema)]
+struct FaceEventsTaken {
+    /// Whether any is stored, or there was none.
+    success: bool,
+    /// So many are stored, now or before.
+    accepted: usize,
+    /// So many will never be taken.
+    rejected: usize,
+    /// Why.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    errors: Vec<FaceEventRejected>,
+    /// The id, if there was just one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    event_id: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct FaceEventRejected {
+    event_id: Option<String>,
+    error: String,
+}
+
+/// A picture or a clip is stored.
+#[derive(Serialize, ToSchema)]
+struct FaceFileTaken {
+    /// `true`.
+    success: bool,
+    /// Where a picture is served.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    image_ref: Option<String>,
+    /// Where a clip is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    video_ref: Option<String>,
+}
+
+/// Takes the events of a face-recognition box, with their pictures: at most 3 MiB. Also as `/data/events` and `/events`.
+#[utoipa::path(
+    post,
+    path = "/api/v1/events",
+    operation_id = "postFaceEvents",
+    tag = "events",
+    params(Sender),
+    request_body = FaceEvents,
+    responses(
+        (status = 200, description = "All are stored", body = FaceEventsTaken),
+        (status = 207, description = "Some were rejected, and the others are stored", body = FaceEventsTaken),
+        OnEvents
+    )
+)]
+pub(super) async fn batch(
+    State(context): State<Context>,
+    Extension(asker): Extension<Asker>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let speaker = Speaker::of(&asker, Area::Events, &headers)?;
+    take(&context, &speaker, (&headers, body), false).await
+}
+
+/// Takes a clip or a picture for an event that may come before or after: inside a message, or as the body itself, with the type
+/// `image/jpeg` or `video/mp4`. Also as `/v1/images`, `/data/events/video` and `/media`.
+#[utoipa::path(
+    post,
+    path = "/api/v1/events/media",
+    operation_id = "postFaceMedia",
+    tag = "events",
+    params(Sender, Belonging),
+    request_body = FaceEvents,
+    responses(
+        (status = 200, description = "All messages are stored", body = FaceEventsTaken),
+        (status = 201, description = "The body is stored", body = FaceFileTaken),
+        (status = 207, description = "Some were rejected, and the others are stored", body = FaceEventsTaken),
+        OnEvents
+    )
+)]
+pub(super) async fn media(
+    State(context): State<Context>,
+    Extension(asker): Extension<Asker>,
+    parameters: Parameters,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let speaker = Speaker::of(&asker, Area::Events, &headers)?;
+    let (name, bytes_max) = match content_type(&headers).split_once('/') {
+        Some(("image", _)) => ("image", IMAGE_BYTES_MAX),
+        Some(("video", _)) => ("video", VIDEO_BYTES_MAX),
+        Some(("application", "json")) => {
+            return take(&context, &speaker, (&headers, body), true).await;
+        },
+        _ => {
+            let detail = "the body must be called image/jpeg, video/mp4 or application/json";
+            return Err(Problem::new(Kind::UnsupportedMediaType).with_detail(detail));
+        },
+    };
+    let (id, _) = speaker
+        .device(&context, parameters.one("device_id"))
+        .await?;
+    let event = EventId::parse(parameters.one("event_id").unwrap_or_default());
+    let event = event.map_err(|why| {
+        Problem::invalid("query:event_id", "invalid", format!("`event_id`: {why}"))
+    })?;
+    let path = AttachmentPath {
+        id,
+        event,
+        name: name.to_owned(),
+    };
+    let url = attach(&context, path, (&headers, body), bytes_max as u64).await?;
+    let taken = FaceFileTaken {
+        success: true,
+        image_ref: (name == "image").then(|| url.clone()),
+        video_ref: (name == "video").then_some(url),
+    };
+    Ok((StatusCode::CREATED, Extension(Change::Nothing), Json(taken)).into_response())
+}
+
+async fn take(
+    context: &Context,
+    speaker: &Speaker<'_>,
+    (headers, body): (&HeaderMap, Body),
+    is_media: bool,
+) -> Result<Response, Problem> {
+    let bytes_max = if is_media {
+        CLIP_BODY_BYTES_MAX
+    } else {
+        BATCH_BYTES_MAX
+    };
+    let (body, _room) = context.large.read(headers, body, bytes_max).await?;
+    let (id, device) = speaker.device(context, wire::sender(&body)).await?;
+    let messages = wire::messages(body).map_err(|why| Problem::invalid("#", "shape", why))?;
+    if messages.len() > EVENTS_MAX {
+        let detail = format!("a request has at most {EVENTS_MAX} events");
+        return Err(Problem::new(Kind::TooLarge).with_detail(detail));
+    }
+    let ids: Vec<_> = messages.iter().map(wire::id_of).collect();
+    let reader = Reader {
+        device: &id,
+        keeps_names: is_in_dev_mode(&device),
+        is_media,
+    };
+    let all = messages.into_iter().map(|one| reader.read(one)).collect();
+    let results = ingest(&events(context)?, &id, all).await?;
+    let only = ids.first().filter(|_| ids.len() == 1).cloned().flatten();
+    let (count, both) = (ids.len(), ids.into_iter().zip(results));
+    let rejected = |(event_id, result): (_, Result<bool, String>)| {
+        result
+            .err()
+            .map(|error| FaceEventRejected { event_id, error })
+    };
+    let errors: Vec<_> = both.filter_map(rejected).collect();
+    let taken = FaceEventsTaken {
+        success: errors.len() < count.max(1),
+        accepted: count - errors.len(),
+        rejected: errors.len(),
+        errors,
+        event_id: only,
+    };
+    let status = match taken.rejected {
+        0 => StatusCode::OK,
+        _ => StatusCode::MULTI_STATUS,
+    };
+    Ok((status, Extension(Change::Nothing), Json(taken)).into_response())
+}

@@ -1,0 +1,288 @@
+//! What boxes send. The first generation has flat events in `events`. The later ones wrap each message as
+//! `[{"header": …}, {"data": …}]`, alone or in `messages`; the header holds a key, and is never kept.
+
+use bytes::Bytes;
+use serde_json::{Map, Value};
+use umbel_core::{
+    event::{Data, EventId, Part, PersonId},
+    ids::DeviceId,
+};
+
+use crate::api::{
+    body,
+    device_events::ingest::{self, Incoming, Inline},
+};
+
+/// Most bytes of a picture. Boxes aim at 50 KiB, and send what they have if that fails.
+pub(super) const IMAGE_BYTES_MAX: usize = 256 << 10;
+/// Most bytes of a clip.
+pub(super) const VIDEO_BYTES_MAX: usize = 16 << 20;
+
+/// Most members of an event that are left out for their size.
+const LEFT_OUT_MAX: usize = 4;
+
+/// Members that hold the name of a person, or may. Only a box in development mode has them kept.
+const NAMING: [&str; 7] = [
+    "person_name",
+    "display_name",
+    "user_name",
+    "employee_name",
+    "full_name",
+    "story",
+    "debug",
+];
+
+fn in_envelope<'a>(message: &'a Value, member: &str) -> Option<&'a Value> {
+    message.as_array()?.iter().find_map(|part| part.get(member))
+}
+
+/// The device that a body, or one message in it, says that it is from.
+pub(super) fn sender(body: &Value) -> Option<&str> {
+    let from = || in_envelope(body, "header")?.get("from");
+    let in_data = || in_envelope(body, "data")?.get("device_id");
+    body.get("device_id")
+        .or_else(from)
+        .or_else(in_data)?
+        .as_str()
+}
+
+/// A body without its envelope, if it has one.
+pub(in crate::api) fn unwrapped(body: Bytes) -> Bytes {
+    if !body.trim_ascii_start().starts_with(b"[") {
+        return body;
+    }
+    let message: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let Some(mut data) = in_envelope(&message, "data")
+        .and_then(Value::as_object)
+        .cloned()
+    else {
+        return body;
+    };
+    if let Some(sender) = sender(&message) {
+        data.entry("device_id").or_insert_with(|| sender.into());
+    }
+    body::bytes(&data)
+}
+
+/// The events of a body, each with its envelope if it has one.
+pub(super) fn messages(mut body: Value) -> Result<Vec<Value>, &'static str> {
+    if in_envelope(&body, "data").is_some() || body.get("event_id").is_some() {
+        return Ok(vec![body]);
+    }
+    let mut list = |member: &str| body.get_mut(member).map(Value::take);
+    match list("events").or_else(|| list("messages")) {
+        Some(Value::Array(all)) => Ok(all),
+        _ => Err(
+            r#"the body must have a list `events` or `messages`, or be [{"header": …}, {"data": …}]"#,
+        ),
+    }
+}
+
+/// The id that a message gives its event.
+pub(super) fn id_of(message: &Value) -> Option<String> {
+    let event = in_envelope(message, "data").unwrap_or(message);
+    Some(event.get("event_id")?.as_str()?.to_owned())
+}
+
+/// How the messages of a request are read.
+pub(super) struct Reader<'a> {
+    pub(super) device: &'a DeviceId,
+    pub(super) keeps_names: bool,
+    /// Whether they may bring only the files of events.
+    pub(super) is_media: bool,
+}
+
+impl Reader<'_> {
+    pub(super) fn read(&self, message: Value) -> Incoming {
+        if sender(&message).is_some_and(|sender| sender != self.device.as_str()) {
+            return Err(format!("it is not of the device `{}`", self.device));
+        }
+        let sent_at = in_envelope(&message, "header").and_then(|header| header.get("timestamp"));
+        // When a clip was sent says nothing about when its event happened.
+        let sent_at = sent_at.filter(|_| !self.is_media).cloned();
+        let mut event = members(message)?;
+        let id = event.text(&["event_id"])?.ok_or("`event_id` is missing")?;
+        let kind = event.text(&["event_type"])?;
+        if kind.is_none() && !self.is_media {
+            return Err("`event_type` is missing".to_owned());
+        }
+        let person = event.text(&["user_id", "person_id"])?;
+        let person = person.as_deref().map(PersonId::parse).transpose();
+        let at = event.take(&["timestamp"]).or(sent_at).unwrap_or_default();
+        let measured = event
+            .0
+            .get("metadata")
+            .and_then(|all| all.get("confidence"));
+        // It stays in the data, whatever it is.
+        let measured = measured.and_then(|value| ingest::confidence(value).ok()?);
+        let confidence = event.take(&["confidence"]).unwrap_or_default();
+        let image = event.file(&["image"], ("image", "image/jpeg"), IMAGE_BYTES_MAX)?;
+        let clip = event.file(
+            &["video_clip", "video"],
+            ("video", "video/mp4"),
+            VIDEO_BYTES_MAX,
+        )?;
+        let files: Vec<_> = image.into_iter().chain(clip).collect();
+        if self.is_media && files.is_empty() {
+            return Err("it has neither `video_clip` nor `image`".to_owned());
+        }
+        let part = Part {
+            kind: kind.filter(|kind| !self.is_media || !is_carrier(kind)),
+            at: ingest::time("timestamp", &at)?,
+            person: person.map_err(|why| why.to_string())?,
+            confidence: ingest::confidence(&confidence)?.or(measured),
+            data: self.data(event.0)?,
+            ..Part::new(EventId::parse(&id).map_err(|why| why.to_string())?)
+        };
+        Ok((part, files))
+    }
+
+    fn data(&self, mut rest: Map<String, Value>) -> Result<Data, String> {
+        rest.retain(|name, value| !value.is_null() && name != "device_id" && name != "auth_token");
+        if !self.keeps_names {
+            drop_names(&mut rest);
+        }
+        // A box sends no rejected event again, so the largest members go, and the event stays.
+        let mut by_size: Vec<_> = rest
+            .iter()
+            .map(|(name, value)| (value.to_string().len(), name.clone()))
+            .collect();
+        by_size.sort_unstable();
+        for (_, name) in by_size.into_iter().rev().take(LEFT_OUT_MAX) {
+            if Data::of(&rest).is_ok() {
+                break;
+            }
+            rest.insert(name, "(too large to keep)".into());
+        }
+        Data::of(&rest).map_err(|why| why.to_string())
+    }
+}
+
+/// Whether a type says what the message brings, and not what happened.
+fn is_carrier(kind: &str) -> bool {
+    ["video", "video_clip", "image", "media"].contains(&kind)
+}
+
+fn drop_names(members: &mut Map<String, Value>) {
+    members.retain(|name, _| !NAMING.iter().any(|one| one.eq_ignore_ascii_case(name)));
+    let mut within: Vec<_> = members.values_mut().collect();
+    while let Some(value) = within.pop() {
+        match value {
+            Value::Object(members) => drop_names(members),
+            Value::Array(items) => within.extend(items),
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {},
+        }
+    }
+}
+
+/// The members of an event; what is read is taken out.
+struct Members(Map<String, Value>);
+
+fn members(mut message: Value) -> Result<Members, &'static str> {
+    let mut parts = message.as_array_mut().into_iter().flatten();
+    let data = parts.find_map(|part| part.get_mut("data").map(Value::take));
+    let Value::Object(members) = data.unwrap_or(message) else {
+        return Err("an event must be a JSON object");
+    };
+    Ok(Members(members))
+}
+
+impl Members {
+    /// The first of these that says something.
+    fn take(&mut self, names: &[&str]) -> Option<Value> {
+        let all: Vec<_> = names
+            .iter()
+            .filter_map(|name| self.0.remove(*name))
+            .collect();
+        all.into_iter()
+            .find(|value| !value.is_null() && *value != "")
+    }
+
+    fn text(&mut self, names: &[&str]) -> Result<Option<String>, String> {
+        match self.take(names) {
+            None => Ok(None),
+            Some(Value::String(text)) => Ok(Some(text)),
+            Some(Value::Number(number)) => Ok(Some(number.to_string())),
+            Some(_) => Err(format!("`{}` must be text", names.join("` or `"))),
+        }
+    }
+
+    fn file(
+        &mut self,
+        members: &[&str],
+        (name, content_type): (&str, &str),
+        bytes_max: usize,
+    ) -> Result<Option<Inline>, String> {
+        let member = members.first().unwrap_or(&name);
+        let Some(text) = self.take(members) else {
+            return Ok(None);
+        };
+        let bytes = ingest::decoded(member, text.as_str().unwrap_or("?"))?;
+        if bytes.len() > bytes_max {
+            return Err(format!("`{member}` exceeds {bytes_max} bytes"));
+        }
+        Ok(Some(Inline {
+            name: name.to_owned(),
+            content_type: content_type.to_owned(),
+            bytes,
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn read(message: Value, keeps_names: bool) -> Result<Part, String> {
+        let device = &DeviceId::parse("box").unwrap();
+        let reader = Reader {
+            device,
+            keeps_names,
+            is_media: false,
+        };
+        reader.read(message).map(|(part, _)| part)
+    }
+
+    #[test]
+    fn names_are_kept_only_in_development_mode_and_keys_never() {
+        let message = json!([
+            {"header": {"from": "box", "auth_token": "secret", "timestamp": "2026-12-05T09:10:00+01:00"}},
+            {"data": {"event_id": "e", "event_type": "face_recognition", "person_id": "EMP-1", "person_name": "N",
+                "story": "N came", "metadata": {"confidence": 0.7, "faces": [{"Display_Name": "N"}]}}},
+        ]);
+        let part = read(message.clone(), false).unwrap();
+        let kept = json!({"metadata": {"confidence": 0.7, "faces": [{}]}});
+        assert_eq!(Value::from(part.data.members()), kept);
+        assert_eq!(part.at.unwrap().rfc3339(), "2026-12-05T08:10:00Z");
+        assert_eq!(
+            read(message, true).unwrap().data.members()["person_name"],
+            "N"
+        );
+    }
+
+    #[test]
+    fn what_is_wrong_with_an_event_is_named() {
+        for (member, value, said) in [
+            ("event_id", json!(""), "`event_id` is missing"),
+            ("event_id", json!("x".repeat(129)), "longer than 128"),
+            ("event_type", json!(null), "`event_type` is missing"),
+            (
+                "user_id",
+                json!({}),
+                "`user_id` or `person_id` must be text",
+            ),
+            ("timestamp", json!("-24h"), "`timestamp` must be a time"),
+            ("confidence", json!(1.5), "from 0 to 1"),
+            ("image", json!("no base64!"), "`image` is not base64"),
+            ("image", json!("A".repeat(400_000)), "exceeds 262144 bytes"),
+            ("device_id", json!("other"), "not of the device `box`"),
+        ] {
+            let mut event = json!({"event_id": "e", "event_type": "liveness_fail"});
+            event[member] = value;
+            let why = read(event, false).unwrap_err();
+            assert!(why.contains(said), "{why}");
+        }
+    }
+}

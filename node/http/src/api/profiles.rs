@@ -1,0 +1,219 @@
+//! What a profile makes of a message, and which commands the profile of a device has. Profiles themselves are resources of the
+//! catalog, and their counters are those of their streams.
+
+use std::collections::BTreeMap;
+
+use axum::{Extension, Json, extract::State, http::HeaderMap};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use umbel_core::{
+    catalog::Name,
+    controller::SensorTopic,
+    ids::ClientId,
+    message::{Message, Qos},
+    profile::{CommandRule, Profile, Trial},
+    stream::F2_SENSORS,
+};
+use utoipa::ToSchema;
+use utoipa_axum::{router::OpenApiRouter, routes};
+
+use super::{
+    Context, body,
+    catalog::read,
+    docs::{OnChange, OnDevice},
+    input::{DevicePath, Segments},
+    streams::{decode_frame, trial_payload},
+};
+use crate::{audit::Change, problem::Problem};
+
+pub(super) fn routes() -> OpenApiRouter<Context> {
+    OpenApiRouter::new()
+        .routes(routes!(attempt))
+        .routes(routes!(of_device))
+}
+
+/// The path of a profile.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+struct ProfilePath {
+    /// Its name.
+    #[param(value_type = String, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$", example = "f2")]
+    name: Name,
+}
+
+/// A message.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct ProfileTrial {
+    /// Its topic.
+    #[schema(example = "stat/f2-02005e1000a1/access-control-mode/J2/strike-1")]
+    topic: String,
+    /// Its payload, if that is text.
+    #[schema(example = "{\"status\": true}")]
+    payload: Option<String>,
+    /// Its payload, in place of `payload`.
+    payload_base64: Option<String>,
+    /// Who publishes it. No policy is asked.
+    client: Option<String>,
+}
+
+/// What came of it.
+#[derive(ToSchema)]
+#[expect(dead_code, reason = "describes what core tells")]
+struct ProfileTried {
+    /// Whose message it is.
+    device: Option<String>,
+    /// The numbers, by name.
+    metrics: BTreeMap<String, f64>,
+    /// What happened: `id`, `kind`, `at` or `ended_at`, `confidence` and `data`.
+    event: Option<Value>,
+    /// `online` or `offline`.
+    presence: Option<String>,
+    /// What is merged into the state of the classic shadow.
+    shadow: Option<Value>,
+    /// What the registry learns.
+    registration: Option<Value>,
+    /// It answers a command that waits for one of these.
+    answers: Vec<String>,
+    /// The commands whose desired state is sent again.
+    restore: Vec<String>,
+    /// The first thing that was wrong. The rest may have been taken.
+    error: Option<String>,
+}
+
+/// Says what a profile makes of a message. One that comes with the program need not be applied. Nothing is published or kept.
+#[utoipa::path(
+    post,
+    path = "/api/v1/profiles/{name}/test",
+    operation_id = "testProfile",
+    tag = "catalog",
+    params(ProfilePath),
+    request_body = ProfileTrial,
+    responses((status = 200, description = "What came of it", body = ProfileTried), OnChange)
+)]
+async fn attempt(
+    State(context): State<Context>,
+    Segments(ProfilePath { name }): Segments<ProfilePath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<(Extension<Change>, Json<Trial>), Problem> {
+    let trial: ProfileTrial = body::shape(&headers, &body)?;
+    let profile = read(&context, |catalog| catalog.profile(&name));
+    let profile = profile.or_else(|| Profile::shipped(name.as_str()));
+    let profile = profile.ok_or_else(|| Problem::not_found("profile", name.as_str()))?;
+    let tried = trial_payload(trial.payload, trial.payload_base64).and_then(|payload| {
+        let client = trial.client.as_deref().map(ClientId::parse).transpose();
+        let client = client.map_err(|error| error.to_string())?;
+        let (payload, now) = (Bytes::from(payload), context.backend.now());
+        let tried = profile.trial(&trial.topic, payload.clone(), client, now);
+        Ok((
+            tried,
+            Message::from_cluster(trial.topic, payload, Qos::AtMostOnce, now),
+        ))
+    });
+    let tried = match tried {
+        Ok((tried, message)) => with_sensor(&context, tried, &message).await?,
+        Err(why) => Trial::failed(why),
+    };
+    Ok((Extension(Change::Nothing), Json(tried)))
+}
+
+/// The frame of a controller's sensor is decoded by the metadata, and its values are the sensor's.
+async fn with_sensor(
+    context: &Context,
+    mut tried: Trial,
+    message: &Message,
+) -> Result<Trial, Problem> {
+    let is_frame = tried.error.is_none() && SensorTopic::parse(&message.topic).is_some();
+    let name = Name::parse(F2_SENSORS).ok().filter(|_| is_frame);
+    let Some(stream) = name.and_then(|name| read(context, |catalog| catalog.stream(&name))) else {
+        return Ok(tried);
+    };
+    let decoded = decode_frame(context, &stream, message)
+        .await?
+        .unwrap_or_default();
+    let readings = decoded
+        .reports
+        .iter()
+        .flat_map(|report| report.readings.iter());
+    tried
+        .metrics
+        .extend(readings.map(|(name, value)| (name.to_owned(), value)));
+    tried.device = decoded.device.or(tried.device);
+    tried.error = decoded.error.map(|error| error.to_string());
+    Ok(tried)
+}
+
+/// The profile of a device.
+#[derive(Serialize, ToSchema)]
+struct DeviceProfile {
+    /// Its name; null if the device has none.
+    name: Option<String>,
+    /// What the device can be told. Their parameters are the `payload` of a command.
+    commands: Vec<ProfileCommand>,
+}
+
+/// A command of a profile.
+#[derive(Serialize, ToSchema)]
+struct ProfileCommand {
+    /// What it is called.
+    name: String,
+    /// What it does.
+    description: Option<String>,
+    /// In the order of their names.
+    parameters: Vec<CommandParameter>,
+}
+
+/// A parameter of a command.
+#[derive(Serialize, ToSchema)]
+struct CommandParameter {
+    /// What it is called.
+    name: String,
+    /// What it has to be, in words.
+    #[schema(example = "a whole number from 1 to 255")]
+    expected: String,
+    /// What it is if it is not given and was never ordered.
+    default: Option<Value>,
+}
+
+impl ProfileCommand {
+    fn new((name, rule): (&Name, &CommandRule)) -> Self {
+        let parameters = rule
+            .parameters()
+            .map(|(name, expected, default)| CommandParameter {
+                name: name.to_owned(),
+                expected,
+                default: default.cloned().map(Value::from),
+            });
+        Self {
+            name: name.to_string(),
+            description: rule.description.clone(),
+            parameters: parameters.collect(),
+        }
+    }
+}
+
+/// The profile of a device, with its commands.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/profile",
+    operation_id = "getDeviceProfile",
+    tag = "devices",
+    params(DevicePath),
+    responses((status = 200, description = "Its profile, if it has one", body = DeviceProfile), OnDevice)
+)]
+async fn of_device(
+    State(context): State<Context>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+) -> Result<Json<DeviceProfile>, Problem> {
+    let view = context.backend.device(&id).await?;
+    let view = view.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
+    let profiles = read(&context, umbel_core::catalog::Catalog::profiles);
+    let profile = profiles.of(&view.record.attributes);
+    let commands = profile.iter().flat_map(|profile| profile.commands());
+    Ok(Json(DeviceProfile {
+        name: profile.map(|profile| profile.name.to_string()),
+        commands: commands.map(ProfileCommand::new).collect(),
+    }))
+}

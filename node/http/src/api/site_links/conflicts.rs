@@ -1,0 +1,175 @@
+//! The conflict log of a site. Both ends have the same.
+
+use axum::{Extension, extract::State, response::Response};
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
+use umbel_core::{
+    access::{Area, Verb},
+    catalog,
+    ids::DeviceId,
+    site_sync::{Conflict, Item, Side},
+};
+use utoipa::ToSchema;
+
+use super::site_links;
+use crate::{
+    api::{
+        Context,
+        docs::OnOne,
+        input::{Paging, Parameters, Segments, SitePath},
+    },
+    guard::{Principal, Scope},
+    problem::{Kind, Problem},
+    time::Moment,
+};
+
+/// Whose conflicts.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `list` reads")]
+struct Whose {
+    /// Only those of this device.
+    #[param(required = false, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
+    device: String,
+}
+
+/// A write that was acknowledged and did not stay, beside the one that did.
+#[derive(Serialize, ToSchema)]
+struct SiteConflict {
+    /// When it was found.
+    at: Moment,
+    /// `device`, `shadow`, `presence`, `certificate`, `ban`, `enrollment` or `resource`.
+    kind: &'static str,
+    device: Option<String>,
+    /// Of a shadow its name, of a certificate its id, of an enrolment `LIST/ID`, of a resource `KIND/NAME`.
+    name: Option<String>,
+    /// A JSON pointer; empty for all of it.
+    member: String,
+    /// `later`, `shape`, `too-large`, `refused`, `moved`, `name-taken`, `revoked` or `cloud-owns`.
+    reason: &'static str,
+    /// Which won and why, for people.
+    explanation: String,
+    kept: SiteWrite,
+    lost: SiteWrite,
+}
+
+/// One of the two writes.
+#[derive(Serialize, ToSchema)]
+struct SiteWrite {
+    /// Where it was made: `site` or `cloud`.
+    end: &'static str,
+    /// When, by the clock there.
+    at: Moment,
+    /// Null if it removed. Of an enrolment there is a fingerprint only.
+    #[schema(value_type = Option<Value>)]
+    value: Option<Box<RawValue>>,
+}
+
+/// A page, the latest first.
+#[derive(Serialize, ToSchema)]
+struct SiteConflicts {
+    items: Vec<SiteConflict>,
+    /// Cursor of the next page, absent on the last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+impl From<Side> for SiteWrite {
+    fn from(side: Side) -> Self {
+        // The other end wrote the text.
+        let json = |text: String| {
+            serde_json::from_str(&text)
+                .or_else(|_no_json| to_raw_value(&text))
+                .ok()
+        };
+        Self {
+            end: side.end.as_str(),
+            at: side.at.into(),
+            value: side.value.and_then(json),
+        }
+    }
+}
+
+impl From<Conflict> for SiteConflict {
+    fn from(conflict: Conflict) -> Self {
+        let (kind, name) = match &conflict.item {
+            Item::Device(_) => ("device", None),
+            Item::Shadow(_, kind) => ("shadow", Some(kind.name().unwrap_or("$classic").to_owned())),
+            Item::Presence(_) => ("presence", None),
+            Item::Certificate(_, id) => ("certificate", Some(id.to_string())),
+            Item::Ban(_) => ("ban", None),
+            Item::Entry(list, id) => ("enrollment", Some(format!("{list}/{id}"))),
+            Item::Resource(kind, name) => ("resource", Some(format!("{kind}/{name}"))),
+        };
+        Self {
+            at: conflict.at.into(),
+            kind,
+            device: conflict.item.device().map(ToString::to_string),
+            name,
+            explanation: conflict.explanation(),
+            member: conflict.clash.member,
+            reason: conflict.clash.why.as_str(),
+            kept: conflict.clash.kept.into(),
+            lost: conflict.clash.lost.into(),
+        }
+    }
+}
+
+/// The right that shows an item.
+fn area(item: &Item) -> Area {
+    match item {
+        Item::Device(_) | Item::Presence(_) => Area::Devices,
+        Item::Shadow(..) => Area::Shadows,
+        Item::Certificate(..) | Item::Ban(_) => Area::Certificates,
+        Item::Entry(..) => Area::Enrollments,
+        Item::Resource(kind, _) => catalog::Kind::parse(kind).map_or(Area::Cluster, Area::Catalog),
+    }
+}
+
+/// What was lost where both ends changed the same, and why. It stays when the link ends.
+#[utoipa::path(
+    get,
+    path = "/api/v1/sites/{name}/conflicts",
+    operation_id = "listSiteConflicts",
+    tag = "sites",
+    params(SitePath, Whose, Paging),
+    responses((status = 200, description = "A page", body = SiteConflicts), OnOne)
+)]
+pub(super) async fn list(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    Segments(SitePath { name }): Segments<SitePath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["device", "limit", "cursor"], &[])?;
+    // As for a write: the right has to be for all devices that the site could have.
+    if !scope.0.has_site(Verb::Write, &name) {
+        let detail = "your rights are for some devices: they open the conflicts of a site all of whose devices are among them";
+        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
+    }
+    let device = parameters.one("device").map(DeviceId::parse).transpose();
+    let device =
+        device.map_err(|why| Problem::invalid("query:device", "invalid", why.to_string()))?;
+    let (after, limit) = (
+        parameters.after(|key| Some(key.to_owned()))?,
+        parameters.limit()?,
+    );
+    let page = site_links(&context)?
+        .store()?
+        .conflicts(&name, device, after, limit)
+        .await?;
+    let is_shown = |one: &Conflict| {
+        principal
+            .rights
+            .reach(area(&one.item), Verb::Read)
+            .has_site(Verb::Write, &name)
+    };
+    let items = page
+        .conflicts
+        .into_values()
+        .filter(is_shown)
+        .map(Into::into)
+        .collect();
+    Ok(parameters.page(page.next.as_deref(), |next| SiteConflicts { items, next }))
+}

@@ -1,0 +1,356 @@
+//! Making, watching and ending links.
+
+use std::time::Duration;
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    http::{HeaderMap, StatusCode},
+};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use umbel_core::{
+    access::Verb,
+    json,
+    site_sync::{Pace, Role},
+    time::Timestamp,
+};
+use utoipa::ToSchema;
+
+use super::site_links;
+use crate::{
+    api::{
+        Context,
+        body::{self, Shape},
+        docs::{Always, OnChange, OnOne},
+        input::{Segments, SitePath},
+    },
+    audit::Change,
+    guard::{Principal, Scope, Secret},
+    problem::Problem,
+    sites::{Invite, LinkError, LinkStatus},
+    time::Moment,
+};
+
+const TTL: u64 = 86_400;
+const TTL_MAX: u64 = 30 * TTL;
+
+/// The link of a site, as this end knows it.
+#[derive(Serialize, ToSchema)]
+pub(super) struct SiteLink {
+    site: String,
+    /// What this cluster is: `cloud` or `site`.
+    end: &'static str,
+    /// `invited`, `connected`, `behind`, `failing` or `silent`.
+    state: &'static str,
+    /// Changes that wait here, without events.
+    to_send: u64,
+    /// Whether events wait here.
+    events_to_send: bool,
+    /// Changes that waited at the other end when it said so last.
+    to_receive: u64,
+    /// When the oldest of what waits here was changed.
+    oldest_unsent_at: Option<Moment>,
+    last_exchange_at: Option<Moment>,
+    /// The last one that there was, also if all is well since.
+    last_error: Option<SiteLinkError>,
+    every_seconds: u64,
+    /// Whether each change begins an exchange, too.
+    live: bool,
+    /// Changes that went from here, events included.
+    sent: u64,
+    /// Changes that came.
+    received: u64,
+    /// How far the other end's clock is ahead, the time on the way included.
+    clock_offset_ms: i64,
+    /// Where a site dials.
+    urls: Vec<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct SiteLinkError {
+    at: Moment,
+    message: String,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct SiteLinks {
+    items: Vec<SiteLink>,
+}
+
+impl SiteLink {
+    fn new(status: LinkStatus, now: Timestamp) -> Self {
+        let (link, backlog) = (status.link, status.backlog);
+        Self {
+            site: status.site,
+            end: link.end().as_str(),
+            state: link.state(backlog, now).as_str(),
+            to_send: backlog.count,
+            events_to_send: status.has_events,
+            to_receive: link.to_receive,
+            oldest_unsent_at: backlog.oldest.map(Into::into),
+            last_exchange_at: link.last_exchange.map(Into::into),
+            last_error: link.last_error.map(|error| SiteLinkError {
+                at: error.at.into(),
+                message: error.message,
+            }),
+            every_seconds: link.pace.every.as_secs(),
+            live: link.pace.is_live,
+            sent: link.sent,
+            received: link.received,
+            clock_offset_ms: link.clock_offset_ms,
+            urls: match link.role {
+                Role::Site(cloud) => cloud.urls,
+                Role::Cloud { .. } => Vec::new(),
+            },
+        }
+    }
+}
+
+/// A token for a site.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SiteTokenWanted {
+    /// Where the site reaches the API of this cluster with TLS; it tries them in turn.
+    #[schema(min_items = 1, max_items = 16, example = json!(["https://cloud.example.com:8444"]))]
+    urls: Vec<String>,
+    /// How long the site has to join.
+    #[schema(minimum = 1, maximum = 2_592_000, default = 86_400)]
+    ttl_seconds: Option<u64>,
+    /// Has the site trust the authorities of its system, for a balancer with a public certificate.
+    #[serde(default)]
+    system_roots: bool,
+}
+
+/// It is shown this one time.
+#[derive(Serialize, ToSchema)]
+pub(super) struct SiteToken {
+    token: String,
+    expires_at: Moment,
+}
+
+/// What makes this cluster a site.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SiteJoin {
+    token: String,
+    /// In the place of those in the token.
+    #[serde(default)]
+    #[schema(max_items = 16)]
+    urls: Vec<String>,
+    #[schema(minimum = 1, maximum = 86_400, default = 300)]
+    every_seconds: Option<u64>,
+    live: Option<bool>,
+}
+
+/// How often a site dials. What is left out stays.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SitePace {
+    #[schema(minimum = 1, maximum = 86_400)]
+    every_seconds: Option<u64>,
+    live: Option<bool>,
+}
+
+impl SitePace {
+    fn over(&self, before: Pace) -> Result<Pace, Problem> {
+        let every = self.every_seconds.unwrap_or(before.every.as_secs());
+        Ok(Pace {
+            every: seconds("#/every_seconds", every, Pace::EVERY_MAX.as_secs())?,
+            is_live: self.live.unwrap_or(before.is_live),
+        })
+    }
+}
+
+fn seconds(pointer: &str, seconds: u64, most: u64) -> Result<Duration, Problem> {
+    if (1..=most).contains(&seconds) {
+        return Ok(Duration::from_secs(seconds));
+    }
+    let detail = format!("must be from 1 to {most} seconds");
+    Err(Problem::invalid(pointer, "out-of-range", detail))
+}
+
+async fn status(context: &Context, site: &str) -> Result<LinkStatus, Problem> {
+    let found = site_links(context)?.statuses(Some(site)).await?.pop();
+    Ok(found.ok_or_else(|| LinkError::NotLinked(site.to_owned()))?)
+}
+
+async fn shown(context: &Context, site: &str) -> Result<Json<SiteLink>, Problem> {
+    let status = status(context, site).await?;
+    Ok(Json(SiteLink::new(status, context.backend.shared_now())))
+}
+
+fn check_reach(scope: &Scope, site: &str) -> Result<(), LinkError> {
+    let is_shown = scope.0.has_site(Verb::Read, site);
+    is_shown
+        .then_some(())
+        .ok_or_else(|| LinkError::NotLinked(site.to_owned()))
+}
+
+/// The sites that are linked with this cluster; or the link of the site that it is.
+#[utoipa::path(
+    get,
+    path = "/api/v1/site-links",
+    operation_id = "listSiteLinks",
+    tag = "sites",
+    responses((status = 200, description = "All links", body = SiteLinks), Always)
+)]
+pub(super) async fn list(
+    State(context): State<Context>,
+    scope: Scope,
+) -> Result<Json<SiteLinks>, Problem> {
+    let all = match site_links(&context) {
+        Ok(links) => links.statuses(None).await?,
+        Err(_none_yet) => Vec::new(),
+    };
+    let all = all
+        .into_iter()
+        .filter(|one| check_reach(&scope, &one.site).is_ok());
+    let now = context.backend.shared_now();
+    let items = all.map(|one| SiteLink::new(one, now)).collect();
+    Ok(Json(SiteLinks { items }))
+}
+
+/// Makes this cluster the site that a token of the cloud is for, and begins the first exchange.
+#[utoipa::path(
+    post,
+    path = "/api/v1/site-links",
+    operation_id = "joinCloud",
+    tag = "sites",
+    request_body = SiteJoin,
+    responses((status = 201, description = "It has joined", body = SiteLink), OnChange)
+)]
+pub(super) async fn join(
+    State(context): State<Context>,
+    Shape(wish): Shape<SiteJoin>,
+) -> Result<(StatusCode, Extension<Change>, Json<SiteLink>), Problem> {
+    let pace = SitePace {
+        every_seconds: wish.every_seconds,
+        live: wish.live,
+    };
+    let (links, pace) = (site_links(&context)?, pace.over(Pace::default())?);
+    let site = links.join(Secret::new(wish.token), wish.urls, pace).await?;
+    let link = shown(&context, &site).await?;
+    let change = Change::created(&body::members(&link.0));
+    Ok((StatusCode::CREATED, Extension(change), link))
+}
+
+/// The link of a site.
+#[utoipa::path(
+    get,
+    path = "/api/v1/sites/{name}/link",
+    operation_id = "getSiteLink",
+    tag = "sites",
+    params(SitePath),
+    responses((status = 200, description = "The link", body = SiteLink), OnOne)
+)]
+pub(super) async fn get(
+    State(context): State<Context>,
+    scope: Scope,
+    Segments(SitePath { name }): Segments<SitePath>,
+) -> Result<Json<SiteLink>, Problem> {
+    check_reach(&scope, &name)?;
+    shown(&context, &name).await
+}
+
+/// At the site: how often it dials. An exchange tells the cloud.
+#[utoipa::path(
+    patch,
+    path = "/api/v1/sites/{name}/link",
+    operation_id = "changeSiteLink",
+    tag = "sites",
+    params(SitePath),
+    request_body(content = SitePace, content_type = "application/merge-patch+json"),
+    responses((status = 200, description = "The link", body = SiteLink), OnChange)
+)]
+pub(super) async fn set(
+    State(context): State<Context>,
+    Segments(SitePath { name }): Segments<SitePath>,
+    headers: HeaderMap,
+    patch: Bytes,
+) -> Result<(Extension<Change>, Json<SiteLink>), Problem> {
+    let patch = body::object(&headers, &patch, body::MERGE_PATCH)?;
+    let wish: SitePace = body::shaped(Value::from(json::Json::Object(patch)))?;
+    let pace = wish.over(status(&context, &name).await?.link.pace)?;
+    site_links(&context)?.sync(&name, Some(pace)).await?;
+    let change = Change::created(&body::members(&wish));
+    Ok((Extension(change), shown(&context, &name).await?))
+}
+
+/// Ends a link at this end. In the cloud that throws the site out: its secret and its certificates open nothing any more. Devices,
+/// shadows and conflicts stay.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/sites/{name}/link",
+    operation_id = "deleteSiteLink",
+    tag = "sites",
+    params(SitePath),
+    responses((status = 204, description = "It is ended"), OnChange)
+)]
+pub(super) async fn unlink(
+    State(context): State<Context>,
+    Segments(SitePath { name }): Segments<SitePath>,
+) -> Result<StatusCode, Problem> {
+    site_links(&context)?.unlink(&name).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// In the cloud: a token with which a cluster becomes this site, in the place of one that joined before.
+#[utoipa::path(
+    post,
+    path = "/api/v1/sites/{name}/link/token",
+    operation_id = "createSiteToken",
+    tag = "sites",
+    params(SitePath),
+    request_body = SiteTokenWanted,
+    responses((status = 201, description = "The token", body = SiteToken), OnChange)
+)]
+pub(super) async fn invite(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    Segments(SitePath { name }): Segments<SitePath>,
+    Shape(wish): Shape<SiteTokenWanted>,
+) -> Result<(StatusCode, Extension<Change>, Json<SiteToken>), Problem> {
+    let change = Change::created(&body::members(&wish));
+    let invite = Invite {
+        urls: wish.urls,
+        ttl: seconds("#/ttl_seconds", wish.ttl_seconds.unwrap_or(TTL), TTL_MAX)?,
+        pins: !wish.system_roots,
+        by: principal.name.to_string(),
+    };
+    let (token, expires_at) = site_links(&context)?.invite(&name, invite).await?;
+    let token = SiteToken {
+        token: token.reveal().to_owned(),
+        expires_at: expires_at.into(),
+    };
+    Ok((StatusCode::CREATED, Extension(change), Json(token)))
+}
+
+/// At the site: an exchange now. The `state` of the link is `failing` if it failed.
+#[utoipa::path(
+    post,
+    path = "/api/v1/sites/{name}/link/sync",
+    operation_id = "syncSite",
+    tag = "sites",
+    params(SitePath),
+    responses(
+        (status = 200, description = "An exchange that began after the request is over", body = SiteLink),
+        (status = 202, description = "It goes on", body = SiteLink),
+        OnChange,
+    )
+)]
+pub(super) async fn sync(
+    State(context): State<Context>,
+    scope: Scope,
+    Segments(SitePath { name }): Segments<SitePath>,
+) -> Result<(StatusCode, Json<SiteLink>), Problem> {
+    check_reach(&scope, &name)?;
+    let is_over = site_links(&context)?.sync(&name, None).await?;
+    let status = if is_over {
+        StatusCode::OK
+    } else {
+        StatusCode::ACCEPTED
+    };
+    Ok((status, shown(&context, &name).await?))
+}

@@ -1,0 +1,79 @@
+//! Sites that run a cluster of their own: their links ([`links`]), what was lost in a merge ([`conflicts`]), and the door at which
+//! they call.
+
+mod conflicts;
+mod links;
+
+use axum::{
+    Router,
+    extract::State,
+    http::{HeaderMap, header},
+    routing::post,
+};
+use bytes::Bytes;
+use utoipa_axum::{router::OpenApiRouter, routes};
+
+use super::{
+    Context,
+    input::{Segments, SitePath},
+};
+use crate::{
+    problem::{Kind, Problem},
+    sites::{LinkError, SiteLinks, exchange_path},
+};
+
+pub(super) fn routes() -> OpenApiRouter<Context> {
+    OpenApiRouter::new()
+        .routes(routes!(links::list, links::join))
+        .routes(routes!(links::get, links::set, links::unlink))
+        .routes(routes!(links::invite))
+        .routes(routes!(links::sync))
+        .routes(routes!(conflicts::list))
+}
+
+/// Not behind the guard and not described: only a site's own secret opens it, and what it carries is no JSON.
+pub(super) fn exchange() -> Router<Context> {
+    Router::new().route(&exchange_path("{name}"), post(answer))
+}
+
+async fn answer(
+    State(context): State<Context>,
+    Segments(SitePath { name }): Segments<SitePath>,
+    headers: HeaderMap,
+    call: Bytes,
+) -> Result<Vec<u8>, Problem> {
+    let shown = headers
+        .get(header::AUTHORIZATION)
+        .and_then(|value| value.to_str().ok());
+    let secret = shown.and_then(|shown| shown.strip_prefix("Bearer "));
+    let secret = secret.ok_or(LinkError::Stranger("only a linked site calls here"))?;
+    let mut stop = context.stop.clone();
+    tokio::select! {
+        answer = site_links(&context)?.answer(&name, secret, &call) => Ok(answer?),
+        // A live site would hold up the end of this node, and each call may be repeated.
+        Ok(_) = stop.wait_for(|is_stopping| *is_stopping) => Err(Problem::new(Kind::Stopping)),
+    }
+}
+
+fn site_links(context: &Context) -> Result<&dyn SiteLinks, Problem> {
+    let links = context
+        .backend
+        .site_links()
+        .filter(|links| links.store().is_ok());
+    let detail = "sites can be linked once every node of the cluster runs release 0.2 or later";
+    links.ok_or_else(|| Problem::new(Kind::NotOwner).with_detail(detail))
+}
+
+impl From<LinkError> for Problem {
+    fn from(error: LinkError) -> Self {
+        match error {
+            LinkError::Owner(why) => why.into(),
+            LinkError::Catalog(why) => crate::certificates::Refused::List(why).into(),
+            LinkError::Certificate(why) => why.into(),
+            LinkError::NotLinked(_) => Self::new(Kind::NotFound).with_detail(error.to_string()),
+            LinkError::Stranger(why) => Self::new(Kind::Unauthorized).with_detail(why),
+            LinkError::Invalid(pointer, why) => Self::invalid(pointer, "invalid", why),
+            LinkError::Conflict(why) => Self::new(Kind::Conflict).with_detail(why),
+        }
+    }
+}

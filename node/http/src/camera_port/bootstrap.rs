@@ -1,0 +1,72 @@
+//! What a camera asks for before it connects.
+
+use std::sync::Arc;
+
+use axum::{Json, extract::State, http::HeaderMap};
+use serde_json::{Value, json};
+
+use super::{NoSecret, Port};
+use crate::{
+    api::Segments,
+    edge::without_port,
+    problem::{Kind, Problem},
+};
+
+/// A week.
+const WAKEUP_SECONDS: u32 = 604_800;
+const STATUS_SECONDS: u32 = 600;
+
+pub(super) async fn configuration(
+    State(port): State<Arc<Port>>,
+    Segments(id): Segments<String>,
+    headers: HeaderMap,
+) -> Result<Json<Value>, Problem> {
+    let id = port.admit(&id).await?;
+    let (address, settings) = (port.address(&headers)?, &port.settings);
+    let host = without_port(address).trim_matches(['[', ']']);
+    let topic = |kind: &str| format!("prod/device/{kind}/hive-cam/{id}");
+    Ok(Json(json!({
+        "mqtt": {
+            "broker": settings.broker.as_deref().unwrap_or(host),
+            "port": settings.broker_port,
+            "topics": {
+                "connect": topic("connection"),
+                "disconnect": topic("connection"),
+                "status": topic("status"),
+                "publish": topic("message"),
+                "subscribe": format!("prod/honeycomb/{id}"),
+            },
+        },
+        "timeServer": settings.time_server,
+        "wakeupInterval": WAKEUP_SECONDS,
+        "statusInterval": STATUS_SECONDS,
+        "fileUploadServerUrl": format!("https://{address}/fileservice"),
+        "firmwareServerUrl": format!("https://{address}/firmware"),
+        "certificateServerUrl": format!("https://{address}"),
+    })))
+}
+
+/// Each text has two names: the firmware's, and that of the platform's documentation.
+pub(super) async fn certificate(
+    State(port): State<Arc<Port>>,
+    Segments(id): Segments<String>,
+) -> Result<Json<Value>, Problem> {
+    let camera = port.admit(&id).await?;
+    let given = port.secrets.credentials().await.map_err(|why| {
+        tracing::warn!(%camera, ?why, "a camera gets no certificate");
+        match why {
+            NoSecret::Missing(why) => Problem::new(Kind::NotFound).with_detail(why),
+            NoSecret::Unavailable(why) => Problem::new(Kind::NoQuorum).with_detail(why),
+        }
+    })?;
+    tracing::info!(%camera, "a camera gets the certificate that all of them share");
+    let [certificate, key, ca] = [&given.certificate, &given.key, &given.ca].map(|pem| pem.trim());
+    Ok(Json(json!({
+        "certificatePem": certificate,
+        "privateKey": key,
+        "caCertificate": ca,
+        "clientCert": certificate,
+        "clientKey": key,
+        "caCert": ca,
+    })))
+}

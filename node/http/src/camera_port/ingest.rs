@@ -1,0 +1,314 @@
+//! From the bytes of an upload to its event: received into a file that is thrown away, unpacked into the one that stays, and only
+//! then named by the event. Whatever ends before that leaves nothing.
+
+use std::{
+    collections::BTreeMap,
+    error::Error,
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use axum::{
+    body::Body,
+    http::{HeaderMap, header},
+};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use http_body_util::BodyDataStream;
+use ring::hmac;
+use serde_json::Map;
+use tokio::{sync::SemaphorePermit, task::spawn_blocking, time::timeout};
+use umbel_actors::EditError;
+use umbel_core::{
+    camera::{self, Entry},
+    event::{Attachment, Data, EventId, NAME_BYTES_MAX, Outcome, Part},
+    ids::DeviceId,
+};
+use umbel_media::{ArchiveError, MediaError, Upload, unpack};
+
+use super::{NoSecret, Port};
+use crate::{
+    events::Events,
+    problem::{Kind, Problem},
+};
+
+/// The member of an event's data that has the name of its recording, also when that is not kept any more.
+pub(crate) const RECORDING_FILE: &str = "recording_filename";
+/// The one with the type that an upload named. `activity/start` knows better, if it comes.
+pub(crate) const UPLOADED_AS: &str = "upload_activity_type";
+/// How long a sender may pause.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// What the reader of a form may hold, or pass over.
+const BESIDE_FILE_BYTES_MAX: usize = 1 << 20;
+/// Recordings that name one event and contradict each other.
+const RECORDINGS_MAX: u32 = 32;
+/// Of AES.
+const BLOCK_BYTES: u64 = 16;
+
+/// Whose an upload is.
+pub(super) struct About {
+    camera: DeviceId,
+    pub(super) event: EventId,
+    activity: Option<String>,
+    file_name: String,
+}
+
+impl About {
+    /// A file that names no event in any way is one of its own, called by something `unique`.
+    pub(super) fn new(
+        camera: DeviceId,
+        event: Option<String>,
+        activity: Option<String>,
+        file_name: &str,
+        unique: &dyn fmt::Display,
+    ) -> Result<Self, Problem> {
+        let event = event.or_else(|| camera::event_of_file(file_name).map(str::to_owned));
+        if matches!(event.as_deref(), Some("." | "..")) {
+            let detail = "the id of the event is a dot or two, which no address can hold";
+            return Err(Problem::new(Kind::InvalidRequest).with_detail(detail));
+        }
+        let event = EventId::parse(&event.unwrap_or_else(|| format!("upload_{unique}")));
+        let invalid = |error| {
+            Problem::new(Kind::InvalidRequest).with_detail(format!("the id of the event: {error}"))
+        };
+        Ok(Self {
+            camera,
+            event: event.map_err(invalid)?,
+            activity: activity.filter(|kind| kind.len() <= NAME_BYTES_MAX),
+            file_name: file_name.to_owned(),
+        })
+    }
+
+    fn part(&self, event: EventId, entries: &[Entry]) -> Part {
+        let is_recording = entries
+            .iter()
+            .any(|entry| matches!(entry, Entry::Segment { .. }));
+        let said = [
+            (
+                RECORDING_FILE,
+                Some(self.file_name.as_str()).filter(|_| is_recording),
+            ),
+            (UPLOADED_AS, self.activity.as_deref()),
+        ];
+        let said = said
+            .into_iter()
+            .filter_map(|(name, text)| Some((name.to_owned(), text?.into())));
+        Part {
+            // Both are short.
+            data: Data::of(&said.collect::<Map<_, _>>()).unwrap_or_default(),
+            ..Part::new(event)
+        }
+    }
+}
+
+/// Why a body did not come whole, as an error that the reader of forms can pass on.
+#[derive(Debug)]
+pub(super) struct Failure(pub(super) Problem);
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0.kind.title())
+    }
+}
+
+impl Error for Failure {}
+
+/// The bytes of a body, until its sender falls silent.
+pub(super) fn chunks(body: &mut Body) -> impl Stream<Item = Result<Bytes, Problem>> + Send {
+    stream::try_unfold(BodyDataStream::new(body), async |mut chunks| {
+        let chunk = timeout(SILENCE_MAX, chunks.next()).await;
+        let chunk = chunk.map_err(|_elapsed| Problem::new(Kind::RequestTimeout))?;
+        let chunk = chunk
+            .transpose()
+            .map_err(|_broken| MediaError::Incomplete)?;
+        Ok(chunk.map(|chunk| (chunk, chunks)))
+    })
+}
+
+/// Bytes of a form that were read and are not its file's. Its reader keeps a preamble or a head of any length in memory.
+#[derive(Default)]
+pub(super) struct BesideFile(AtomicUsize);
+
+impl BesideFile {
+    pub(super) fn bound(
+        &self,
+        chunks: impl Stream<Item = Result<Bytes, Problem>> + Send,
+    ) -> impl Stream<Item = Result<Bytes, Failure>> + Send {
+        chunks.map(move |chunk| {
+            let chunk = chunk.map_err(Failure)?;
+            if self.0.fetch_add(chunk.len(), Relaxed) > BESIDE_FILE_BYTES_MAX {
+                let detail = "the form has more than 1 MiB beside its file";
+                return Err(Failure(Problem::new(Kind::TooLarge).with_detail(detail)));
+            }
+            Ok(chunk)
+        })
+    }
+
+    /// So many were the file's after all.
+    pub(super) fn credit(&self, bytes: usize) {
+        self.0.fetch_sub(bytes, Relaxed);
+    }
+}
+
+impl From<ArchiveError> for Problem {
+    fn from(error: ArchiveError) -> Self {
+        let kind = match error {
+            ArchiveError::Media(error) => return error.into(),
+            ArchiveError::TooLarge(_) | ArchiveError::TooManyEntries => Kind::TooLarge,
+            ArchiveError::Damaged(_) | ArchiveError::Entry { .. } | ArchiveError::Empty => {
+                Kind::InvalidRequest
+            },
+        };
+        Self::new(kind).with_detail(error.to_string())
+    }
+}
+
+/// The event that can take a recording: its own, or else `{event}-2` and so on. An event keeps the first file of each name, and a
+/// camera deletes what it was answered 200 for.
+async fn fitting_event(
+    events: &Events,
+    about: &About,
+    new: &BTreeMap<String, Attachment>,
+) -> Result<EventId, Problem> {
+    let later =
+        (2..=RECORDINGS_MAX).map_while(|n| EventId::parse(&format!("{}-{n}", about.event)).ok());
+    for id in std::iter::once(about.event.clone()).chain(later) {
+        let event = events.store.get(&about.camera, &id).await?;
+        let kept = event
+            .map(|event| event.known.attachments)
+            .unwrap_or_default();
+        if agree(events, &kept, new).await {
+            return Ok(id);
+        }
+    }
+    Err(Problem::new(Kind::Conflict).with_detail("its event has too many other recordings"))
+}
+
+/// Whether the key and the segments that both have are the same. In CBC the last block depends on all before it, so that block is
+/// compared. What cannot be read counts as another.
+async fn agree(
+    events: &Events,
+    kept: &BTreeMap<String, Attachment>,
+    new: &BTreeMap<String, Attachment>,
+) -> bool {
+    let last_block = |whole: &Attachment| {
+        let size = whole.size.min(BLOCK_BYTES);
+        let offset = whole.offset + whole.size - size;
+        Attachment {
+            offset,
+            size,
+            ..whole.clone()
+        }
+    };
+    for (name, one) in new {
+        let Some(other) = kept.get(name).filter(|_| name != camera::THUMBNAIL) else {
+            continue;
+        };
+        let (ends, other_ends) = (
+            events.read(&last_block(one)).await,
+            events.read(&last_block(other)).await,
+        );
+        if one.size != other.size || ends.is_err() || ends != other_ends {
+            return false;
+        }
+    }
+    true
+}
+
+impl Port {
+    pub(super) async fn upload_key(&self) -> Result<hmac::Key, Problem> {
+        let key = self.secrets.upload_key().await;
+        key.map_err(|(NoSecret::Missing(why) | NoSecret::Unavailable(why))| {
+            Problem::new(Kind::NoQuorum).with_detail(why)
+        })
+    }
+
+    /// A place among the uploads, for one that does not say itself that it is too large.
+    pub(super) fn slot(&self, headers: &HeaderMap) -> Result<SemaphorePermit<'_>, Problem> {
+        let length = headers.get(header::CONTENT_LENGTH);
+        let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+        let max = self.settings.upload_bytes_max;
+        if length.is_some_and(|length| length > max) {
+            return Err(MediaError::TooLarge(max).into());
+        }
+        self.uploads.try_acquire().map_err(|_full| {
+            Problem::new(Kind::Overloaded)
+                .with_detail("this node has as many uploads as `cameras.uploads_max` allows")
+        })
+    }
+
+    /// Writes a file to the disk as it comes. It is nobody's, and never stays.
+    pub(super) async fn receive(
+        &self,
+        bytes: impl Stream<Item = Result<Bytes, Problem>>,
+    ) -> Result<Upload, Problem> {
+        let nobody =
+            DeviceId::parse(camera::PROFILE).map_err(|_odd| Problem::new(Kind::Internal))?;
+        let events = Events::of(self.backend.as_ref())?;
+        let file = events
+            .media()
+            .upload(&nobody, self.settings.upload_bytes_max)
+            .await?;
+        let mut cause = None;
+        let received = file
+            .receive(bytes.map_err(|problem| cause = Some(problem)))
+            .await;
+        let file = received.map_err(|error| cause.unwrap_or_else(|| error.into()))?;
+        if file.bytes() == 0 {
+            return Err(Problem::new(Kind::InvalidRequest).with_detail("the file is empty"));
+        }
+        Ok(file)
+    }
+
+    /// Returns when the files are durable, and their event is replicated.
+    pub(super) async fn store(&self, about: &About, file: Upload) -> Result<(), Problem> {
+        let (events, max) = (
+            Events::of(self.backend.as_ref())?,
+            self.settings.upload_bytes_max,
+        );
+        let turn = Arc::clone(&self.unpacking).acquire_owned().await;
+        let mut kept = events.media().upload(&about.camera, max).await?;
+        let unpacked = spawn_blocking(move || {
+            let _turn = turn;
+            unpack(file.reader()?, &mut kept, max).map(|entries| (kept, entries))
+        });
+        let (kept, entries) = unpacked
+            .await
+            .map_err(|_panic| Problem::new(Kind::Internal))??;
+        self.register(&about.camera).await?;
+        let kept = kept.finish().await?;
+        let event = fitting_event(&events, about, &kept.attachments).await?;
+        let parts = vec![(about.part(event, &entries), Some(kept))];
+        match events.write(&about.camera, parts).await?.as_deref() {
+            None => Err(Problem::not_found("camera", about.camera.as_str())),
+            Some([Outcome::Rejected(why)]) => {
+                let kind = if why.is_full() {
+                    Kind::StorageFull
+                } else {
+                    Kind::TooLarge
+                };
+                Err(Problem::new(kind).with_detail(why.to_string()))
+            },
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// A camera may upload before it has ever connected.
+    async fn register(&self, id: &DeviceId) -> Result<(), Problem> {
+        let typed = Bytes::from(format!(r#"{{"type":"{}"}}"#, camera::PROFILE));
+        let written = match self.backend.device(id).await? {
+            Some(device) if camera::is_camera(&device.record.attributes) => return Ok(()),
+            Some(_) => self.backend.patch_device(id, typed, None).await,
+            None if self.settings.admits_all => self.backend.create_device(id, typed).await,
+            None => return Err(Problem::not_found("camera", id.as_str())),
+        };
+        match written {
+            Ok(_) | Err(EditError::Exists) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}

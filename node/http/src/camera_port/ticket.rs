@@ -1,0 +1,85 @@
+//! The UUID in an upload address, which is its end and its signature: any node can judge it, and making one writes nothing.
+//!
+//! Bits from the left: 32 of the second at which it ends, 32 of chance, 64 of an HMAC over those and the rest of the path. Six
+//! of them give way to the version and the variant of a random UUID, which is what cameras have seen there.
+
+use std::{fmt, time::Duration};
+
+use ring::hmac;
+use umbel_core::time::Timestamp;
+
+/// How long an address can be used.
+const LIFE: Duration = Duration::from_mins(15);
+const FIXED: u128 = 0xf << 76 | 0b11 << 62;
+const VERSION_AND_VARIANT: u128 = 0x4 << 76 | 0b10 << 62;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Ticket(u128);
+
+impl Ticket {
+    /// One for the parts of a path.
+    pub(super) fn issue(key: &hmac::Key, parts: [&str; 3], now: Timestamp, chance: u32) -> Self {
+        let front = u128::from((now + LIFE).seconds()) << 96 | u128::from(chance) << 64;
+        Self(front).signed(key, parts)
+    }
+
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let ticket = Self(u128::from_str_radix(&text.replace('-', ""), 16).ok()?);
+        (ticket.to_string() == text).then_some(ticket)
+    }
+
+    /// Whether it was issued for these parts of a path.
+    pub(super) fn is_for(self, key: &hmac::Key, parts: [&str; 3]) -> bool {
+        self.signed(key, parts) == self
+    }
+
+    pub(super) fn ends_at(self) -> Timestamp {
+        Timestamp::from_millis((self.0 >> 96) as u64 * 1000)
+    }
+
+    fn signed(self, key: &hmac::Key, parts: [&str; 3]) -> Self {
+        let front = (self.0 & !FIXED) >> 64;
+        let tag = hmac::sign(key, format!("{front}/{}", parts.join("/")).as_bytes());
+        let back = tag.as_ref().first_chunk().copied().unwrap_or_default();
+        let whole = front << 64 | u128::from(u64::from_be_bytes(back));
+        Self(whole & !FIXED | VERSION_AND_VARIANT)
+    }
+}
+
+impl fmt::Display for Ticket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = format!("{:032x}", self.0);
+        for at in [20, 16, 12, 8] {
+            text.insert(at, '-');
+        }
+        f.write_str(&text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ticket_is_a_uuid_that_holds_for_its_path_and_its_end_only() {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, b"one");
+        let (parts, now) = (
+            ["A", "activity", "a.zip"],
+            Timestamp::from_millis(1_790_000_000_000),
+        );
+        let ticket = Ticket::issue(&key, parts, now, u32::MAX);
+        assert!(
+            ticket.to_string().starts_with("6ab13f04-ffff-4fff-"),
+            "{ticket}"
+        );
+        assert_eq!(Ticket::parse(&ticket.to_string()), Some(ticket));
+        assert_eq!(Ticket::parse(&ticket.to_string().to_uppercase()), None);
+        assert_eq!(ticket.ends_at(), now + Duration::from_mins(15));
+        assert!(ticket.is_for(&key, parts));
+        assert!(!ticket.is_for(&key, ["B", "activity", "a.zip"]));
+        assert!(!ticket.is_for(&hmac::Key::new(hmac::HMAC_SHA256, b"other"), parts));
+        for bit in 0..128 {
+            assert!(!Ticket(ticket.0 ^ 1 << bit).is_for(&key, parts), "{bit}");
+        }
+    }
+}

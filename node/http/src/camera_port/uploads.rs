@@ -1,0 +1,325 @@
+//! The two ways in for a file: a presigned address that it is put to, and a form.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use axum::{
+    Json,
+    body::Body,
+    extract::{RawQuery, State},
+    http::{HeaderMap, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use futures_util::TryStreamExt as _;
+use multer::{Constraints, Multipart, SizeLimit};
+use ring::rand::{self, SystemRandom};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+use umbel_core::camera::{self, Category};
+
+use super::{
+    Port,
+    ingest::{About, BesideFile, Failure, SILENCE_MAX, chunks},
+    metrics,
+    ticket::Ticket,
+};
+use crate::{
+    api::Segments,
+    edge,
+    problem::{Kind, Problem},
+};
+
+const SOURCE: &str = "x-amz-meta-sourceid";
+const EVENT: &str = "x-amz-meta-eventid";
+const ACTIVITY: &str = "x-amz-meta-activitytype";
+/// In an address, for a camera that says who it is only with its file.
+const UNKNOWN: &str = "unknown";
+/// Bytes of a request for an address, and of all that a form has beside its file.
+const TEXT_BYTES_MAX: usize = 16 << 10;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Wish {
+    file_name: String,
+    category: Option<String>,
+    metadata: Option<BTreeMap<String, Value>>,
+}
+
+fn invalid(detail: impl Into<String>) -> Problem {
+    Problem::new(Kind::InvalidRequest).with_detail(detail)
+}
+
+fn file_name(said: &str) -> Result<&str, Problem> {
+    let detail = "the name of a file has 1 to 255 bytes, no `..` and no control characters";
+    camera::file_name(said).ok_or_else(|| invalid(detail))
+}
+
+fn category(said: Option<&str>) -> Result<Category, Problem> {
+    let read = said.map_or(Some(Category::Activity), Category::parse);
+    read.ok_or_else(|| invalid("`category` is `activity` or `thumbnail`"))
+}
+
+pub(super) async fn presign(
+    State(port): State<Arc<Port>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Response {
+    match address(&port, &headers, body).await {
+        Ok(url) => Json(json!({ "url": url })).into_response(),
+        Err(problem) if problem.kind.status().is_server_error() => {
+            tracing::warn!(
+                why = problem.detail,
+                "a camera gets no address to upload to"
+            );
+            let fault = json!({ "code": "FS2001", "message": "Unexpected Error" });
+            (StatusCode::INTERNAL_SERVER_ERROR, Json(fault)).into_response()
+        },
+        Err(problem) => problem.into_response(),
+    }
+}
+
+async fn address(port: &Port, headers: &HeaderMap, body: Body) -> Result<String, Problem> {
+    let body = timeout(SILENCE_MAX, axum::body::to_bytes(body, TEXT_BYTES_MAX)).await;
+    let body = body.map_err(|_elapsed| Problem::new(Kind::RequestTimeout))?;
+    let body = body.map_err(|error| invalid(format!("the body cannot be read: {error}")))?;
+    let wish = serde_json::from_slice::<Wish>(body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&body));
+    let wish = wish.map_err(|error| {
+        invalid(format!(
+            "the body is no JSON object with `fileName`: {error}"
+        ))
+    })?;
+    let (name, category) = (
+        file_name(&wish.file_name)?,
+        category(wish.category.as_deref())?.word(),
+    );
+    let said = |wanted: &str| {
+        let mut metadata = wish.metadata.iter().flatten();
+        metadata
+            .find(|(name, _)| name.eq_ignore_ascii_case(wanted))?
+            .1
+            .as_str()
+    };
+    // Only where the name does not say it: cameras have seen no address with a query.
+    let event = said(EVENT)
+        .filter(|event| !event.is_empty() && Some(*event) != camera::event_of_file(name));
+    let query = event.map_or_else(String::new, |event| {
+        format!("?event={}", edge::segment(event))
+    });
+    let camera = match said(SOURCE) {
+        Some(id) => port.admit(id).await?.as_str().to_owned(),
+        None => UNKNOWN.to_owned(),
+    };
+    let chance = rand::generate::<[u8; 4]>(&SystemRandom::new());
+    let chance = chance.map_err(|_unspecified| Problem::new(Kind::Internal))?;
+    let (key, now) = (port.upload_key().await?, port.backend.shared_now());
+    let ticket = Ticket::issue(
+        &key,
+        [&camera, category, name],
+        now,
+        u32::from_be_bytes(chance.expose()),
+    );
+    let (address, name) = (port.address(headers)?, edge::segment(name));
+    Ok(format!(
+        "https://{address}/fileservice/upload/{camera}/{category}/{ticket}/{name}{query}"
+    ))
+}
+
+pub(super) async fn put(
+    State(port): State<Arc<Port>>,
+    Segments(path): Segments<String>,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+    mut body: Body,
+) -> Result<StatusCode, Problem> {
+    let mut query = form_urlencoded::parse(query.as_deref().unwrap_or_default().as_bytes());
+    let event = query
+        .find(|(name, _)| name == "event")
+        .map(|(_, event)| event.into_owned());
+    let event = text(&headers, EVENT).or(event);
+    let stored = Box::pin(put_once(&port, &path, event, &headers, &mut body)).await;
+    let path: Vec<_> = path.split('/').collect();
+    let camera = text(&headers, SOURCE).or_else(|| path.first().map(|id| (*id).to_owned()));
+    conclude(stored, camera.as_deref(), &headers, body).await?;
+    Ok(StatusCode::OK)
+}
+
+/// An address is used up by a file that was stored, and not by one that broke off or was refused.
+async fn put_once(
+    port: &Port,
+    path: &str,
+    event: Option<String>,
+    headers: &HeaderMap,
+    body: &mut Body,
+) -> Result<(), Problem> {
+    let (ticket, source, name) = redeem(port, path).await?;
+    let forbidden = |detail| Problem::new(Kind::Forbidden).with_detail(detail);
+    let (key, used) = (format!("upload/{ticket}"), port.secrets.used()?);
+    let claim = Claim::of(port, &key);
+    let _claim = claim.ok_or_else(|| {
+        Problem::new(Kind::Conflict).with_detail("a file is on its way to this address")
+    })?;
+    if used.get(&key).await?.is_some() {
+        return Err(forbidden("this address was used: ask for another"));
+    }
+    let camera = text(headers, SOURCE).unwrap_or_else(|| source.to_owned());
+    if camera == UNKNOWN {
+        return Err(invalid(
+            "the header `x-amz-meta-sourceId` has to name the camera",
+        ));
+    }
+    let camera = port.admit(&camera).await?;
+    let about = About::new(camera, event, text(headers, ACTIVITY), name, &ticket)?;
+    let _slot = port.slot(headers)?;
+    let file = port.receive(chunks(body)).await?;
+    port.store(&about, file).await?;
+    let noted = used.swap(&key, None, String::new(), ticket.ends_at()).await;
+    if let Err(why) = noted {
+        // The file is there, and the same again would be a double.
+        tracing::debug!(%why, "an upload address can be used again");
+    }
+    Ok(())
+}
+
+/// The ticket of a path that is ours and has not ended, with the camera and the name of the file.
+async fn redeem<'a>(port: &Port, path: &'a str) -> Result<(Ticket, &'a str, &'a str), Problem> {
+    let foreign = || invalid("the path is not {camera}/{category}/{uuid}/{file}");
+    let parts: Vec<_> = path.split('/').collect();
+    let [camera, kind, ticket, name] = parts.try_into().map_err(|_other| foreign())?;
+    let ticket = Ticket::parse(ticket).ok_or_else(foreign)?;
+    category(Some(kind))?;
+    file_name(name)?;
+    let why = if !ticket.is_for(&port.upload_key().await?, [camera, kind, name]) {
+        "this address is none that POST /fileservice/presignedUploadUrl gave"
+    } else if ticket.ends_at() <= port.backend.shared_now() {
+        "this address is older than 15 minutes: ask for another"
+    } else {
+        return Ok((ticket, camera, name));
+    };
+    Err(Problem::new(Kind::Forbidden).with_detail(why))
+}
+
+pub(super) async fn form(
+    State(port): State<Arc<Port>>,
+    headers: HeaderMap,
+    mut body: Body,
+) -> Result<Json<Value>, Problem> {
+    let mut fields = BTreeMap::new();
+    let stored = Box::pin(store_form(&port, &headers, &mut body, &mut fields)).await;
+    let camera = fields.get("cameraId").map(String::as_str);
+    let about = conclude(stored, camera, &headers, body).await?;
+    Ok(Json(json!({ "eventId": about.event.as_str() })))
+}
+
+/// The file may come before the fields that say whose it is.
+async fn store_form(
+    port: &Port,
+    headers: &HeaderMap,
+    body: &mut Body,
+    fields: &mut BTreeMap<String, String>,
+) -> Result<About, Problem> {
+    let boundary = text(headers, header::CONTENT_TYPE.as_str());
+    let boundary = boundary.and_then(|said| multer::parse_boundary(said).ok());
+    let boundary = boundary.ok_or_else(|| invalid("the body is not multipart/form-data"))?;
+    let _slot = port.slot(headers)?;
+    let (mut file, mut name) = (None, None);
+    let rest = BesideFile::default();
+    let sizes = SizeLimit::new()
+        .per_field(TEXT_BYTES_MAX as u64)
+        .for_field("file", u64::MAX);
+    let bounds = Constraints::new().size_limit(sizes);
+    let mut form = Multipart::with_constraints(rest.bound(chunks(body)), boundary, bounds);
+    while let Some(field) = form.next_field().await.map_err(broken)? {
+        match field.name().unwrap_or_default().to_owned().as_str() {
+            "file" if file.is_some() => return Err(invalid("the form has two files")),
+            "file" => {
+                name = field.file_name().map(str::to_owned);
+                let bytes = field
+                    .map_err(broken)
+                    .inspect_ok(|bytes| rest.credit(bytes.len()));
+                file = Some(port.receive(bytes).await?);
+            },
+            known @ ("cameraId" | "eventId" | "category" | "activityType") => {
+                fields.insert(known.to_owned(), field.text().await.map_err(broken)?);
+            },
+            _ => {},
+        }
+    }
+    let field = |name: &str| {
+        fields
+            .get(name)
+            .map(|text| text.trim().to_owned())
+            .filter(|text| !text.is_empty())
+    };
+    let file = file.ok_or_else(|| invalid("the form has no `file`"))?;
+    let camera = text(headers, SOURCE).or_else(|| field("cameraId"));
+    let camera = camera.ok_or_else(|| invalid("the form has no `cameraId`"))?;
+    category(field("category").as_deref())?;
+    let name = file_name(
+        name.as_deref()
+            .filter(|name| !name.is_empty())
+            .unwrap_or("upload.zip"),
+    )?;
+    let event = text(headers, EVENT).or_else(|| field("eventId"));
+    let activity = text(headers, ACTIVITY).or_else(|| field("activityType"));
+    let (camera, now) = (
+        port.admit(&camera).await?,
+        port.backend.shared_now().millis(),
+    );
+    let about = About::new(camera, event, activity, name, &now)?;
+    port.store(&about, file).await?;
+    Ok(about)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
+fn broken(error: multer::Error) -> Problem {
+    if let multer::Error::StreamReadFailed(cause) = &error
+        && let Some(Failure(problem)) = cause.downcast_ref()
+    {
+        return problem.clone();
+    }
+    invalid(format!("the form cannot be read: {error}"))
+}
+
+/// Counts an upload, and logs why it failed: a camera tells nobody.
+async fn conclude<T>(
+    outcome: Result<T, Problem>,
+    camera: Option<&str>,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<T, Problem> {
+    metrics::count(outcome.as_ref().err());
+    if let Err(problem) = &outcome {
+        let (camera, why) = (
+            camera.map(umbel_core::json::shown),
+            problem.detail.as_deref(),
+        );
+        tracing::info!(camera, why, "an upload is not kept");
+        // Who waits to be told to go on has sent nothing, and who fell silent will not go on.
+        if !headers.contains_key(header::EXPECT) && problem.kind != Kind::RequestTimeout {
+            drop(timeout(SILENCE_MAX, edge::discard(body)).await);
+        }
+    }
+    outcome
+}
+
+/// A header that says something.
+fn text(headers: &HeaderMap, name: &str) -> Option<String> {
+    let text = String::from_utf8_lossy(headers.get(name)?.as_bytes());
+    Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+}
+
+/// An address that a file is on its way to.
+struct Claim<'a>(&'a Port, &'a str);
+
+impl<'a> Claim<'a> {
+    fn of(port: &'a Port, key: &'a str) -> Option<Self> {
+        let is_free = port.in_use.lock().insert(key.to_owned());
+        is_free.then(|| Self(port, key))
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.0.in_use.lock().remove(self.1);
+    }
+}

@@ -1,0 +1,140 @@
+//! Events of devices together with their media: the file first, then the row that names it; and reading through any node.
+
+mod download;
+
+use std::{io, sync::Arc};
+
+use bytes::Bytes;
+use futures_util::{Stream, TryStreamExt as _, future::join_all, stream};
+use umbel_actors::{EventStore, Refused};
+use umbel_core::{
+    event::{Attachment, MediaFile, Outcome, Part},
+    ids::{DeviceId, NodeId},
+};
+use umbel_media::{CHUNK_BYTES_MAX, Media, MediaError, Stored};
+
+use crate::{
+    port::{Backend, BoxFuture},
+    problem::{Kind, Problem},
+};
+
+/// The media of all nodes.
+pub trait MediaNodes: Send + Sync + 'static {
+    /// Those of this one.
+    fn local(&self) -> &Media;
+    /// At most [`CHUNK_BYTES_MAX`] of a file, wherever it lies.
+    fn read(
+        &self,
+        file: MediaFile,
+        offset: u64,
+        bytes: usize,
+    ) -> BoxFuture<'_, Result<Bytes, MediaError>>;
+    /// Has every node delete now the files that no event holds any more. Those that could not do it later by themselves.
+    fn collect(&self) -> BoxFuture<'_, Vec<NodeId>>;
+}
+
+/// Events with their media. Cheap to clone.
+#[derive(Clone)]
+pub struct Events {
+    /// The rows.
+    pub store: EventStore,
+    nodes: Arc<dyn MediaNodes>,
+}
+
+impl Events {
+    /// Those of a node; there are none before every node of the cluster knows them.
+    pub fn of(backend: &dyn Backend) -> Result<Self, Refused> {
+        Ok(Self {
+            store: backend.event_store()?,
+            nodes: backend.operator().media().ok_or(Refused::Unavailable)?,
+        })
+    }
+
+    /// Where uploads go.
+    pub fn media(&self) -> &Media {
+        self.nodes.local()
+    }
+
+    /// Merges parts, each with the attachments of its file, into the events of a device; `None` if there is no such device. A file
+    /// of which an event takes nothing is deleted.
+    pub async fn write(
+        &self,
+        device: &DeviceId,
+        parts: Vec<(Part, Option<Stored>)>,
+    ) -> Result<Option<Vec<Outcome>>, Refused> {
+        let (mut whole, mut files) = (Vec::with_capacity(parts.len()), Vec::new());
+        for (mut part, stored) in parts {
+            if let Some(mut stored) = stored {
+                part.attachments.append(&mut stored.attachments);
+                files.push(stored);
+            }
+            whole.push(part);
+        }
+        let written = self.store.write(device, whole).await?;
+        if let Some(written) = &written {
+            let settle = |stored: Stored| {
+                let is_held = written.held.contains(&stored.id());
+                stored.settle(is_held)
+            };
+            join_all(files.into_iter().map(settle).collect::<Vec<_>>()).await;
+        }
+        Ok(written.map(|written| written.outcomes))
+    }
+
+    /// Deletes now, on every node, the files of events that were deleted; which nodes will do it later.
+    pub async fn collect(&self) -> Vec<NodeId> {
+        self.nodes.collect().await
+    }
+
+    /// A whole attachment, in memory.
+    pub async fn read(&self, attachment: &Attachment) -> Result<Bytes, MediaError> {
+        let chunks = self.chunks(attachment.file, attachment.offset, attachment.size);
+        Ok(chunks.try_collect::<Vec<_>>().await?.concat().into())
+    }
+
+    /// Some bytes of a file, each chunk read when it is wanted.
+    fn chunks(
+        &self,
+        file: MediaFile,
+        offset: u64,
+        bytes: u64,
+    ) -> impl Stream<Item = Result<Bytes, MediaError>> + Send + use<> {
+        let (nodes, end) = (Arc::clone(&self.nodes), offset.saturating_add(bytes));
+        stream::try_unfold(offset, move |offset| {
+            let nodes = Arc::clone(&nodes);
+            async move {
+                let left = usize::try_from(end - offset).unwrap_or(usize::MAX);
+                let bytes = left.min(CHUNK_BYTES_MAX);
+                if bytes == 0 {
+                    return Ok(None);
+                }
+                let chunk = nodes.read(file, offset, bytes).await?;
+                Ok(Some((chunk, offset + bytes as u64)))
+            }
+        })
+    }
+}
+
+impl From<MediaError> for Problem {
+    fn from(error: MediaError) -> Self {
+        let kind = match &error {
+            MediaError::TooLarge(_) => Kind::TooLarge,
+            MediaError::Full(_) => Kind::StorageFull,
+            // Not 400, which senders take for a refusal for good.
+            MediaError::Incomplete => Kind::RequestTimeout,
+            MediaError::Away(_) => Kind::NoQuorum,
+            MediaError::Gone => Kind::NotFound,
+            MediaError::Store(_) => Kind::Overloaded,
+            MediaError::Io(_) => {
+                tracing::error!(%error, "a media file cannot be written or read");
+                return Self::new(Kind::Internal);
+            },
+        };
+        Self::new(kind).with_detail(error.to_string())
+    }
+}
+
+/// For a body that has begun: its connection ends.
+fn broken(error: MediaError) -> io::Error {
+    io::Error::other(error)
+}

@@ -1,0 +1,133 @@
+//! The certificate service of F2 controllers: `POST /issue` and `GET /health`, in the words of the service that it replaces.
+//! Nobody has to say who they are.
+
+use std::{net::IpAddr, sync::Arc};
+
+use axum::{
+    Extension, Json, Router,
+    extract::State,
+    http::{HeaderMap, HeaderValue, StatusCode, header},
+    response::{IntoResponse, Response},
+    routing::{get, post},
+};
+use bytes::Bytes;
+use serde_json::{Value, json};
+use umbel_core::{controller::Mac, text, time::Timestamp};
+
+use crate::{
+    edge,
+    enrolment::Declined,
+    limits::Limits,
+    port::BoxFuture,
+    serve::{Origin, Role},
+};
+
+/// A request has one short member.
+const BODY_BYTES_MAX: usize = 4 << 10;
+/// Most of them wait for an RSA key, or are told at once that too many do.
+pub const CONNECTIONS_MAX: usize = 256;
+
+/// What a controller needs to connect, in PEM. There is no `Debug`, because of the key.
+pub struct Credentials {
+    /// Its certificate.
+    pub certificate: String,
+    /// Its key.
+    pub key: String,
+    /// Whom it is to trust.
+    pub authorities: String,
+    /// When the certificate ends.
+    pub expires_at: Timestamp,
+}
+
+/// Who gives controllers their certificates.
+pub trait Issuer: Send + Sync + 'static {
+    /// What an address has, or else something new.
+    fn issue(&self, mac: Mac, from: Option<IpAddr>)
+    -> BoxFuture<'_, Result<Credentials, Declined>>;
+    /// Notes a request that names no address.
+    fn malformed(&self, why: &str, from: Option<IpAddr>);
+}
+
+/// The service as a router.
+pub fn router(issuer: Arc<dyn Issuer>, limits: &Limits) -> Router {
+    let health = json!({ "status": "ok", "message": "Certificate generation service is running" });
+    let router = Router::new()
+        .route("/issue", post(issue))
+        .route("/health", get(async move || Json(health)))
+        .with_state(issuer);
+    let limits = Limits {
+        body_bytes_max: BODY_BYTES_MAX,
+        ..limits.clone()
+    };
+    edge::around(router, Role::F2Certificates, &limits)
+}
+
+async fn issue(
+    State(issuer): State<Arc<dyn Issuer>>,
+    origin: Option<Extension<Origin>>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Response {
+    // Any page of the Internet can make a browser on this machine post here.
+    if headers.contains_key(header::ORIGIN) {
+        return refusal(
+            StatusCode::FORBIDDEN,
+            &json!("This service does not answer web pages"),
+        );
+    }
+    let from = origin.map(|Extension(Origin(address))| address);
+    let said = match said(&body) {
+        Ok(said) => said,
+        Err((kind, why)) => {
+            issuer.malformed("the body has to be JSON with the text `mac`", from);
+            let detail = json!([{ "type": kind, "loc": ["body", "mac"], "msg": why }]);
+            return refusal(StatusCode::UNPROCESSABLE_ENTITY, &detail);
+        },
+    };
+    let Some(mac) = Mac::with_colons(&said) else {
+        issuer.malformed(
+            "`mac` has to be like 02:00:5e:10:00:a1, with its colons",
+            from,
+        );
+        return refusal(StatusCode::BAD_REQUEST, &json!("Invalid MAC format"));
+    };
+    match issuer.issue(mac, from).await {
+        Ok(given) => {
+            let end = given.expires_at.rfc3339();
+            Json(json!({
+                "mac": said,
+                "client_cert": given.certificate.trim_end(),
+                "private_key": given.key.trim_end(),
+                "ca_cert": given.authorities.trim_end(),
+                "expires_at": format!("{}Z", end.get(..19).unwrap_or_default()),
+            }))
+            .into_response()
+        },
+        Err(Declined { status, why }) => {
+            let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+            refusal(status, &why.into())
+        },
+    }
+}
+
+/// The member `mac`, or the type and text of a validation error.
+fn said(body: &[u8]) -> Result<String, (&'static str, &'static str)> {
+    let text = text::decode(body).ok();
+    let json = text.and_then(|text| serde_json::from_str::<Value>(&text).ok());
+    let json = json.ok_or(("json_invalid", "JSON decode error"))?;
+    let mac = json.get("mac").ok_or(("missing", "Field required"))?;
+    let mac = mac
+        .as_str()
+        .ok_or(("string_type", "Input should be a valid string"))?;
+    Ok(mac.to_owned())
+}
+
+fn refusal(status: StatusCode, detail: &Value) -> Response {
+    let mut response = (status, Json(json!({ "detail": detail }))).into_response();
+    if status == StatusCode::SERVICE_UNAVAILABLE {
+        response
+            .headers_mut()
+            .insert(header::RETRY_AFTER, HeaderValue::from_static("2"));
+    }
+    response
+}

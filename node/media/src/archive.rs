@@ -1,0 +1,337 @@
+//! Unpacks the ZIPs of cameras into one stored file. No name in an archive becomes a path, nothing is believed that an archive
+//! says of its sizes, and only what can be played or shown is unpacked at all.
+
+use std::{
+    cell::Cell,
+    collections::BTreeMap,
+    io::{self, BufReader, Read, Seek, SeekFrom, Write},
+};
+
+use thiserror::Error;
+use umbel_core::camera::Entry;
+use zip::ZipArchive;
+
+use crate::{MediaError, Upload};
+
+/// Entries of an archive: 25 minutes of segments, which an event has room for.
+const ENTRIES_MAX: usize = 500;
+/// What may be read to find the entries. The library keeps all of them in memory before it says how many there are.
+const DIRECTORY_BYTES_MAX: u64 = 1 << 20;
+/// Telegram takes no larger photo.
+const PICTURE_BYTES_MAX: u64 = 10 << 20;
+/// AES-128.
+const KEY_BYTES: u64 = 16;
+/// Characters of a name that an error repeats.
+const SHOWN_CHARS_MAX: usize = 80;
+const BUFFER_BYTES: usize = 64 << 10;
+const JPEG: &[u8] = b"\xff\xd8\xff";
+const PNG: &[u8] = b"\x89PNG";
+
+/// Why nothing of an upload is kept.
+#[derive(Debug, Error)]
+pub enum ArchiveError {
+    /// It cannot be read.
+    #[error("it is no whole ZIP archive: {0}")]
+    Damaged(String),
+    /// One entry spoils it.
+    #[error("the entry {name:?} {why}")]
+    Entry {
+        /// Which.
+        name: String,
+        /// What is wrong with it.
+        why: &'static str,
+    },
+    /// There is too much in it.
+    #[error("the archive has more than {ENTRIES_MAX} entries")]
+    TooManyEntries,
+    /// It would take too much room.
+    #[error("the archive unpacks to more than {0} bytes")]
+    TooLarge(u64),
+    /// Nothing in it means anything here.
+    #[error("the archive has neither a picture (.jpg, .png) nor segments (1080p/1.ts)")]
+    Empty,
+    /// The fault is not the archive's.
+    #[error(transparent)]
+    Media(#[from] MediaError),
+}
+
+/// Where entries go, one after the other.
+pub trait Attachments: Write {
+    /// What is written from now on is this one.
+    fn begin(&mut self, name: &str, content_type: &str);
+}
+
+impl Attachments for Upload {
+    fn begin(&mut self, name: &str, content_type: &str) {
+        Self::begin(self, name, content_type);
+    }
+}
+
+/// Unpacks key, segments and the first picture, and tells what there was. A bare picture is taken as it is. Blocks.
+pub fn unpack(
+    mut file: impl Read + Seek,
+    into: &mut impl Attachments,
+    bytes_max: u64,
+) -> Result<Vec<Entry>, ArchiveError> {
+    let size = file.seek(SeekFrom::End(0)).map_err(MediaError::from)?;
+    let head = file.rewind().and_then(|()| head(&mut file));
+    let head = head.map_err(MediaError::from)?;
+    if head.starts_with(JPEG) || head.starts_with(PNG) {
+        if size > PICTURE_BYTES_MAX {
+            return Err(ArchiveError::TooLarge(PICTURE_BYTES_MAX));
+        }
+        copy(Entry::Picture, head.as_slice().chain(file), size, into)?;
+        return Ok(vec![Entry::Picture]);
+    }
+    let left = Cell::new(DIRECTORY_BYTES_MAX);
+    let inner = BufReader::new(file);
+    let mut archive = match ZipArchive::new(Metered { inner, left: &left }) {
+        Err(_) if left.get() == 0 => return Err(ArchiveError::TooManyEntries),
+        opened => opened.map_err(damaged)?,
+    };
+    // Entries may share their bytes, and a stream of deflate may be long and give nothing.
+    left.set(size.saturating_mul(2).saturating_add(DIRECTORY_BYTES_MAX));
+    let wanted = survey(&archive, bytes_max)?;
+    for (entry, index) in &wanted {
+        let file = archive.by_index(*index).map_err(damaged)?;
+        let size = file.size();
+        copy(*entry, file, size, into)?;
+    }
+    Ok(wanted.into_keys().collect())
+}
+
+/// The entries to unpack, with their places in the archive. Judges all of them before the first is read.
+fn survey(
+    archive: &ZipArchive<impl Read + Seek>,
+    bytes_max: u64,
+) -> Result<BTreeMap<Entry, usize>, ArchiveError> {
+    if archive.len() > ENTRIES_MAX {
+        return Err(ArchiveError::TooManyEntries);
+    }
+    if archive.has_duplicate_names() {
+        return Err(damaged("two entries have one name"));
+    }
+    let (mut wanted, mut bytes) = (BTreeMap::new(), 0_u64);
+    for index in 0..archive.len() {
+        let file = archive.by_index_data(index).map_err(damaged)?;
+        let name = String::from_utf8_lossy(file.name_raw());
+        let refused = |why| ArchiveError::Entry {
+            name: name.chars().take(SHOWN_CHARS_MAX).collect(),
+            why,
+        };
+        let entry = Entry::of(&name);
+        let entry = entry.map_err(|_unsafe| refused("has `..` or a control character"))?;
+        bytes = bytes.saturating_add(file.size());
+        match entry {
+            _ if bytes > bytes_max => return Err(ArchiveError::TooLarge(bytes_max)),
+            _ if file.is_symlink() => return Err(refused("is a symbolic link")),
+            None => {},
+            Some(Entry::Key) if file.size() != KEY_BYTES => {
+                return Err(refused("is no key of 16 bytes"));
+            },
+            Some(_) if file.size() == 0 => {},
+            Some(Entry::Picture) if wanted.contains_key(&Entry::Picture) => {},
+            Some(Entry::Picture) if file.size() > PICTURE_BYTES_MAX => {
+                return Err(refused("is a picture of more than 10 MiB"));
+            },
+            Some(entry) if wanted.contains_key(&entry) => return Err(refused("is there twice")),
+            Some(entry) => wanted.extend([(entry, index)]),
+        }
+    }
+    if wanted.keys().all(|entry| *entry == Entry::Key) {
+        return Err(ArchiveError::Empty);
+    }
+    Ok(wanted)
+}
+
+/// Copies an entry that has to have exactly `size` bytes. At its end the library compares its checksum.
+fn copy(
+    entry: Entry,
+    mut from: impl Read,
+    size: u64,
+    into: &mut impl Attachments,
+) -> Result<(), ArchiveError> {
+    let head = head(&mut from).map_err(damaged)?;
+    let content_type = match entry {
+        Entry::Key => "application/octet-stream",
+        Entry::Segment { .. } => "video/MP2T",
+        Entry::Picture if head.starts_with(PNG) => "image/png",
+        Entry::Picture => "image/jpeg",
+    };
+    let name = entry.attachment();
+    into.begin(&name, content_type);
+    let mut from = head.as_slice().chain(from);
+    let (mut buffer, mut left) = (vec![0; BUFFER_BYTES], size);
+    loop {
+        let read = from.read(&mut buffer).map_err(damaged)?;
+        left = match left.checked_sub(read as u64) {
+            Some(0) if read == 0 => return Ok(()),
+            Some(left) if read > 0 => left,
+            Some(_) | None => {
+                let why = "has another size than the archive says";
+                return Err(ArchiveError::Entry { name, why });
+            },
+        };
+        let written = into.write_all(buffer.get(..read).unwrap_or_default());
+        written.map_err(MediaError::from)?;
+    }
+}
+
+/// As much as tells what a file is.
+fn head(file: &mut impl Read) -> io::Result<Vec<u8>> {
+    let mut head = Vec::new();
+    file.take(PNG.len() as u64).read_to_end(&mut head)?;
+    Ok(head)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
+fn damaged(why: impl ToString) -> ArchiveError {
+    ArchiveError::Damaged(why.to_string())
+}
+
+/// A file of which only so much may be read.
+struct Metered<'a, R> {
+    inner: R,
+    left: &'a Cell<u64>,
+}
+
+impl<R: Read> Read for Metered<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.left.get() == 0 {
+            return Err(io::Error::other("its entries overlap"));
+        }
+        let read = self.inner.read(buffer)?;
+        self.left.set(self.left.get().saturating_sub(read as u64));
+        Ok(read)
+    }
+}
+
+impl<R: Seek> Seek for Metered<'_, R> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        self.inner.seek(to)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Cursor;
+
+    use zip::{ZipWriter, write::SimpleFileOptions};
+
+    use super::*;
+
+    const BYTES_MAX: u64 = 1 << 20;
+    const KEY: (&str, &[u8]) = ("/aes.key", &[7; 16]);
+
+    #[derive(Default)]
+    struct Kept(Vec<(String, Vec<u8>)>);
+
+    impl Write for Kept {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.last_mut().unwrap().1.write(bytes)
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    impl Attachments for Kept {
+        fn begin(&mut self, name: &str, content_type: &str) {
+            self.0.push((format!("{name} {content_type}"), Vec::new()));
+        }
+    }
+
+    fn zip(entries: &[(&str, &[u8])]) -> Vec<u8> {
+        let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
+        for (name, bytes) in entries {
+            zip.start_file(*name, SimpleFileOptions::default()).unwrap();
+            zip.write_all(bytes).unwrap();
+        }
+        zip.finish().unwrap().into_inner()
+    }
+
+    /// What no library would write.
+    fn forged(mut zip: Vec<u8>, honest: &[u8], forged: &[u8]) -> Vec<u8> {
+        while let Some(at) = zip.windows(honest.len()).position(|one| one == honest) {
+            zip[at..at + forged.len()].copy_from_slice(forged);
+        }
+        zip
+    }
+
+    fn unpacked(file: &[u8]) -> Vec<(String, Vec<u8>)> {
+        let mut kept = Kept::default();
+        unpack(Cursor::new(file), &mut kept, BYTES_MAX).unwrap();
+        kept.0
+    }
+
+    /// Why, and how many bytes were written until then.
+    fn refused(file: &[u8]) -> (String, usize) {
+        let mut kept = Kept::default();
+        let error = unpack(Cursor::new(file), &mut kept, BYTES_MAX).unwrap_err();
+        let written = kept.0.iter().map(|(_, bytes)| bytes.len());
+        (error.to_string(), written.sum())
+    }
+
+    #[test]
+    fn key_segments_and_the_first_picture_are_kept_under_names_of_ours() {
+        let file = zip(&[
+            ("notes.txt", b"x"),
+            ("/1080p/10.ts", b"ten"),
+            ("1080p\\2.ts", b"two"),
+            ("玄関 XX.jpg", PNG),
+            ("second.jpg", JPEG),
+            KEY,
+        ]);
+        let kept = unpacked(&forged(file, b"XX", b"\xfc\xff"));
+        let kept = kept.iter().map(|(name, bytes)| (name.as_str(), &bytes[..]));
+        let meant = [
+            ("aes.key application/octet-stream", KEY.1),
+            ("1080p/2.ts video/MP2T", b"two"),
+            ("1080p/10.ts video/MP2T", b"ten"),
+            ("thumbnail image/png", PNG),
+        ];
+        assert_eq!(kept.collect::<Vec<_>>(), meant);
+        let bare = [JPEG, b"and so on"].concat();
+        assert_eq!(unpacked(&bare), [("thumbnail image/jpeg".into(), bare)]);
+    }
+
+    #[test]
+    fn a_hostile_archive_is_refused_by_its_cause_before_anything_is_written() {
+        let mut link = ZipWriter::new(Cursor::new(Vec::new()));
+        let options = SimpleFileOptions::default();
+        link.add_symlink("1080p/1.ts", "elsewhere", options)
+            .unwrap();
+        let many = |count: usize| {
+            let names: Vec<_> = (0..count).map(|n| format!("{n:0200}")).collect();
+            let entries: Vec<_> = names.iter().map(|name| (name.as_str(), &b""[..])).collect();
+            zip(&entries)
+        };
+        let two = zip(&[("720p/1.ts", b"a"), ("720p/2.ts", b"b")]);
+        for (file, cause) in [
+            (zip(&[("720p/1.ts", b"a"), ("../x", b"b")]), "has `..`"),
+            (zip(&[("a\\..\\..\\x.jpg", b"b")]), "has `..`"),
+            (link.finish().unwrap().into_inner(), "symbolic link"),
+            (zip(&[("720p/1.ts", b"a"), ("/720p/01.ts", b"b")]), "twice"),
+            (forged(two.clone(), b"2.ts", b"1.ts"), "one name"),
+            (many(501), "more than 500 entries"),
+            (many(5000), "more than 500 entries"),
+            (zip(&[("720p/1.ts", &vec![0; 2 << 20])]), "unpacks to more"),
+            (zip(&[("aes.key", b"short")]), "16 bytes"),
+            (zip(&[KEY, ("notes.txt", b"x")]), "neither"),
+            (two[..two.len() / 2].to_vec(), "no whole ZIP"),
+            (vec![1; 3 << 20], "no whole ZIP"),
+        ] {
+            let (why, written) = refused(&file);
+            assert!(why.contains(cause) && written == 0, "{cause}: {why}");
+        }
+    }
+
+    #[test]
+    fn an_entry_is_not_unpacked_beyond_the_size_that_it_claims() {
+        let size = 0x0012_3456_u32;
+        let bomb = zip(&[("720p/1.ts", &vec![0; size as usize])]);
+        let (_, written) = refused(&forged(bomb, &size.to_le_bytes(), &100_u32.to_le_bytes()));
+        assert!(written <= 100, "{written}");
+    }
+}

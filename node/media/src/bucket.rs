@@ -1,0 +1,206 @@
+//! An S3-compatible store: one object for each file, by presigned requests (Signature Version 4).
+
+use std::{fmt, io, time::Duration};
+
+use bytes::Bytes;
+use futures_util::stream;
+use http_body_util::{BodyExt as _, Empty, StreamBody, combinators::UnsyncBoxBody};
+use hyper::{Method, Request, StatusCode, body::Frame, header, http::request::Builder};
+use metrics::counter;
+use rustls::ClientConfig;
+use rusty_s3::{Credentials, S3Action as _, UrlStyle};
+use tokio::io::AsyncReadExt as _;
+use umbel_core::event::FileId;
+use umbel_web::{Answer, Bounds, Web};
+
+use crate::{MediaError, folder::hour_of, metrics::BUCKET_FAILURES};
+
+/// How long a signature is good. Clocks may differ by almost as much.
+const SIGNED_FOR: Duration = Duration::from_mins(15);
+/// For a request without a body.
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+/// A file has a second more for each of these.
+const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
+/// Of an answer that says why not.
+const REASON_BYTES_MAX: usize = 4 << 10;
+const CHUNK_BYTES: usize = 128 << 10;
+
+type Body = UnsyncBoxBody<Bytes, io::Error>;
+
+/// A bucket, and what opens it.
+#[derive(Clone)]
+pub struct Bucket {
+    address: rusty_s3::Bucket,
+    credentials: Credentials,
+    prefix: String,
+    tls: ClientConfig,
+    allows_http: bool,
+}
+
+impl fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Bucket").field(&self.address.name()).finish()
+    }
+}
+
+impl Bucket {
+    /// The bucket of a name in a region, at an endpoint such as `https://s3.example.com`; or why there can be none. Its name is part
+    /// of the host if `is_in_host`, else of the path.
+    pub fn new(
+        endpoint: &str,
+        (name, region): (&str, &str),
+        is_in_host: bool,
+        (key, secret): (&str, &str),
+        tls: ClientConfig,
+    ) -> Result<Self, String> {
+        let style = if is_in_host {
+            UrlStyle::VirtualHost
+        } else {
+            UrlStyle::Path
+        };
+        let url = endpoint.parse().map_err(|_malformed| "it is no URL")?;
+        let bucket = rusty_s3::Bucket::new(url, style, name.to_owned(), region.to_owned());
+        Ok(Self {
+            address: bucket.map_err(|why| why.to_string())?,
+            credentials: Credentials::new(key, secret),
+            prefix: String::new(),
+            allows_http: endpoint.starts_with("http://"),
+            tls,
+        })
+    }
+
+    /// With keys that begin with this.
+    #[must_use]
+    pub fn below(self, prefix: &str) -> Self {
+        let prefix = prefix.to_owned();
+        Self { prefix, ..self }
+    }
+}
+
+pub(crate) struct Client {
+    bucket: Bucket,
+    web: Web<Body>,
+}
+
+impl Client {
+    pub(crate) fn new(bucket: Bucket) -> Self {
+        let web = Web::streaming(bucket.tls.clone());
+        let web = if bucket.allows_http {
+            web.allowing_http()
+        } else {
+            web
+        };
+        Self { bucket, web }
+    }
+
+    fn key(&self, id: FileId) -> String {
+        format!("{}{}/{id}", self.bucket.prefix, hour_of(id.at))
+    }
+
+    pub(crate) async fn put(
+        &self,
+        id: FileId,
+        file: std::fs::File,
+        bytes: u64,
+    ) -> Result<(), MediaError> {
+        let (bucket, key) = (&self.bucket, self.key(id));
+        let action = bucket.address.put_object(Some(&bucket.credentials), &key);
+        let request = request(Method::PUT, action.sign(SIGNED_FOR).as_str());
+        let chunks = stream::try_unfold(tokio::fs::File::from_std(file), async |mut file| {
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+            let read = file.read_buf(&mut chunk).await?;
+            io::Result::Ok((read > 0).then(|| (Frame::data(Bytes::from(chunk)), file)))
+        });
+        let bounds = Bounds {
+            bytes: REASON_BYTES_MAX,
+            time: ANSWER_WITHIN + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN),
+        };
+        // S3 takes no body in chunks of unknown number.
+        let request = request.header(header::CONTENT_LENGTH, bytes);
+        let body = StreamBody::new(chunks).boxed_unsync();
+        self.call(request, body, bounds).await.map(drop)
+    }
+
+    pub(crate) async fn read(
+        &self,
+        id: FileId,
+        offset: u64,
+        bytes: usize,
+    ) -> Result<Bytes, MediaError> {
+        if bytes == 0 {
+            return Ok(Bytes::new());
+        }
+        let (bucket, key) = (&self.bucket, self.key(id));
+        let action = bucket.address.get_object(Some(&bucket.credentials), &key);
+        let range = format!("bytes={offset}-{}", offset + bytes as u64 - 1);
+        let request = request(Method::GET, action.sign(SIGNED_FOR).as_str());
+        let request = request.header(header::RANGE, range);
+        let answer = self.call(request, nothing(), small(bytes)).await?;
+        if answer.is_cut || answer.body.len() != bytes {
+            return Err(failed(
+                "it answers with other bytes than those asked for".to_owned(),
+            ));
+        }
+        Ok(answer.body)
+    }
+
+    pub(crate) async fn delete(&self, id: FileId) -> Result<(), MediaError> {
+        let (bucket, key) = (&self.bucket, self.key(id));
+        let action = bucket
+            .address
+            .delete_object(Some(&bucket.credentials), &key);
+        let request = request(Method::DELETE, action.sign(SIGNED_FOR).as_str());
+        match self.call(request, nothing(), small(0)).await {
+            Ok(_) | Err(MediaError::Gone) => Ok(()),
+            Err(why) => Err(why),
+        }
+    }
+
+    async fn call(
+        &self,
+        request: Builder,
+        body: Body,
+        bounds: Bounds,
+    ) -> Result<Answer, MediaError> {
+        let request = request.body(body).map_err(|why| failed(why.to_string()))?;
+        let answer = self.web.call(request, bounds).await;
+        let answer = answer.map_err(|unanswered| failed(unanswered.detail))?;
+        if answer.status.is_success() {
+            return Ok(answer);
+        }
+        // Only its code: the rest may repeat the signed request.
+        let text = String::from_utf8_lossy(&answer.body);
+        let code = text.split_once("<Code>").map_or("", |(_, rest)| rest);
+        let code: String = code
+            .chars()
+            .take_while(char::is_ascii_alphanumeric)
+            .collect();
+        if answer.status == StatusCode::NOT_FOUND && code == "NoSuchKey" {
+            return Err(MediaError::Gone);
+        }
+        Err(failed(format!(
+            "it answers {} {code}",
+            answer.status.as_u16()
+        )))
+    }
+}
+
+fn request(method: Method, url: &str) -> Builder {
+    Request::builder().method(method).uri(url)
+}
+
+fn nothing() -> Body {
+    Empty::new().map_err(|never| match never {}).boxed_unsync()
+}
+
+fn small(bytes: usize) -> Bounds {
+    Bounds {
+        bytes: bytes.max(REASON_BYTES_MAX),
+        time: ANSWER_WITHIN,
+    }
+}
+
+fn failed(why: String) -> MediaError {
+    counter!(BUCKET_FAILURES).increment(1);
+    MediaError::Store(why)
+}

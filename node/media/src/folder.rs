@@ -1,0 +1,170 @@
+//! The folder of media: `incoming/` while a file is written, `files/HOUR/` afterwards, and an empty marker in `pending/` until an
+//! event is known to hold it. All of this blocks.
+
+use std::{
+    fs::{self, DirEntry, File},
+    io,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+};
+
+use umbel_core::{
+    event::{FileId, MediaFile, Place},
+    ids::{NodeId, ShardId},
+    time::Timestamp,
+};
+
+use crate::{MediaError, Pending};
+
+const HOUR_MILLIS: u64 = 3_600_000;
+/// What a file takes at least, on most file systems.
+const BLOCK_BYTES: u64 = 4_096;
+
+/// What a file of this length takes of the quota.
+pub(crate) const fn cost(bytes: u64) -> u64 {
+    bytes.next_multiple_of(BLOCK_BYTES)
+}
+
+pub(crate) const fn hour_of(at: Timestamp) -> u64 {
+    at.millis() / HOUR_MILLIS
+}
+
+pub(crate) struct Folder(pub(crate) PathBuf);
+
+impl Folder {
+    pub(crate) fn incoming(&self, id: FileId) -> PathBuf {
+        self.0.join(format!("incoming/{id}"))
+    }
+
+    fn hour(&self, hour: u64) -> PathBuf {
+        self.0.join(format!("files/{hour}"))
+    }
+
+    fn file(&self, id: FileId) -> PathBuf {
+        self.hour(hour_of(id.at)).join(id.to_string())
+    }
+
+    fn marker(&self, pending: Pending) -> PathBuf {
+        let place = match pending.file.place {
+            Place::Node(_) => "disk",
+            Place::Bucket => "s3",
+        };
+        let (id, shard) = (pending.file.id, pending.shard.0);
+        self.0.join(format!("pending/{id}.{shard}.{place}"))
+    }
+
+    pub(crate) fn create(&self, id: FileId) -> io::Result<File> {
+        create(&self.incoming(id))
+    }
+
+    pub(crate) fn mark(&self, pending: Pending) -> io::Result<()> {
+        create(&self.marker(pending)).map(drop)
+    }
+
+    pub(crate) fn unmark(&self, pending: Pending) -> io::Result<()> {
+        or_absent(fs::remove_file(self.marker(pending)))
+    }
+
+    /// Gives a file its name, durably.
+    pub(crate) fn keep(&self, id: FileId, file: &File) -> io::Result<()> {
+        file.sync_all()?;
+        let hour = self.hour(hour_of(id.at));
+        if !hour.is_dir() {
+            fs::create_dir_all(&hour)?;
+            for parent in hour.ancestors().skip(1).take(3) {
+                File::open(parent)?.sync_all()?;
+            }
+        }
+        fs::rename(self.incoming(id), self.file(id))?;
+        File::open(hour)?.sync_all()
+    }
+
+    pub(crate) fn read(
+        &self,
+        id: FileId,
+        offset: u64,
+        bytes: usize,
+    ) -> Result<Vec<u8>, MediaError> {
+        let mut chunk = vec![0; bytes];
+        let file = File::open(self.file(id));
+        match file.and_then(|file| file.read_exact_at(&mut chunk, offset)) {
+            Ok(()) => Ok(chunk),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(MediaError::Gone),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// What it frees.
+    pub(crate) fn delete(&self, id: FileId) -> io::Result<u64> {
+        let path = self.file(id);
+        let deleted = fs::metadata(&path).and_then(|facts| {
+            fs::remove_file(&path)?;
+            Ok(cost(facts.len()))
+        });
+        or_absent(deleted)
+    }
+
+    /// Deletes the files of all hours before this one; what it frees.
+    pub(crate) fn delete_before(&self, hour: u64) -> io::Result<u64> {
+        let mut freed = 0;
+        for old in self.hours()?.into_iter().filter(|old| *old < hour) {
+            freed += self.measure(old, Timestamp::from_millis(u64::MAX))?;
+            fs::remove_dir_all(self.hour(old))?;
+        }
+        Ok(freed)
+    }
+
+    pub(crate) fn hours(&self) -> io::Result<Vec<u64>> {
+        let all = entries(&self.0.join("files"))?.into_iter();
+        let hours = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        Ok(hours.collect())
+    }
+
+    /// What the files of an hour take that came before a time.
+    pub(crate) fn measure(&self, hour: u64, before: Timestamp) -> io::Result<u64> {
+        let cost_of = |entry: &DirEntry| {
+            let id = FileId::parse(entry.file_name().to_str()?)?;
+            let bytes = entry.metadata().ok()?.len();
+            (id.at < before).then(|| cost(bytes))
+        };
+        Ok(entries(&self.hour(hour))?.iter().filter_map(cost_of).sum())
+    }
+
+    /// Deletes what was being written when the process ended, and finds what was pending then.
+    pub(crate) fn recover(&self, me: NodeId) -> io::Result<Vec<Pending>> {
+        or_absent(fs::remove_dir_all(self.0.join("incoming")))?;
+        let pending = |entry: &DirEntry| {
+            let name = entry.file_name();
+            let mut parts = name.to_str()?.split('.');
+            let id = FileId::parse(parts.next()?)?;
+            let shard = ShardId(parts.next()?.parse().ok()?);
+            let place = match parts.next()? {
+                "s3" => Place::Bucket,
+                _ => Place::Node(me),
+            };
+            let file = MediaFile { id, place };
+            Some(Pending { file, shard })
+        };
+        let markers = entries(&self.0.join("pending"))?;
+        Ok(markers.iter().filter_map(pending).collect())
+    }
+}
+
+/// Its folder is made with the first file: a node without media has none.
+fn create(path: &Path) -> io::Result<File> {
+    File::create(path).or_else(|error| {
+        fs::create_dir_all(path.parent().ok_or(error)?)?;
+        File::create(path)
+    })
+}
+
+fn entries(folder: &Path) -> io::Result<Vec<DirEntry>> {
+    or_absent(fs::read_dir(folder).and_then(Iterator::collect))
+}
+
+fn or_absent<T: Default>(outcome: io::Result<T>) -> io::Result<T> {
+    match outcome {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
+        other => other,
+    }
+}

@@ -1,0 +1,140 @@
+//! `[cameras]`: the port at which `hive-cam` cameras get their configuration and leave their files.
+
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
+
+use hyper::http::uri::Authority;
+use rustls::{client::verify_server_name, pki_types::ServerName, server::ParsedCertificate};
+use serde::{Deserialize, Serialize};
+use umbel_http::camera_port::Settings;
+
+use super::{
+    ConfigError,
+    raw::{Admission, Identity, ListenerKind, NodeRole, Raw},
+    resolve::{positive, wrong},
+    schema::{self, section},
+    units::{Bind, Size, Span},
+};
+
+section!(
+    /// HTTPS for cameras of the profile `hive-cam`, with the certificate of `[tls]`. It gives the key that all of them share to
+    /// whoever names a camera that `devices.admission` lets in.
+    Cameras {
+        /// Address; cameras expect the port 80.
+        bind: Bind = Bind(None),
+        /// `host:port` of this port as cameras reach it; none = what each of them asks for.
+        address: Option<String> = None,
+        /// `host:port` of MQTT as cameras reach it; none = the same host, and the port of the first TLS listener that takes
+        /// certificates.
+        broker: Option<String> = None,
+        /// Who signed the server's certificate (PEM), if that is not in `tls.ca`: cameras are told to trust them.
+        ca: Option<PathBuf> = None,
+        /// Where cameras get the time.
+        time_server: String = "pool.ntp.org".to_owned(),
+        /// Whether TLS 1.3 is not offered: old firmware may stumble over it.
+        tls12_only: bool = true,
+        /// Largest upload, and most that one may unpack to.
+        max_upload_size: Size = Size(64 << 20),
+        /// Uploads that this node takes at once. One more is 503.
+        uploads_max: usize = 256,
+        /// Longest upload. One that is silent for 30 s ends before.
+        upload_timeout: Span = Span(Duration::from_mins(10)),
+    }
+);
+
+/// See `[cameras]`.
+#[derive(Clone, Debug)]
+pub struct CameraPort {
+    /// Where it listens.
+    pub bind: SocketAddr,
+    /// Whom cameras are to trust.
+    pub ca: PathBuf,
+    /// Whether TLS 1.3 is not offered.
+    pub is_tls12_only: bool,
+    /// The listener whose port cameras are told, once it has one; none if the settings have the port.
+    pub listener: Option<String>,
+    /// What its routes go by.
+    pub settings: Settings,
+}
+
+/// `None` if the port is closed. `[tls]` was judged before.
+pub(super) fn resolve(raw: &Raw) -> Result<Option<CameraPort>, ConfigError> {
+    let cameras = &raw.cameras;
+    let (Some(bind), Some(ca)) = (cameras.bind.0, cameras.ca.as_ref().or(raw.tls.ca.as_ref()))
+    else {
+        return Ok(None);
+    };
+    umbel_pki::load_certificates(ca).map_err(|error| wrong("cameras.ca", error.to_string()))?;
+    let reached = |key, said: &Option<String>| {
+        said.as_deref()
+            .map(|said| reach(raw, key, said))
+            .transpose()
+    };
+    let address = reached("cameras.address", &cameras.address)?;
+    let broker = reached("cameras.broker", &cameras.broker)?;
+    if address.is_none() && !bind.ip().is_unspecified() {
+        reach(raw, "cameras.bind", &bind.to_string())?;
+    }
+    let listener = raw.listener.iter().find(|one| {
+        one.kind == ListenerKind::Tls
+            && [Identity::Certificate, Identity::SharedCertificate].contains(&one.identity)
+            && raw.cluster.roles.contains(&NodeRole::Gateway)
+    });
+    if broker.is_none() && listener.is_none() {
+        let detail = "cameras have to be told where MQTT is: say it here, or give this node a listener with kind = \"tls\" and \
+                      identity = \"certificate\"";
+        return Err(wrong("cameras.broker", detail));
+    }
+    Ok(Some(CameraPort {
+        bind,
+        ca: ca.clone(),
+        is_tls12_only: cameras.tls12_only,
+        listener: listener
+            .filter(|_| broker.is_none())
+            .map(|one| one.name.clone()),
+        settings: Settings {
+            address: cameras.address.clone(),
+            broker_port: broker.as_ref().map_or(0, |(_, port)| *port),
+            broker: broker.map(|(host, _)| host),
+            time_server: cameras.time_server.clone(),
+            admits_all: raw.devices.admission == Admission::Open,
+            upload_bytes_max: positive("cameras.max_upload_size", cameras.max_upload_size.0)?,
+            uploads_max: positive("cameras.uploads_max", cameras.uploads_max)?,
+            upload_timeout: positive("cameras.upload_timeout", cameras.upload_timeout.0)?,
+        },
+    }))
+}
+
+/// Host and port of an address that cameras are told. They hang up without a word if the certificate is not for it.
+fn reach(raw: &Raw, key: &str, said: &str) -> Result<(String, u16), ConfigError> {
+    let unfit = || wrong(key, format!("`{said}` is not like 192.0.2.10:80"));
+    let authority = said
+        .parse::<Authority>()
+        .ok()
+        .filter(|_| !said.contains('@'));
+    let authority = authority.ok_or_else(unfit)?;
+    let (host, port) = (
+        authority.host().trim_matches(['[', ']']),
+        authority.port_u16(),
+    );
+    let (Ok(name), Some(port)) = (ServerName::try_from(host), port) else {
+        return Err(unfit());
+    };
+    let chain = raw
+        .tls
+        .certificate
+        .as_deref()
+        .map(umbel_pki::load_certificates);
+    let chain = chain.and_then(Result::ok).unwrap_or_default();
+    let leaf = chain
+        .first()
+        .and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
+    // MQTT may be another node's, with another certificate.
+    if key != "cameras.broker" && leaf.is_some_and(|leaf| verify_server_name(&leaf, &name).is_err())
+    {
+        let detail = format!(
+            "`tls.certificate` is not for {host}, so no camera would believe it: `umbel ca server {host}` makes one"
+        );
+        return Err(wrong(key, detail));
+    }
+    Ok((host.to_owned(), port))
+}

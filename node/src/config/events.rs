@@ -1,0 +1,188 @@
+//! `[events]`, `[media]` and `[faces]`: what is kept of what devices see and hear, where, and for how long.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+use umbel_core::event::Limits;
+use umbel_media::Bucket;
+
+use super::{
+    ConfigError,
+    raw::Raw,
+    resolve::wrong,
+    schema::{self, section},
+    units::{Size, Span},
+};
+use crate::text_file;
+
+const DAY: Duration = Duration::from_hours(24);
+
+/// Room that media leave free above `storage.reserve`, at least. It is more than the history leaves, which would delete its own
+/// files to make room for them.
+const HEADROOM: u64 = 64 << 20;
+
+section!(
+    /// [Events of devices](events.md). They are replicated: give all nodes the same values.
+    Events {
+        /// How long an event is kept after it came.
+        keep: Span = Span(DAY.saturating_mul(90)),
+        /// Most events of one device. More are refused until old ones go.
+        max_per_device: u64 = Limits::default().per_device,
+        /// Most events of the devices of one shard together.
+        max_per_shard: u64 = Limits::default().per_shard,
+    }
+);
+
+section!(
+    /// Pictures and recordings of events. They lie in the folder `media` of the node that took them, or in an S3-compatible store.
+    Media {
+        /// How long a file is kept after it came. Its event stays without it.
+        keep: Span = Span(DAY.saturating_mul(30)),
+        /// Most that they take on the disk of this node. More are refused until old ones go.
+        max_size: Size = Size(256 << 30),
+        /// Most that one file takes, or one archive when it is unpacked.
+        max_file_size: Size = Size(256 << 20),
+        /// The store, such as `https://s3.eu-central-1.amazonaws.com`. With `http://` pictures cross the network in the clear.
+        s3_endpoint: Option<String> = None,
+        /// The bucket, which has to be there. With it, new files go to the store; all nodes need the same.
+        s3_bucket: Option<String> = None,
+        /// The region in signatures.
+        s3_region: String = "us-east-1".to_owned(),
+        /// What the keys of objects begin with.
+        s3_prefix: String = "umbel/".to_owned(),
+        /// Whether the bucket is named in the host (`BUCKET.s3.example.com`), and not in the path.
+        s3_virtual_host: bool = false,
+        /// The id of an access key that may put, get and delete objects.
+        s3_access_key: Option<String> = None,
+        /// A file that holds its secret.
+        s3_secret_key_file: Option<PathBuf> = None,
+        /// Who signed the store's certificate, as a PEM file; without it the system's authorities.
+        s3_ca: Option<PathBuf> = None,
+    }
+);
+
+section!(
+    /// [Face-recognition boxes](faces.md).
+    Faces {
+        /// The path in their `broker_url`. Their routes answer below it, and without it.
+        path_prefix: String = "/iot-broker/api".to_owned(),
+    }
+);
+
+/// The three sections as the node uses them.
+#[derive(Clone, Debug)]
+pub struct DeviceEvents {
+    /// How long an event is kept.
+    pub keep: Duration,
+    /// How many are.
+    pub limits: Limits,
+    /// Where their files go.
+    pub media: umbel_media::Config,
+    /// Empty, or a path without a slash at its end.
+    pub path_prefix: String,
+}
+
+pub(super) fn resolve(raw: &Raw) -> Result<DeviceEvents, ConfigError> {
+    let Raw { events, media, .. } = raw;
+    for (key, keep) in [("events.keep", events.keep), ("media.keep", media.keep)] {
+        if keep.0 < Duration::from_secs(1) {
+            return Err(wrong(key, "at least 1s; 0 does not mean for ever"));
+        }
+    }
+    for (key, most) in [
+        ("events.max_per_device", events.max_per_device),
+        ("events.max_per_shard", events.max_per_shard),
+        ("media.max_size", media.max_size.0),
+        ("media.max_file_size", media.max_file_size.0),
+    ] {
+        if most == 0 {
+            return Err(wrong(key, "must be more than 0"));
+        }
+    }
+    let reserve = raw.storage.reserve.0;
+    Ok(DeviceEvents {
+        keep: events.keep.0,
+        limits: Limits {
+            per_device: events.max_per_device,
+            per_shard: events.max_per_shard,
+        },
+        media: umbel_media::Config {
+            folder: raw.node.data_dir.join("media"),
+            keep: media.keep.0,
+            bytes_max: media.max_size.0,
+            file_bytes_max: media.max_file_size.0,
+            free_bytes_min: reserve.saturating_add(reserve.max(HEADROOM).saturating_add(HEADROOM)),
+            bucket: bucket(media)?,
+        },
+        path_prefix: path_prefix(&raw.faces.path_prefix)?,
+    })
+}
+
+fn path_prefix(said: &str) -> Result<String, ConfigError> {
+    let path = said.trim().trim_matches('/');
+    if path.contains(|c: char| !c.is_ascii_graphic() || "?#:".contains(c)) {
+        return Err(wrong(
+            "faces.path_prefix",
+            "must be a path like /iot-broker/api",
+        ));
+    }
+    Ok(match path {
+        "" => String::new(),
+        path => format!("/{path}"),
+    })
+}
+
+fn bucket(media: &Media) -> Result<Option<Bucket>, ConfigError> {
+    if media.s3_bucket.is_none() && media.s3_endpoint.is_none() {
+        return Ok(None);
+    }
+    let missing = |key| move || wrong(key, "is missing, and an S3 store needs it");
+    let name = media
+        .s3_bucket
+        .as_deref()
+        .ok_or_else(missing("media.s3_bucket"))?;
+    let endpoint = media
+        .s3_endpoint
+        .as_deref()
+        .ok_or_else(missing("media.s3_endpoint"))?;
+    let key = media
+        .s3_access_key
+        .as_deref()
+        .ok_or_else(missing("media.s3_access_key"))?;
+    let secret_key = "media.s3_secret_key_file";
+    let secret = media
+        .s3_secret_key_file
+        .as_deref()
+        .ok_or_else(missing(secret_key))?;
+    let secret = read(secret_key, secret)?;
+    let ca = media
+        .s3_ca
+        .as_deref()
+        .map(|path| read("media.s3_ca", path))
+        .transpose()?;
+    let tls = umbel_web::client_config(ca.as_deref(), None);
+    let tls = tls.map_err(|why| wrong("media.s3_ca", why.to_string()))?;
+    let place = (name, media.s3_region.as_str());
+    let bucket = Bucket::new(
+        endpoint,
+        place,
+        media.s3_virtual_host,
+        (key, secret.trim()),
+        tls,
+    );
+    let like = |why| format!("must be like https://s3.example.com: {why}");
+    let bucket = bucket.map_err(|why| wrong("media.s3_endpoint", like(why)))?;
+    Ok(Some(bucket.below(&media.s3_prefix)))
+}
+
+fn read(key: &str, path: &Path) -> Result<String, ConfigError> {
+    let unread = |why: &dyn std::fmt::Display| wrong(key, format!("{}: {why}", path.display()));
+    let text = text_file::read(path).map_err(|why| unread(&why))?;
+    if text.trim().is_empty() {
+        return Err(unread(&"the file is empty"));
+    }
+    Ok(text)
+}

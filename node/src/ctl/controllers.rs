@@ -1,0 +1,350 @@
+//! `umbel ctl controllers`: the metadata of F2 controllers.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use clap::Subcommand;
+use serde_json::{Map, Value, json};
+use umbel_core::controller::{Import, Mac, Table};
+
+use super::{
+    Printed,
+    catalog::files,
+    client::{Client, Method},
+    failure::Failure,
+    history::copy_out,
+    list, noted, print,
+    show::{Style, cell, items, text},
+    table::{Cell, columns},
+};
+use crate::output;
+
+const METADATA: [&str; 3] = ["api", "v1", "controller-metadata"];
+/// Of one request: a node that has much else to do is through with them in seconds.
+const BATCH_ROWS: usize = 2_000;
+const COUNTS: [&str; 3] = ["created", "updated", "unchanged"];
+
+/// What to do with the metadata.
+#[derive(Clone, Debug, Subcommand)]
+pub enum ControllerCommand {
+    /// Show what is at the pins of a controller, with the latest values.
+    Show {
+        /// Its MAC address, in any spelling.
+        #[arg(value_parser = mac)]
+        mac: Mac,
+    },
+    /// Add the rows of files, or replace those with the same ids. With one fault nothing is changed.
+    Import {
+        /// JSON with all tables, or a CSV file for each; `-` is standard input.
+        #[arg(required = true)]
+        files: Vec<PathBuf>,
+        /// Only check, and say what would change.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Print all tables as JSON, as `import` takes them.
+    Export {
+        /// Only this table, as CSV.
+        #[arg(long, value_name = "TABLE", value_parser = table)]
+        csv: Option<Table>,
+    },
+    /// List the rows of a table.
+    Get {
+        /// devicetypes, devicetemplates, datapoints, devices, connectors or pins.
+        #[arg(value_parser = table)]
+        table: Table,
+        /// Only the row with this id.
+        id: Option<u32>,
+    },
+    /// Change some columns of a row, or make it.
+    Set {
+        /// The table.
+        #[arg(value_parser = table)]
+        table: Table,
+        /// The id of the row.
+        id: u32,
+        /// Such as `position=2`; nothing behind `=` empties the column.
+        #[arg(required = true, value_name = "COLUMN=VALUE")]
+        columns: Vec<String>,
+    },
+    /// Delete a row, with the data points, connectors and pins that belong to it.
+    Delete {
+        /// The table.
+        #[arg(value_parser = table)]
+        table: Table,
+        /// The id of the row.
+        id: u32,
+    },
+}
+
+fn mac(text: &str) -> Result<Mac, &'static str> {
+    Mac::parse(text).ok_or("a MAC address is like 02:00:5e:10:00:a1")
+}
+
+fn table(text: &str) -> Result<Table, String> {
+    Table::parse(text)
+        .ok_or_else(|| format!("the tables are {}", Table::ALL.map(Table::name).join(", ")))
+}
+
+pub(super) async fn run(
+    client: &Client,
+    command: ControllerCommand,
+    style: Style,
+) -> Result<Printed, Failure> {
+    match command {
+        ControllerCommand::Show { mac } => {
+            let body = client
+                .get(
+                    &["api", "v1", "devices", mac.device().as_str(), "wiring"],
+                    &[],
+                )
+                .await?;
+            Ok(print(style.value(&body, wiring)))
+        },
+        ControllerCommand::Import { files, dry_run } => {
+            import(client, &files, dry_run, style).await
+        },
+        ControllerCommand::Export { csv } => {
+            let query = Vec::from_iter(csv.map(|table| ("csv", table.to_string())));
+            copy_out(client.download(&METADATA, &query).await?.into_body()).await?;
+            Ok(Printed::default())
+        },
+        ControllerCommand::Get { table, id: None } => {
+            let all = list(client, &path(&[table.name()]), Vec::new(), usize::MAX).await?;
+            Ok(all.print(style, |all, style| rows(table, items(all, "items"), style)))
+        },
+        ControllerCommand::Get {
+            table,
+            id: Some(id),
+        } => {
+            let row = client
+                .get(&path(&[table.name(), &id.to_string()]), &[])
+                .await?;
+            Ok(print(style.value(&row, |row, style| {
+                rows(table, [row].into_iter(), style)
+            })))
+        },
+        ControllerCommand::Set { table, id, columns } => {
+            let row = set(client, table, id, &columns).await?;
+            Ok(print(style.value(&row, |row, style| {
+                rows(table, [row].into_iter(), style)
+            })))
+        },
+        ControllerCommand::Delete { table, id } => {
+            client
+                .send(
+                    Method::DELETE,
+                    &path(&[table.name(), &id.to_string()]),
+                    &[],
+                    None,
+                    None,
+                )
+                .await?;
+            Ok(noted(format!("row {id} of {table} is deleted\n")))
+        },
+    }
+}
+
+fn path<'a>(below: &[&'a str]) -> Vec<&'a str> {
+    METADATA.iter().chain(below).copied().collect()
+}
+
+async fn set(client: &Client, table: Table, id: u32, said: &[String]) -> Result<Value, Failure> {
+    let id = id.to_string();
+    let path = path(&[table.name(), &id]);
+    let mut row = match client.get(&path, &[]).await {
+        Ok(Value::Object(row)) => row,
+        Ok(_) | Err(Failure::Refused { status: 404, .. }) => Map::new(),
+        Err(failure) => return Err(failure),
+    };
+    for pair in said {
+        let known = pair
+            .split_once('=')
+            .and_then(|(name, value)| Some((table.column(name)?, value)));
+        let (column, value) = known.ok_or_else(|| {
+            let names: Vec<_> = table.columns().iter().map(|column| column.name).collect();
+            Failure::Usage(format!(
+                "`{pair}` is not COLUMN=VALUE with one of {}",
+                names.join(", ")
+            ))
+        })?;
+        row.insert(column.name.to_owned(), value.into());
+    }
+    client
+        .send(
+            Method::PUT,
+            &path,
+            &[],
+            Some(Value::Object(row).to_string()),
+            None,
+        )
+        .await
+}
+
+async fn import(
+    client: &Client,
+    paths: &[PathBuf],
+    is_dry_run: bool,
+    style: Style,
+) -> Result<Printed, Failure> {
+    let mut import = Import::default();
+    for path in paths {
+        let (name, bytes) = files::bytes(path)?;
+        import.add_file(&name, &bytes);
+    }
+    if !import.faults.is_empty() {
+        return Err(nothing_imported(
+            import.faults.iter().map(ToString::to_string),
+        ));
+    }
+    // All of it is tried first, so that a fault in the last batch changes nothing.
+    let mut counts = send(client, &import, true).await?;
+    if !is_dry_run {
+        counts = send(client, &import, false).await.inspect_err(|_| {
+            output::complain("a part may be imported: the same command again finishes it");
+        })?;
+    }
+    let named = |counts: &[u64; 3]| {
+        COUNTS
+            .iter()
+            .zip(counts)
+            .map(|(name, count)| ((*name).to_owned(), json!(count)))
+            .collect()
+    };
+    let tables: Map<_, _> = counts
+        .iter()
+        .map(|(table, counts)| (table.to_string(), Value::Object(named(counts))))
+        .collect();
+    let body = json!({ "dry_run": is_dry_run, "tables": tables, "warnings": import.warnings });
+    let out = style.value(&body, |_, style| {
+        let row = |(table, counts): (&Table, &[u64; 3])| {
+            let numbers = counts.iter().map(|count| Cell::new(&count.to_string()));
+            [Cell::new(table.name())]
+                .into_iter()
+                .chain(numbers)
+                .collect()
+        };
+        columns(
+            &["TABLE", "CREATED", "UPDATED", "UNCHANGED"],
+            counts.iter().map(row).collect(),
+            style.is_colored,
+        )
+    });
+    let notes = import.warnings.iter().map(String::as_str);
+    let notes = notes.chain(is_dry_run.then_some("a dry run: nothing was changed"));
+    let note = notes.flat_map(|note| [note, "\n"]).collect();
+    Ok(Printed { out, note })
+}
+
+async fn send(
+    client: &Client,
+    import: &Import,
+    is_dry_run: bool,
+) -> Result<BTreeMap<Table, [u64; 3]>, Failure> {
+    let batches = import
+        .batches(BATCH_ROWS)
+        .map_err(|fault| nothing_imported([fault.to_string()].into_iter()))?;
+    let query = [("dry_run", is_dry_run.to_string())];
+    let mut sums = BTreeMap::<Table, [u64; 3]>::new();
+    for batch in batches {
+        let reply = client
+            .ask(
+                Method::POST,
+                &METADATA,
+                &query,
+                Some(batch.to_string()),
+                None,
+            )
+            .await?;
+        match reply.status {
+            200 => {},
+            400 if is_dry_run => {
+                let errors = items(&reply.body, "errors");
+                return Err(nothing_imported(
+                    errors.filter_map(|error| error.get("detail")).map(text),
+                ));
+            },
+            status => return Err(Failure::of_answer(status, &reply.body)),
+        }
+        for table in Table::ALL {
+            let Some(counts) = reply
+                .body
+                .get("tables")
+                .and_then(|tables| tables.get(table.name()))
+            else {
+                continue;
+            };
+            for (sum, name) in sums.entry(table).or_default().iter_mut().zip(COUNTS) {
+                *sum += counts.get(name).and_then(Value::as_u64).unwrap_or_default();
+            }
+        }
+    }
+    Ok(sums)
+}
+
+fn nothing_imported(faults: impl Iterator<Item = String>) -> Failure {
+    let lines: Vec<_> = ["nothing was imported".to_owned()]
+        .into_iter()
+        .chain(faults)
+        .collect();
+    Failure::Usage(lines.join("\n  "))
+}
+
+/// Without the columns that are empty in all.
+fn rows<'a>(table: Table, rows: impl Iterator<Item = &'a Value>, style: Style) -> String {
+    let rows: Vec<_> = rows.collect();
+    let names = table.columns().iter().map(|column| column.name);
+    let names: Vec<_> = names
+        .filter(|name| *name == table.key() || rows.iter().any(|row| row.get(name).is_some()))
+        .collect();
+    let heads: Vec<_> = names.iter().map(|name| name.to_uppercase()).collect();
+    let heads: Vec<_> = heads.iter().map(String::as_str).collect();
+    let cells = rows
+        .iter()
+        .map(|row| names.iter().map(|name| cell(row, name)).collect());
+    columns(&heads, cells.collect(), style.is_colored)
+}
+
+fn wiring(body: &Value, style: Style) -> String {
+    if body["deviceid"].is_null() {
+        return "no row of `devices` has this address: its frames are not decoded\n".to_owned();
+    }
+    let member = |value: &Value, name: &str| value.get(name).map(text).unwrap_or_default();
+    let mut rows = Vec::new();
+    for connector in items(body, "connectors") {
+        for pin in items(connector, "pins") {
+            let place = format!(
+                "J{}/sensor-{}",
+                member(connector, "connectornumber"),
+                member(pin, "position")
+            );
+            let sensor = &pin["sensor"];
+            let points: Vec<_> = items(sensor, "datapoints").collect();
+            for point in if points.is_empty() {
+                vec![&Value::Null]
+            } else {
+                points
+            } {
+                let value = point["value"].as_f64().map(|value| {
+                    format!(
+                        "{}{value}{}",
+                        member(point, "prepend"),
+                        member(point, "append")
+                    )
+                });
+                rows.push(vec![
+                    Cell::new(&place),
+                    cell(sensor, "device"),
+                    cell(sensor, "devicename"),
+                    cell(point, "metric"),
+                    Cell::new(&value.unwrap_or_default()),
+                    cell(point, "at"),
+                ]);
+            }
+        }
+    }
+    columns(
+        &["PIN", "DEVICE", "NAME", "METRIC", "VALUE", "AT"],
+        rows,
+        style.is_colored,
+    )
+}

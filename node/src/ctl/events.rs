@@ -1,0 +1,236 @@
+//! `umbel ctl events`: what devices saw and heard.
+
+use std::io::{ErrorKind, Write as _, stdout};
+
+use clap::{Args, Subcommand};
+use http_body_util::BodyExt as _;
+use serde_json::Value;
+
+use super::{
+    Printed, args,
+    client::{Client, Method},
+    failure::Failure,
+    list, print,
+    show::{Style, cell, items, text},
+    table::{Cell, columns},
+    wanted,
+};
+
+/// Which events; or what to do with one.
+#[derive(Clone, Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct EventArgs {
+    /// Only those of this device.
+    #[arg(long)]
+    device: Option<String>,
+    /// Only those about this person.
+    #[arg(long, value_name = "ID")]
+    person: Option<String>,
+    /// Only those of this kind.
+    #[arg(long)]
+    kind: Option<String>,
+    /// Only those with this id.
+    #[arg(long)]
+    id: Option<String>,
+    /// Only those of the devices that a query finds: site:hq.
+    #[arg(long, short)]
+    query: Option<String>,
+    /// From then on: 2h or 7d ago, today, or 2026-11-20T17:14:33Z.
+    #[arg(long, alias = "since", value_name = "TIME", allow_hyphen_values = true)]
+    from: Option<String>,
+    /// Before then.
+    #[arg(long, alias = "until", value_name = "TIME", allow_hyphen_values = true)]
+    to: Option<String>,
+    /// Most events to list.
+    #[arg(long, default_value_t = 100, value_parser = args::limit)]
+    limit: usize,
+    /// List all of them.
+    #[arg(long)]
+    all: bool,
+    #[command(subcommand)]
+    command: Option<EventCommand>,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum EventCommand {
+    /// Show one event with its data, as JSON.
+    Get {
+        /// Its device.
+        device: String,
+        /// Its id.
+        event: String,
+    },
+    /// Write a picture or a recording to standard output.
+    Download {
+        /// Its device.
+        device: String,
+        /// The id of its event.
+        event: String,
+        /// Its name.
+        #[arg(default_value = "image")]
+        name: String,
+    },
+    /// Delete one event with its files.
+    Delete {
+        /// Its device.
+        device: String,
+        /// Its id.
+        event: String,
+    },
+    /// Delete the events, pictures and enrolments of a person. This cannot be undone.
+    DeletePerson {
+        /// The id of the person.
+        person: String,
+        /// Leave the person on the enrolment lists.
+        #[arg(long)]
+        keep_enrollments: bool,
+        /// Only count.
+        #[arg(long)]
+        dry_run: bool,
+    },
+}
+
+pub(super) async fn run(
+    client: &Client,
+    args: EventArgs,
+    style: Style,
+) -> Result<Printed, Failure> {
+    if let Some(command) = args.command {
+        return act(client, command, style).await;
+    }
+    let texts = [
+        ("device", args.device),
+        ("person", args.person),
+        ("kind", args.kind),
+        ("id", args.id),
+        ("q", args.query),
+        ("from", args.from),
+        ("to", args.to),
+    ];
+    let query = texts
+        .into_iter()
+        .filter_map(|(name, text)| Some((name, text?)));
+    let (path, limit) = (["api", "v1", "device-events"], wanted(args.limit, args.all));
+    let page = list(client, &path, query.collect(), limit).await?;
+    Ok(page.print(style, table))
+}
+
+async fn act(client: &Client, command: EventCommand, style: Style) -> Result<Printed, Failure> {
+    let (deleted, is_dry_run) = match command {
+        EventCommand::Get { device, event } => {
+            let path = ["api", "v1", "devices", &device, "events", &event];
+            return Ok(print(format!("{:#}\n", client.get(&path, &[]).await?)));
+        },
+        EventCommand::Download {
+            device,
+            event,
+            name,
+        } => {
+            let path = [
+                "api",
+                "v1",
+                "devices",
+                &device,
+                "events",
+                &event,
+                "attachments",
+                &name,
+            ];
+            return download(client, &path).await.map(|()| Printed::default());
+        },
+        EventCommand::Delete { device, event } => {
+            let path = ["api", "v1", "devices", &device, "events", &event];
+            (
+                client.send(Method::DELETE, &path, &[], None, None).await?,
+                false,
+            )
+        },
+        EventCommand::DeletePerson {
+            person,
+            keep_enrollments,
+            dry_run,
+        } => {
+            let mut path = vec!["api", "v1", "persons", &person];
+            path.extend(keep_enrollments.then_some("events"));
+            let query = [("dry_run", dry_run.to_string())];
+            (
+                client
+                    .send(Method::DELETE, &path, &query, None, None)
+                    .await?,
+                dry_run,
+            )
+        },
+    };
+    Ok(counted(&deleted, is_dry_run, style))
+}
+
+fn counted(deleted: &Value, is_dry_run: bool, style: Style) -> Printed {
+    if style.is_json {
+        return print(format!("{deleted:#}\n"));
+    }
+    let count = |name| {
+        deleted
+            .get(name)
+            .and_then(Value::as_u64)
+            .unwrap_or_default()
+    };
+    let [events, files, entries] = ["events", "attachments", "enrollments"].map(count);
+    let done = if is_dry_run {
+        "would be deleted"
+    } else {
+        "deleted"
+    };
+    let pending = items(deleted, "pending_nodes").map(|node| {
+        format!("node {node} could not delete its files now; it does as soon as it can\n")
+    });
+    Printed {
+        note: pending.collect::<Vec<_>>().concat(),
+        ..print(format!(
+            "{done}: events {events}, attachments {files}, enrolments {entries}\n"
+        ))
+    }
+}
+
+async fn download(client: &Client, path: &[&str]) -> Result<(), Failure> {
+    let mut body = client.download(path, &[]).await?.into_body();
+    let broken = |why: &dyn std::fmt::Display| {
+        Failure::Incomplete(format!("the file is not complete: {why}"))
+    };
+    while let Some(frame) = body.frame().await {
+        let bytes = frame.map_err(|error| broken(&error))?.into_data();
+        match stdout().write_all(&bytes.unwrap_or_default()) {
+            // Nobody has to read it all.
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
+            written => written.map_err(|error| broken(&error))?,
+        }
+    }
+    stdout().flush().map_err(|error| broken(&error))
+}
+
+fn table(body: &Value, style: Style) -> String {
+    /// A recording has a name for each segment.
+    const NAMES_MAX: usize = 3;
+    let head = [
+        "AT",
+        "DEVICE",
+        "KIND",
+        "PERSON",
+        "CONFIDENCE",
+        "ID",
+        "ATTACHMENTS",
+    ];
+    let rows = items(body, "items").map(|event| {
+        let members = ["at", "device", "kind", "person", "confidence", "id"];
+        let names: Vec<_> = items(event, "attachments")
+            .map(|one| text(&one["name"]))
+            .collect();
+        let attachments = match names.len() {
+            0 => "-".to_owned(),
+            1..=NAMES_MAX => names.join(", "),
+            count => format!("{count} files"),
+        };
+        let cells = members.into_iter().map(|name| cell(event, name));
+        cells.chain([Cell::new(&attachments)]).collect()
+    });
+    columns(&head, rows.collect(), style.is_colored)
+}

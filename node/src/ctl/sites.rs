@@ -1,0 +1,323 @@
+//! `umbel ctl sites`: the links between sites that run a cluster of their own and the cloud.
+
+use std::{path::Path, time::Duration};
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use umbel_core::text::decode;
+
+use super::{
+    Printed, args,
+    catalog::files,
+    client::{Client, Method},
+    failure::Failure,
+    list, noted, print,
+    show::{Style, cell, items, text},
+    table::{Cell, Color, columns},
+    wanted,
+};
+
+const LINKS: [&str; 3] = ["api", "v1", "site-links"];
+/// Characters of a value in the table of conflicts.
+const VALUE_CHARS: usize = 40;
+
+/// What to do with links; without a command they are listed.
+#[derive(Clone, Debug, Args)]
+pub struct SiteArgs {
+    #[command(subcommand)]
+    command: Option<SiteCommand>,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum SiteCommand {
+    /// In the cloud: print a token with which a cluster becomes this site.
+    Token {
+        /// The site.
+        name: String,
+        /// Where the site reaches the API with TLS, like `https://cloud.example.com:8444`. Repeat it for several nodes.
+        #[arg(
+            long = "cloud",
+            value_name = "URL",
+            required = true,
+            value_delimiter = ','
+        )]
+        urls: Vec<String>,
+        /// How long the site has to join.
+        #[arg(long, default_value = "1d", value_parser = args::span)]
+        ttl: Duration,
+        /// Have the site trust the authorities of its system: for a balancer with a public certificate.
+        #[arg(long)]
+        system_roots: bool,
+    },
+    /// At the site: join the cloud that made a token.
+    Join {
+        /// The token; `-` reads it from standard input.
+        #[arg(id = "site_token", value_name = "TOKEN")]
+        token: String,
+        /// Dial here, and not where the token says.
+        #[arg(long = "cloud", value_name = "URL", value_delimiter = ',')]
+        urls: Vec<String>,
+        #[command(flatten)]
+        pace: PaceArgs,
+    },
+    /// At the site: exchange with the cloud now, and wait for the end.
+    Sync,
+    /// At the site: say how often it dials.
+    Set(PaceArgs),
+    /// What was lost where both ends changed the same, the latest first; `--json` shows whole values.
+    Conflicts {
+        /// The site; not needed where there is one link.
+        name: Option<String>,
+        /// Only those of this device.
+        #[arg(long)]
+        device: Option<String>,
+        /// Most to list.
+        #[arg(long, default_value_t = 100, value_parser = args::limit)]
+        limit: usize,
+        /// List all.
+        #[arg(long, conflicts_with = "limit")]
+        all: bool,
+    },
+    /// End a link at this end. In the cloud that throws the site out. Devices and shadows stay.
+    Unlink {
+        /// The site.
+        name: String,
+    },
+}
+
+#[derive(Clone, Debug, Args)]
+struct PaceArgs {
+    /// Time between two exchanges; 5m at first.
+    #[arg(long, value_parser = args::span)]
+    every: Option<Duration>,
+    /// Whether each change begins an exchange at once, too.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
+    live: Option<bool>,
+}
+
+impl PaceArgs {
+    fn seconds(&self) -> Option<u64> {
+        self.every.map(|every| every.as_secs())
+    }
+}
+
+pub(super) async fn run(client: &Client, args: SiteArgs, style: Style) -> Result<Printed, Failure> {
+    match args.command {
+        None => Ok(print(style.value(&client.get(&LINKS, &[]).await?, table))),
+        Some(SiteCommand::Token {
+            name,
+            urls,
+            ttl,
+            system_roots,
+        }) => {
+            let body =
+                json!({"urls": urls, "ttl_seconds": ttl.as_secs(), "system_roots": system_roots});
+            let path = ["api", "v1", "sites", &name, "link", "token"];
+            let made = send(client, Method::POST, &path, &body).await?;
+            let until = made.get("expires_at").map(text).unwrap_or_default();
+            Ok(Printed {
+                out: style.value(&made, |made, _| text(&made["token"]) + "\n"),
+                note: format!("at the site, before {until}: umbel ctl sites join TOKEN\n"),
+            })
+        },
+        Some(SiteCommand::Join { token, urls, pace }) => {
+            let body = json!({"token": read(token)?, "urls": urls, "every_seconds": pace.seconds(), "live": pace.live});
+            outcome(&send(client, Method::POST, &LINKS, &body).await?, style)
+        },
+        Some(SiteCommand::Sync) => sync(client, style).await,
+        Some(SiteCommand::Set(pace)) => {
+            let site = only(client).await?;
+            let body = json!({"every_seconds": pace.seconds(), "live": pace.live});
+            let path = ["api", "v1", "sites", &site, "link"];
+            let link = send(client, Method::PATCH, &path, &body).await?;
+            Ok(print(style.value(&link, one)))
+        },
+        Some(SiteCommand::Conflicts {
+            name,
+            device,
+            limit,
+            all,
+        }) => {
+            let site = match name {
+                Some(name) => name,
+                None => only(client).await?,
+            };
+            let query = device
+                .map(|device| ("device", device))
+                .into_iter()
+                .collect();
+            let page = list(
+                client,
+                &["api", "v1", "sites", &site, "conflicts"],
+                query,
+                wanted(limit, all),
+            )
+            .await?;
+            Ok(page.print(style, conflicts))
+        },
+        Some(SiteCommand::Unlink { name }) => {
+            let path = ["api", "v1", "sites", &name, "link"];
+            client.send(Method::DELETE, &path, &[], None, None).await?;
+            Ok(noted(format!(
+                "{name} is unlinked at this end; its devices stay\n"
+            )))
+        },
+    }
+}
+
+async fn send(
+    client: &Client,
+    method: Method,
+    path: &[&str],
+    body: &Value,
+) -> Result<Value, Failure> {
+    client
+        .send(method, path, &[], Some(body.to_string()), None)
+        .await
+}
+
+fn read(token: String) -> Result<String, Failure> {
+    if token != "-" {
+        return Ok(token);
+    }
+    let (place, bytes) = files::bytes(Path::new("-"))?;
+    let token = decode(&bytes).map_err(|why| Failure::Usage(format!("{place}: {why}")))?;
+    Ok(token.trim().to_owned())
+}
+
+/// The site of the only link.
+async fn only(client: &Client) -> Result<String, Failure> {
+    let links = client.get(&LINKS, &[]).await?;
+    let sites: Vec<_> = items(&links, "items")
+        .map(|link| text(&link["site"]))
+        .collect();
+    match sites.as_slice() {
+        [site] => Ok(site.clone()),
+        [] => Err(Failure::Usage(
+            "this cluster has no link: `umbel ctl sites join TOKEN` makes it a site".to_owned(),
+        )),
+        [..] => Err(Failure::Usage(
+            "this cluster is the cloud of several sites: name one, or do this at the site"
+                .to_owned(),
+        )),
+    }
+}
+
+async fn sync(client: &Client, style: Style) -> Result<Printed, Failure> {
+    let site = only(client).await?;
+    let path = ["api", "v1", "sites", &site, "link", "sync"];
+    loop {
+        let reply = client.ask(Method::POST, &path, &[], None, None).await?;
+        match reply.status {
+            200 => return outcome(&reply.body, style),
+            // The server has waited for it already.
+            202 => crate::output::complain(format_args!(
+                "it goes on: {} changes to send, {} to receive",
+                reply.body.get("to_send").map(text).unwrap_or_default(),
+                reply.body.get("to_receive").map(text).unwrap_or_default()
+            )),
+            status => return Err(Failure::of_answer(status, &reply.body)),
+        }
+    }
+}
+
+/// A link after an exchange, which may have failed.
+fn outcome(link: &Value, style: Style) -> Result<Printed, Failure> {
+    let shown = style.value(link, one);
+    if link["state"] != "failing" {
+        return Ok(print(shown));
+    }
+    let why = format!(
+        "the exchange failed, and is tried again: {}",
+        link.pointer("/last_error/message")
+            .map(text)
+            .unwrap_or_default()
+    );
+    Err(Failure::Unsuccessful { shown, why })
+}
+
+fn one(link: &Value, style: Style) -> String {
+    table(&json!({ "items": [link] }), style)
+}
+
+fn table(body: &Value, style: Style) -> String {
+    let row = |link: &Value| {
+        let color = match link["state"].as_str() {
+            Some("connected") => Color::Good,
+            Some("failing" | "silent") => Color::Bad,
+            _ => Color::Warning,
+        };
+        let more = |is_so: &str, word| if link[is_so] == true { word } else { "" };
+        let error = Some(&link["last_error"]).filter(|error| !error.is_null());
+        let error =
+            error.map(|error| format!("{} {}", text(&error["at"]), text(&error["message"])));
+        vec![
+            cell(link, "site"),
+            cell(link, "end"),
+            cell(link, "state").colored(color),
+            Cell::new(&format!(
+                "{}{}",
+                link["to_send"],
+                more("events_to_send", " +events")
+            )),
+            cell(link, "to_receive"),
+            Cell::new(&format!(
+                "{}s{}",
+                link["every_seconds"],
+                more("live", ", live")
+            )),
+            cell(link, "last_exchange_at"),
+            Cell::new(&error.unwrap_or_default()),
+        ]
+    };
+    let head = [
+        "SITE",
+        "THIS END",
+        "STATE",
+        "TO SEND",
+        "TO RECEIVE",
+        "EVERY",
+        "LAST EXCHANGE",
+        "LAST ERROR",
+    ];
+    columns(
+        &head,
+        items(body, "items").map(row).collect(),
+        style.is_colored,
+    )
+}
+
+fn conflicts(body: &Value, style: Style) -> String {
+    let side = |side: &Value| {
+        let value = Some(&side["value"]).filter(|value| !value.is_null());
+        let value = value.map_or_else(|| "(removed)".to_owned(), Value::to_string);
+        let cut = if value.chars().count() > VALUE_CHARS {
+            "…"
+        } else {
+            ""
+        };
+        Cell::new(&format!(
+            "{}: {value:.VALUE_CHARS$}{cut}",
+            text(&side["end"])
+        ))
+    };
+    let row = |one: &Value| {
+        let what = ["kind", "name", "member"]
+            .map(|member| text(&one[member]))
+            .join(" ");
+        vec![
+            cell(one, "at"),
+            cell(one, "device"),
+            Cell::new(what.trim_end()),
+            side(&one["kept"]),
+            side(&one["lost"]),
+            cell(one, "explanation"),
+        ]
+    };
+    let head = ["AT", "DEVICE", "WHAT", "KEPT", "LOST", "WHY"];
+    columns(
+        &head,
+        items(body, "items").map(row).collect(),
+        style.is_colored,
+    )
+}

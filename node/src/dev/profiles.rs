@@ -1,0 +1,145 @@
+//! `umbel dev --profile`: profiles that are applied at the start, and what belongs to the shipped ones beside their data.
+
+use std::{net::SocketAddr, path::Path, time::Duration};
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+use umbel_core::{
+    catalog::{Kind, document::Document},
+    certificate::KeyKind,
+};
+
+use crate::ctl::{
+    client::{Client, Method},
+    profiles::documents,
+};
+
+/// How long a cluster that has just started may take to decide something, and all its nodes to hear of it.
+const APPLIED_WITHIN: Duration = Duration::from_mins(1);
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// Configuration that a shipped profile needs. `port` makes a node's own port of the usual one.
+fn sections(profile: &str, port: &dyn Fn(u16) -> u16) -> String {
+    match profile {
+        "hive-cam" => format!("\n[cameras]\nbind = \"127.0.0.1:{}\"\n", port(8480)),
+        "f2" => format!("\n[f2_certificates]\nbind = \"127.0.0.1:{}\"\n", port(8081)),
+        _ => String::new(),
+    }
+}
+
+/// What a newcomer is told of a profile. `ports` is what stands in the ports file.
+fn welcome(profile: &str, ports: &Value) -> String {
+    let at = |listener: &str| ports.get(listener).and_then(Value::as_str).unwrap_or("off");
+    match profile {
+        "hive-cam" => format!(
+            "Profile hive-cam is applied: cameras come to https://{}, `umbel-loadtest cameras` plays four, and http://{}/cameras shows them.",
+            at("camera"),
+            at("http")
+        ),
+        "f2" => format!(
+            "Profile f2 is applied: controllers get certificates at http://{}/issue, and `umbel-loadtest controllers` plays four.",
+            at("f2_certificates")
+        ),
+        _ => format!(
+            "Profile {profile} is applied: `umbel ctl profile status` tells what it makes of messages."
+        ),
+    }
+}
+
+/// The resources that `--profile` names.
+#[derive(Clone, Debug, Default)]
+pub struct Chosen(Vec<Document>);
+
+impl Chosen {
+    /// Reads shipped profiles and files, and refuses what no node would take.
+    pub fn read(named: &[String]) -> Result<Self> {
+        let mut all = Vec::new();
+        for name in named {
+            let found = documents(Path::new(name)).map_err(|why| anyhow!("--profile: {why}"))?;
+            all.extend(found);
+        }
+        all.sort_by_key(|document| document.kind.dependency_order());
+        Ok(Self(all))
+    }
+
+    /// Whether a profile of this name is among them, be it shipped or a changed copy.
+    pub fn has(&self, profile: &str) -> bool {
+        self.names().contains(&profile)
+    }
+
+    /// The keys of a new authority, and of the server. Nobody knows whether cameras and controllers take any but RSA.
+    pub(super) fn key_kind(&self) -> KeyKind {
+        if self.has("f2") || self.has("hive-cam") {
+            KeyKind::Rsa2048
+        } else {
+            KeyKind::default()
+        }
+    }
+
+    fn names(&self) -> Vec<&str> {
+        let profiles = self.0.iter().filter(|one| one.kind == Kind::Profile);
+        let mut names: Vec<_> = profiles.map(|one| one.name.as_str()).collect();
+        names.sort_unstable();
+        names.dedup();
+        names
+    }
+
+    /// What they add to the configuration of a node. `ports` is added to the usual port numbers; none lets the system choose.
+    pub(super) fn configuration(&self, ports: Option<u16>) -> String {
+        let port = |usual: u16| ports.map_or(0, |offset| usual + offset);
+        self.names()
+            .iter()
+            .map(|name| sections(name, &port))
+            .collect()
+    }
+
+    /// What they add to the first words of a node.
+    pub fn welcome(&self, ports: &Value) -> impl Iterator<Item = String> {
+        self.names()
+            .into_iter()
+            .map(move |name| welcome(name, ports))
+    }
+
+    /// Applies them at the first of these nodes, and returns when all know them.
+    pub async fn apply(&self, nodes: &[SocketAddr]) -> Result<()> {
+        let clients = nodes
+            .iter()
+            .map(|api| Client::new(&format!("http://{api}")));
+        let clients = clients.collect::<Result<Vec<_>, _>>()?;
+        let Some(first) = clients.first() else {
+            return Ok(());
+        };
+        let until = Instant::now() + APPLIED_WITHIN;
+        for Document {
+            kind, name, spec, ..
+        } in &self.0
+        {
+            let path = ["api", "v1", kind.plural(), name.as_str()];
+            let put = put(first, &path, format!(r#"{{"spec":{spec}}}"#), until).await;
+            let revision = put.with_context(|| format!("{kind} {name} is not applied"))?;
+            for client in &clients {
+                let is_known =
+                    |found: Value| found.get("revision").and_then(Value::as_u64) >= revision;
+                while !client.get(&path, &[]).await.is_ok_and(is_known) && Instant::now() < until {
+                    sleep(LOOK_EVERY).await;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The revision that the resource has then.
+async fn put(client: &Client, path: &[&str], body: String, until: Instant) -> Result<Option<u64>> {
+    loop {
+        let reply = client
+            .ask(Method::PUT, path, &[], Some(body.clone()), None)
+            .await?;
+        match reply.status {
+            200 | 201 => return Ok(reply.body.get("revision").and_then(Value::as_u64)),
+            429 | 503 | 504 if Instant::now() < until => sleep(LOOK_EVERY).await,
+            status => bail!(crate::ctl::failure::Failure::of_answer(status, &reply.body)),
+        }
+    }
+}

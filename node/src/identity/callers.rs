@@ -1,0 +1,65 @@
+//! Devices that call over HTTPS: each request is judged by its certificate.
+
+use rustls::pki_types::CertificateDer;
+use umbel_actors::{Refused, ports::BoxFuture};
+use umbel_http::{Caller, Identify};
+
+use super::{AccessControl, device_context};
+
+impl AccessControl {
+    /// Who calls the data plane: the device that the certificate names, under the rules it connects by.
+    pub(super) async fn caller(
+        &self,
+        chain: &[CertificateDer<'static>],
+    ) -> Result<Option<Caller>, Refused> {
+        let bearer = match self.authorities.judge(chain, self.clock.wall()) {
+            Ok(valid) => valid.bearer,
+            Err((bearer, why)) => {
+                let bearer = bearer.map(|bearer| bearer.common_name);
+                tracing::debug!(bearer, %why, "a caller of the data plane is refused");
+                return Ok(None);
+            },
+        };
+        if self.profile_sharing(&bearer).is_some() {
+            tracing::debug!(
+                bearer = bearer.common_name,
+                "a certificate that many share names no caller of the data plane"
+            );
+            return Ok(None);
+        }
+        let (device, row) = match self.device_of(&bearer, chain).await? {
+            Ok(found) => found,
+            Err(why) => {
+                tracing::debug!(%why, "a caller of the data plane is refused");
+                return Ok(None);
+            },
+        };
+        let revoked = self
+            .refusal(&device, &bearer, chain)
+            .map(|why| why.to_string());
+        if let Some(why) = revoked.or(self.wrong_site(&device, chain).await?) {
+            tracing::debug!(%device, %why, "a caller of the data plane is refused");
+            return Ok(None);
+        }
+        if !self.is_admitted(&device).await? {
+            tracing::debug!(%device, "a caller of the data plane is not listed");
+            return Ok(None);
+        }
+        let policy = self.rules(&device, &bearer, row, true).await?;
+        self.note_use(&bearer);
+        Ok(Some(Caller {
+            policy: policy.compile(&device_context(&device, &bearer)),
+            principal: bearer.certificate_id,
+            device,
+        }))
+    }
+}
+
+impl Identify for AccessControl {
+    fn identify<'a>(
+        &'a self,
+        certificates: &'a [CertificateDer<'static>],
+    ) -> BoxFuture<'a, Result<Option<Caller>, Refused>> {
+        Box::pin(self.caller(certificates))
+    }
+}

@@ -1,0 +1,171 @@
+//! The media of this node, and what is done for events unasked: they expire, and files that none holds are deleted.
+
+use std::{io, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::{sync::Mutex, time::sleep};
+use tokio_util::task::AbortOnDropHandle;
+use umbel_actors::{EventStore, FleetRouter, Refused, ports::Clock};
+use umbel_core::{
+    event::{MediaFile, Place},
+    time::Timestamp,
+};
+use umbel_media::{Environment, Media, MediaError};
+use umbel_storage::{
+    nodes::Nodes,
+    space::{Probe, probe_of},
+};
+
+use crate::config::Config;
+
+/// Between two rounds, unless there is more to do.
+const ROUND_EVERY: Duration = Duration::from_secs(5);
+/// Between two rounds while there is: devices and the log get their turn.
+const ROUND_AGAIN: Duration = Duration::from_millis(50);
+/// Files that are deleted at once.
+const AT_ONCE: usize = 16;
+
+/// The media of this node. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct LocalMedia {
+    pub(crate) files: Media,
+    router: FleetRouter,
+    nodes: Arc<dyn Nodes>,
+    collecting: Arc<Mutex<()>>,
+}
+
+/// Why garbage stays for now.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Uncollected {
+    #[error(transparent)]
+    Refused(#[from] Refused),
+    #[error(transparent)]
+    Media(#[from] MediaError),
+}
+
+impl LocalMedia {
+    /// Its rounds go on as long as the second is kept.
+    pub(crate) fn start(
+        config: &Config,
+        (router, shards): (&FleetRouter, u16),
+        nodes: &Arc<dyn Nodes>,
+        clock: &Arc<dyn Clock>,
+    ) -> io::Result<(Self, AbortOnDropHandle<()>)> {
+        let settings = config.events.media.clone();
+        let keep = (config.events.keep, settings.keep);
+        let machine = Machine {
+            clock: Arc::clone(clock),
+            // The folder may be a link to a disk of its own, or not be there yet.
+            probes: [probe_of(&settings.folder), probe_of(&config.node.data_dir)],
+        };
+        let media = Self {
+            files: Media::open(settings, (nodes.me(), shards), Arc::new(machine))?,
+            router: router.clone(),
+            nodes: Arc::clone(nodes),
+            collecting: Arc::default(),
+        };
+        let own = media.clone();
+        let rounds = tokio::spawn(async move {
+            tokio::join!(own.expire(keep), own.clean());
+        });
+        Ok((media, AbortOnDropHandle::new(rounds)))
+    }
+
+    async fn expire(&self, (events, files): (Duration, Duration)) {
+        loop {
+            let has_more = self.router.local().expire_events(events, files).await;
+            sleep(if has_more { ROUND_AGAIN } else { ROUND_EVERY }).await;
+        }
+    }
+
+    async fn clean(&self) {
+        if let Err(error) = self.files.measure().await {
+            tracing::warn!(%error, "what media take is not known, so their quota allows too much");
+        }
+        let mut has_failed = false;
+        loop {
+            let expired = self.files.delete_expired().await.map_err(Uncollected::from);
+            // A node that has no files asks nobody.
+            let is_used = self.files.used_bytes() > 0 || self.files.place() == Place::Bucket;
+            let collected = if is_used {
+                self.collect().await
+            } else {
+                Ok(())
+            };
+            let round = expired.and(collected).and(self.settle().await);
+            match &round {
+                Err(Uncollected::Media(error)) if !has_failed => {
+                    tracing::warn!(%error, "media files cannot be deleted; it is tried again");
+                },
+                Err(error) => tracing::debug!(%error, "media files are deleted later"),
+                Ok(()) => {},
+            }
+            has_failed = matches!(round, Err(Uncollected::Media(_)));
+            sleep(ROUND_EVERY).await;
+        }
+    }
+
+    /// Deletes the files that events let go: those on this disk, and those in the bucket if their shard is this node's.
+    pub(crate) async fn collect(&self) -> Result<(), Uncollected> {
+        let _turn = self.collecting.lock().await;
+        let store = self.router.event_store()?;
+        while self
+            .collect_some(&store, Place::Node(self.nodes.me()))
+            .await?
+        {}
+        if self.files.place() == Place::Bucket {
+            while self.collect_some(&store, Place::Bucket).await? {}
+        }
+        Ok(())
+    }
+
+    /// Whether there was any.
+    async fn collect_some(&self, store: &EventStore, place: Place) -> Result<bool, Uncollected> {
+        let mut garbage = store.garbage(place).await?;
+        garbage.retain(|shard, _| {
+            let owner = self.nodes.owner(*shard);
+            place != Place::Bucket || owner.is_some_and(|owner| owner.node == self.nodes.me())
+        });
+        let has_any = !garbage.is_empty();
+        let of_shard = |(shard, ids): (_, Vec<_>)| async move {
+            let files: Vec<_> = ids.into_iter().map(|id| MediaFile { id, place }).collect();
+            for file in &files {
+                self.files.delete(*file).await?;
+            }
+            Ok::<_, Uncollected>(store.collected(shard, files).await?)
+        };
+        let all: Vec<_> = garbage.into_iter().map(of_shard).collect();
+        let () = stream::iter(all)
+            .buffer_unordered(AT_ONCE)
+            .try_collect()
+            .await?;
+        Ok(has_any)
+    }
+
+    /// Asks about the files whose writers were killed, or got no answer.
+    async fn settle(&self) -> Result<(), Uncollected> {
+        for pending in self.files.abandoned() {
+            let store = self.router.event_store()?;
+            let held = store.held(pending.shard, vec![pending.file.id]).await?;
+            self.files.settle(pending, !held.is_empty()).await?;
+        }
+        Ok(())
+    }
+}
+
+struct Machine {
+    clock: Arc<dyn Clock>,
+    probes: [Probe; 2],
+}
+
+impl Environment for Machine {
+    fn now(&self) -> Timestamp {
+        self.clock.shared()
+    }
+
+    fn free_bytes(&self) -> u64 {
+        // What cannot be measured is no reason to refuse: a write will tell.
+        let free = self.probes.iter().find_map(|probe| probe().ok());
+        free.unwrap_or(u64::MAX)
+    }
+}

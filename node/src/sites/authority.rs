@@ -1,0 +1,122 @@
+//! The authority of a site. Its key is made there and stays there; the cloud signs it, and trusts it for that site's devices.
+
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use serde_json::json;
+use umbel_core::{
+    catalog::{Change, Conditions, Kind, Name, Rejected, Verb},
+    certificate::CertificateId,
+};
+use umbel_http::{catalog::Refused, sites::LinkError};
+use umbel_pki::{
+    Period, Signer, SigningRequest, certificate_id, pem, site_authority_name, subject,
+};
+
+use super::{
+    Sites,
+    dialer::Dialer,
+    wire::{Call, Reply, unfitting},
+};
+use crate::{authorities::OF_LINK, catalog::refused};
+
+/// Who is said to have changed it.
+const BY: &str = "$site-link";
+
+fn change(site: &str, verb: Verb) -> Result<Change, LinkError> {
+    let name = Name::parse(&format!("{OF_LINK}{site}"));
+    Ok(Change {
+        kind: Kind::Authority,
+        name: name.map_err(|_no_name| LinkError::NotLinked(site.to_owned()))?,
+        verb,
+        conditions: Conditions::default(),
+        by: BY.to_owned(),
+    })
+}
+
+impl Sites {
+    /// Its certificate, as this end has it.
+    pub(super) fn authority_of(&self, site: &str) -> Option<CertificateDer<'static>> {
+        let all = self.signers.authorities();
+        let found = all
+            .iter()
+            .find(|one| one.name.as_str().strip_prefix(OF_LINK) == Some(site));
+        found.map(|one| one.certificate.clone())
+    }
+
+    fn is_due(&self, certificate: &CertificateDer<'_>) -> bool {
+        Period::of(certificate).is_ok_and(|period| period.renewal_due() <= self.signers.now())
+    }
+
+    async fn store_authority(&self, site: &str, verb: Verb) -> Result<(), LinkError> {
+        let change = self.signers.sealed(change(site, verb)?).await?;
+        self.desk.catalog.change(change).await.map_err(refused)?;
+        Ok(())
+    }
+
+    /// At the site: makes it if there is none, and has the cloud sign it unless that trusts it and its end is far.
+    pub(super) async fn keep_authority(
+        &self,
+        dialer: &Dialer,
+        trusted: Option<CertificateId>,
+    ) -> Result<(), LinkError> {
+        let site = dialer.site();
+        let own = if let Some(own) = self.authority_of(site) {
+            own
+        } else {
+            // The key is stored before anybody trusts it. What it signs stays good: the cloud signs the same name and key.
+            let signer = Signer::create(&site_authority_name(site), self.signers.now());
+            let signer = signer.map_err(|why| LinkError::Conflict(why.to_string()))?;
+            let description = "Signs the devices of this site, for here and for the cloud";
+            let spec = json!({"description": description, "certificate": signer.certificate().pem, "key": signer.key()});
+            self.store_authority(site, Verb::Create(spec.to_string()))
+                .await?;
+            signer.certificate().der.clone()
+        };
+        if trusted == Some(certificate_id(&own)) && !self.is_due(&own) {
+            return Ok(());
+        }
+        let Reply::Certified(certificate) = dialer.call(&Call::Certify(pem(&own))).await? else {
+            return Err(unfitting());
+        };
+        let patch = json!({ "certificate": certificate });
+        self.store_authority(site, Verb::Merge(patch.to_string()))
+            .await
+    }
+
+    /// In the cloud: trusts the key of a certificate for a site, and gives back the certificate for it.
+    pub(super) async fn certify(&self, site: &str, shown: &str) -> Result<String, LinkError> {
+        let wrong =
+            |why: &str| LinkError::Invalid("#", format!("the authority of the site: {why}"));
+        let shown = CertificateDer::from_pem_slice(shown.as_bytes())
+            .map_err(|_foreign| wrong("it is no certificate"))?;
+        let request =
+            SigningRequest::of_certificate(&shown).map_err(|why| wrong(&why.to_string()))?;
+        if subject(&shown) != site_authority_name(site) {
+            return Err(wrong("it has another name"));
+        }
+        let known = self
+            .authority_of(site)
+            .filter(|known| request.is_for_key_of(known));
+        let end = |certificate: &CertificateDer<'_>| Period::of(certificate).ok().map(Period::end);
+        // Where no authority may sign others, the site's is trusted as it signed itself.
+        let next = self
+            .signers
+            .sign_site(site, &request)
+            .map_or(shown, |signed| signed.der);
+        if let Some(known) = known.filter(|known| !self.is_due(known) || end(&next) <= end(known)) {
+            return Ok(pem(&known));
+        }
+        let description = "Signs at a linked site, which has its key";
+        let spec = json!({"description": description, "certificate": pem(&next), "site": site, "only_site": true});
+        self.store_authority(site, Verb::Replace(spec.to_string()))
+            .await?;
+        Ok(pem(&next))
+    }
+
+    /// In the cloud: what it signed lets nobody in any more.
+    pub(super) async fn distrust(&self, site: &str) -> Result<(), LinkError> {
+        match self.store_authority(site, Verb::Delete).await {
+            Err(LinkError::Catalog(Refused::Rejected(Rejected::NotFound(..)))) => Ok(()),
+            other => other,
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Calls of a site to the cloud: at the address that answered last, and at the others if it does not.
+
+use std::{
+    sync::atomic::{AtomicUsize, Ordering},
+    time::Duration,
+};
+
+use http_body_util::Full;
+use hyper::{Request, StatusCode, body::Bytes, header};
+use umbel_http::sites::{LinkError, exchange_path};
+use umbel_web::{Bounds, Web};
+
+use super::{
+    metrics,
+    wire::{self, Call, Reply},
+};
+
+/// The longest reply is a manifest, and the API gives up after 30 seconds.
+const BOUNDS: Bounds = Bounds {
+    bytes: 8 << 20,
+    time: Duration::from_secs(45),
+};
+
+pub(super) struct Dialer {
+    web: Web,
+    site: String,
+    urls: Vec<String>,
+    secret: String,
+    /// Counts the addresses that were given up.
+    turn: AtomicUsize,
+}
+
+impl Dialer {
+    pub(super) fn new(
+        site: &str,
+        urls: &[String],
+        ca: Option<&str>,
+        secret: String,
+    ) -> Result<Self, LinkError> {
+        Ok(Self {
+            web: Web::trusting(ca).map_err(LinkError::Conflict)?,
+            site: site.to_owned(),
+            urls: urls.to_vec(),
+            secret,
+            turn: AtomicUsize::new(0),
+        })
+    }
+
+    pub(super) fn site(&self) -> &str {
+        &self.site
+    }
+
+    pub(super) async fn call(&self, call: &Call) -> Result<Reply, LinkError> {
+        let (body, mut failure) = (Bytes::from(wire::encode(call)?), String::new());
+        let first = self.turn.load(Ordering::Relaxed) % self.urls.len().max(1);
+        for url in self.urls.iter().cycle().skip(first).take(self.urls.len()) {
+            match Box::pin(self.post(url, body.clone())).await {
+                Ok(reply) => return wire::decode(&reply),
+                Err(why) => failure = format!("{url}: {why}"),
+            }
+            self.turn.fetch_add(1, Ordering::Relaxed);
+        }
+        Err(LinkError::Conflict(failure))
+    }
+
+    async fn post(&self, url: &str, body: Bytes) -> Result<Bytes, String> {
+        let sent = body.len();
+        let request = Request::post(format!("{url}{}", exchange_path(&self.site)))
+            .header(header::AUTHORIZATION, format!("Bearer {}", self.secret))
+            .header(header::CONTENT_TYPE, "application/octet-stream")
+            .body(Full::new(body));
+        let (status, reply) = self
+            .web
+            .ask(request.map_err(|why| why.to_string())?, BOUNDS)
+            .await?;
+        metrics::count_bytes(&self.site, sent, reply.len());
+        if status == StatusCode::OK {
+            return Ok(reply);
+        }
+        let problem: serde_json::Value = serde_json::from_slice(&reply).unwrap_or_default();
+        let said = ["detail", "title"]
+            .into_iter()
+            .find_map(|member| problem.get(member)?.as_str());
+        Err(match said {
+            Some(said) if status != StatusCode::NOT_FOUND => {
+                format!("{said} ({})", status.as_u16())
+            },
+            Some(_) | None => {
+                format!("{status}; is this the API of an Umbel of release 0.2 or later?")
+            },
+        })
+    }
+}

@@ -1,0 +1,350 @@
+//! The site's side: exchanges, and the time between them.
+//!
+//! An exchange is rounds of one call each, in which both ends send a batch and acknowledge the one before. Whatever is held here
+//! may be lost at any moment: a change leaves its outbox only when the other end has committed it.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep};
+use umbel_actors::remote::site_sync::{Party, Task, Ticket, Verdict};
+use umbel_core::{
+    device::LastError,
+    site_sync::{Cloud, End, Greeting, Link},
+};
+use umbel_http::sites::LinkError;
+
+use super::{
+    Sites,
+    cloud::settled,
+    dialer::Dialer,
+    events::Unsent,
+    links::place,
+    metrics,
+    wire::{Answer, BATCH_BYTES, Batch, Call, Reply, unfitting},
+};
+
+/// How often it is looked whether an exchange is wanted.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// After a failure: at first, and at most.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_mins(1);
+/// Batches halve with each failure, down to this: a slow line may be the cause.
+const BATCH_BYTES_MIN: u32 = 8 << 10;
+/// Rounds that leave nothing behind, after which an exchange ends although devices go on changing.
+const ROUNDS_IN_STEP: u32 = 3;
+/// Rounds in a row in which nothing moves, after which it has failed.
+const ROUNDS_STUCK: u32 = 8;
+/// The authorities of the cloud's `tls.ca` change without its catalog.
+const MIRROR_EVERY: Duration = Duration::from_hours(6);
+
+/// Exchanges with the cloud as long as somebody waits for it.
+pub(super) async fn run(sites: Arc<Sites>, site: String, cloud: Cloud) {
+    let mut this = Exchanges {
+        sites,
+        party: Party {
+            site,
+            end: End::Site,
+        },
+        receipts: Vec::new(),
+        bytes: BATCH_BYTES,
+        failures: 0,
+        mirrored: None,
+    };
+    let mut dialer = None;
+    loop {
+        let requested = this.link().await.map_or(0, |(link, _)| link.requested);
+        let outcome = match dialer.take().map_or_else(|| this.dialer(&cloud), Ok) {
+            Ok(open) => Box::pin(this.exchange(dialer.insert(open))).await,
+            Err(why) => Err(why),
+        };
+        this.note(outcome.err().map(|why| why.to_string()), requested)
+            .await;
+        tokio::select! {
+            () = Box::pin(this.until_due()) => {},
+            () = Box::pin(this.until_news(dialer.as_ref())) => {},
+        }
+    }
+}
+
+struct Exchanges {
+    sites: Arc<Sites>,
+    party: Party,
+    /// For the changes of the last answer.
+    receipts: Vec<(Ticket, Verdict)>,
+    bytes: u32,
+    failures: u32,
+    /// The editions of the cloud's catalog and of this one when they were last made the same, and when that was.
+    mirrored: Option<(u64, u64, Instant)>,
+}
+
+/// What came of a round.
+struct Round {
+    /// Whether either end sent anything, and whether anything came forward.
+    has_carried: bool,
+    has_moved: bool,
+    /// Whether either end has more, or did not take something.
+    has_more: bool,
+}
+
+impl Exchanges {
+    fn dialer(&self, cloud: &Cloud) -> Result<Dialer, LinkError> {
+        let site = &self.party.site;
+        let secret = self
+            .sites
+            .signers
+            .sealer()
+            .and_then(|sealer| sealer.open(&place(site), &cloud.secret));
+        let why = "the secret of this site cannot be read, as after a restore from a backup without a passphrase: join with a new token";
+        let secret = secret.ok_or_else(|| LinkError::Conflict(why.to_owned()))?;
+        Dialer::new(site, &cloud.urls, cloud.ca.as_deref(), secret)
+    }
+
+    /// The link, and what changes when this cluster is restored.
+    async fn link(&self) -> Result<(Link, u64), LinkError> {
+        let site = &self.party.site;
+        let (mut links, restores) = self.sites.rows()?.links(Some(site)).await?;
+        let link = links.remove(site).filter(Link::is_joined);
+        Ok((
+            link.ok_or_else(|| LinkError::NotLinked(site.clone()))?,
+            restores,
+        ))
+    }
+
+    async fn change(&self, change: impl Fn(&mut Link)) -> Result<(), LinkError> {
+        let rows = self.sites.rows()?;
+        Ok(rows
+            .change(&self.party.site, |link| link.iter_mut().for_each(&change))
+            .await?)
+    }
+
+    async fn exchange(&mut self, dialer: &Dialer) -> Result<(), LinkError> {
+        let (mut in_step, mut stuck) = (0, 0);
+        loop {
+            let is_last = in_step + 1 >= ROUNDS_IN_STEP;
+            let round = Box::pin(self.round(dialer, is_last)).await?;
+            stuck = if round.has_moved { 0 } else { stuck + 1 };
+            if round.has_more {
+                in_step = 0;
+            } else if is_last || !round.has_carried {
+                return Ok(());
+            } else {
+                in_step += 1;
+            }
+            if stuck >= ROUNDS_STUCK {
+                let why = "some changes cannot be taken in now: see whether either end lacks an owner or disk space, or has devices in quarantine";
+                return Err(LinkError::Conflict(why.to_owned()));
+            }
+            sleep(LOOK_EVERY * stuck).await;
+        }
+    }
+
+    /// The last round of an exchange asks for nothing, so that nothing is left to acknowledge.
+    async fn round(&mut self, dialer: &Dialer, is_last: bool) -> Result<Round, LinkError> {
+        let (sites, rows) = (Arc::clone(&self.sites), self.sites.rows()?);
+        let (link, restores) = self.link().await?;
+        self.fill(&link).await?;
+        // Events first: the record of each one's device is in this batch then, or in one before.
+        let unsent = sites.unsent_events(&link.events, self.bytes / 2).await?;
+        let bytes = self
+            .bytes
+            .saturating_sub(u32::try_from(unsent.bytes).unwrap_or(u32::MAX));
+        let outgoing = sites.outgoing(&self.party, bytes).await?;
+        let (tickets, changes): (Vec<_>, Vec<_>) = outgoing.changes.into_iter().unzip();
+        let is_heavy = changes
+            .iter()
+            .any(|change| change.weight() > bytes as usize);
+        let has_events = unsent.count > 0;
+        let mut unsent = if outgoing.waiting > 0 || is_heavy {
+            Unsent::default()
+        } else {
+            unsent
+        };
+        let has_more_events = has_events
+            && (unsent.count == 0 || sites.oldest_event(&unsent.cursors).await?.is_some());
+        if changes
+            .iter()
+            .any(|change| change.weight() > BATCH_BYTES as usize)
+        {
+            // There is no room beside it. Their changes come again.
+            self.receipts.clear();
+        }
+        let batch = Batch {
+            greeting: Greeting {
+                number: link.number,
+                restores,
+                pace: link.pace,
+                now: sites.now(),
+                waiting: outgoing.waiting,
+                last_error: link.last_error.clone(),
+            },
+            receipts: self.receipts.clone(),
+            changes,
+            events: std::mem::take(&mut unsent.events),
+            wanted: if is_last { 0 } else { self.bytes },
+        };
+        let Reply::Synced(mut answer) = dialer.call(&Call::Sync(Box::new(batch))).await? else {
+            return Err(unfitting());
+        };
+        let events = Some(unsent).filter(|unsent| unsent.count > 0 && answer.has_events);
+        let received = Box::pin(self.take_in(dialer, &mut answer, events.as_ref())).await?;
+        let (offered, sent) = (tickets.len(), settled(answer.verdicts.iter().copied()));
+        rows.settle(
+            &self.party,
+            tickets.into_iter().zip(answer.verdicts).collect(),
+        )
+        .await?;
+        let is_new = answer.is_preparing || answer.generation != link.generation;
+        let is_left = sent < offered || received < self.receipts.len() || !answer.has_events;
+        Ok(Round {
+            has_carried: offered + self.receipts.len() > 0,
+            has_moved: sent + received > 0 || events.is_some() || outgoing.has_reviewed || is_new,
+            has_more: is_new
+                || is_left
+                || has_more_events
+                || outgoing.waiting > 0
+                || (!is_last && answer.waiting > 0),
+        })
+    }
+
+    /// Has everything queued that there is, once for each generation.
+    async fn fill(&self, link: &Link) -> Result<(), LinkError> {
+        let (rows, generation) = (self.sites.rows()?, link.generation);
+        if link.filled == generation {
+            return Ok(());
+        }
+        while !rows.walk(&self.party, &Task::Fill(generation)).await? {
+            sleep(LOOK_EVERY).await;
+        }
+        self.change(|link| link.filled = generation).await
+    }
+
+    /// Takes in an answer, and notes that it did; how many of its changes are settled.
+    async fn take_in(
+        &mut self,
+        dialer: &Dialer,
+        answer: &mut Answer,
+        events: Option<&Unsent>,
+    ) -> Result<usize, LinkError> {
+        let (sites, now) = (Arc::clone(&self.sites), self.sites.now());
+        // The catalog first: it says what the groups and types of these devices are.
+        let mut trouble = self.mirror(dialer, answer.edition).await?;
+        if let Err(why) = Box::pin(sites.keep_authority(dialer, answer.authority)).await {
+            trouble = Some(format!(
+                "the cloud has not signed the authority of the site: {why}"
+            ));
+        }
+        let (tickets, changes): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut answer.changes).into_iter().unzip();
+        let verdicts = sites.incoming(&self.party, changes).await;
+        let received = settled(verdicts.iter().copied());
+        self.receipts = tickets.into_iter().zip(verdicts).collect();
+        let sent =
+            settled(answer.verdicts.iter().copied()) + events.map_or(0, |events| events.count);
+        self.change(|link| {
+            if link.generation != answer.generation {
+                link.events.clear();
+            } else if let Some(events) = events {
+                link.events.clone_from(&events.cursors);
+            }
+            (link.number, link.generation) = (answer.number, answer.generation);
+            (link.sent, link.received) = (link.sent + sent as u64, link.received + received as u64);
+            link.heard(answer.waiting, answer.now, now);
+            if let Some(message) = trouble.clone() {
+                link.last_error = Some(LastError { at: now, message });
+            }
+        })
+        .await?;
+        metrics::count_changes(&self.party.site, sent, received);
+        self.bytes = BATCH_BYTES.min(self.bytes + self.bytes / 4);
+        if answer.is_preparing && self.receipts.is_empty() {
+            sleep(LOOK_EVERY).await;
+        }
+        Ok(received)
+    }
+
+    /// Makes the catalog as the cloud's, if either has changed. Gives back why a resource is not so.
+    async fn mirror(&mut self, dialer: &Dialer, edition: u64) -> Result<Option<String>, LinkError> {
+        let is_fresh = |(theirs, ours, at): (u64, u64, Instant)| {
+            (theirs, ours) == (edition, self.sites.edition()) && at.elapsed() < MIRROR_EVERY
+        };
+        if self.mirrored.is_some_and(is_fresh) {
+            return Ok(None);
+        }
+        // Its own changes cause one more look, which finds those that somebody made meanwhile.
+        let ours = self.sites.edition();
+        let (theirs, trouble) = Box::pin(self.sites.mirror(dialer, &self.party)).await?;
+        self.mirrored = Some((theirs, ours, Instant::now()));
+        if let Some(why) = &trouble {
+            tracing::warn!("{why}");
+        }
+        Ok(trouble)
+    }
+
+    /// An exchange is over.
+    async fn note(&mut self, failure: Option<String>, requested: u64) {
+        match (&failure, self.failures) {
+            (Some(error), 0) => tracing::warn!(
+                error,
+                "an exchange with the cloud failed; this site goes on, and keeps what changes"
+            ),
+            (None, 1..) => tracing::info!("this site is in step with the cloud again"),
+            (Some(_), 1..) | (None, 0) => {},
+        }
+        metrics::count_exchange(failure.is_none());
+        if failure.is_some() {
+            self.failures = self.failures.saturating_add(1);
+            self.bytes = BATCH_BYTES_MIN.max(self.bytes / 2);
+        } else {
+            self.failures = 0;
+        }
+        let now = self.sites.now();
+        if let Err(error) = self
+            .change(|link| link.exchanged(failure.as_deref(), requested, now))
+            .await
+        {
+            tracing::debug!(%error, "the end of an exchange is not noted");
+        }
+    }
+
+    /// Waits for the time of the next exchange, or until it is wanted here.
+    async fn until_due(&self) {
+        let began = Instant::now();
+        loop {
+            sleep(LOOK_EVERY).await;
+            let Ok((link, _)) = self.link().await else {
+                continue;
+            };
+            let backoff = self
+                .failures
+                .checked_sub(1)
+                .map(|more| BACKOFF_MAX.min(BACKOFF_MIN * (1 << more.min(8))));
+            let pause = link.pace.interval().min(backoff.unwrap_or(Duration::MAX));
+            if began.elapsed() >= pause || link.requested > link.served {
+                return;
+            }
+            if link.pace.is_live && backoff.is_none() && self.has_news(&link).await == Ok(true) {
+                return;
+            }
+        }
+    }
+
+    async fn has_news(&self, link: &Link) -> Result<bool, LinkError> {
+        let backlog = self.sites.rows()?.backlog(&self.party.site, 1).await?;
+        Ok(backlog.count > 0 || self.sites.oldest_event(&link.events).await?.is_some())
+    }
+
+    /// Waits until the cloud has something for a live site.
+    async fn until_news(&self, dialer: Option<&Dialer>) {
+        let is_live =
+            self.failures == 0 && self.link().await.is_ok_and(|(link, _)| link.pace.is_live);
+        if let (Some(dialer), Some((edition, ..)), true) = (dialer, self.mirrored, is_live) {
+            // A busy site that gave up each of these calls at once would need a handshake for each exchange.
+            sleep(LOOK_EVERY * 2).await;
+            if dialer.call(&Call::Wait(edition)).await.is_err() {
+                sleep(BACKOFF_MIN).await;
+            }
+            return;
+        }
+        std::future::pending::<()>().await;
+    }
+}

@@ -1,0 +1,88 @@
+//! Metrics of links. The gauges are of the node that looks after them, and 0 on all others.
+
+use metrics::{counter, describe_counter, describe_gauge, gauge};
+use umbel_core::{
+    site_sync::{Backlog, Link},
+    time::Timestamp,
+};
+
+const UNSENT: &str = "umbel_site_unsent_changes";
+const LAG: &str = "umbel_site_lag_seconds";
+const SILENCE: &str = "umbel_site_silence_seconds";
+const SILENT: &str = "umbel_site_silent";
+const INTERVAL: &str = "umbel_site_interval_seconds";
+const CHANGES: &str = "umbel_site_changes_total";
+const BYTES: &str = "umbel_site_bytes_total";
+const EXCHANGES: &str = "umbel_site_exchanges_total";
+
+pub(crate) fn describe() {
+    describe_gauge!(
+        UNSENT,
+        "Changes that the other end of a site's link has not acknowledged"
+    );
+    describe_gauge!(
+        LAG,
+        "Age of the oldest change that waits for the other end of a site's link"
+    );
+    describe_gauge!(SILENCE, "Time since the last exchange of a site's link");
+    describe_gauge!(
+        SILENT,
+        "1 while three exchanges of a site's link have not come"
+    );
+    describe_gauge!(
+        INTERVAL,
+        "Longest time between two exchanges of a site's link"
+    );
+    describe_counter!(
+        CHANGES,
+        "Changes and events that went over a site's link, by direction (sent, received)"
+    );
+    describe_counter!(
+        BYTES,
+        "Bytes of the bodies that went over a site's link, by direction (sent, received)"
+    );
+    describe_counter!(
+        EXCHANGES,
+        "Exchanges that this site began, by outcome (done, failed)"
+    );
+}
+
+/// Sets the gauges of a site; to 0 without a link.
+pub(super) fn show(site: &str, link: Option<&Link>, backlog: Backlog, now: Timestamp) {
+    let set = |name: &'static str, value: f64| gauge!(name, "site" => site.to_owned()).set(value);
+    set(
+        UNSENT,
+        u32::try_from(backlog.count).unwrap_or(u32::MAX).into(),
+    );
+    set(LAG, now.since(backlog.oldest.unwrap_or(now)).as_secs_f64());
+    set(
+        SILENCE,
+        link.map_or(0.0, |link| link.silence(now).as_secs_f64()),
+    );
+    set(
+        INTERVAL,
+        link.map_or(0.0, |link| link.pace.interval().as_secs_f64()),
+    );
+    set(
+        SILENT,
+        u8::from(link.is_some_and(|link| link.is_silent(now))).into(),
+    );
+}
+
+pub(super) fn count_changes(site: &str, sent: usize, received: usize) {
+    count(CHANGES, site, sent, received);
+}
+
+pub(super) fn count_bytes(site: &str, sent: usize, received: usize) {
+    count(BYTES, site, sent, received);
+}
+
+pub(super) fn count_exchange(is_done: bool) {
+    counter!(EXCHANGES, "outcome" => if is_done { "done" } else { "failed" }).increment(1);
+}
+
+fn count(name: &'static str, site: &str, sent: usize, received: usize) {
+    for (direction, more) in [("sent", sent), ("received", received)] {
+        counter!(name, "site" => site.to_owned(), "direction" => direction).increment(more as u64);
+    }
+}

@@ -1,0 +1,125 @@
+//! The token with which a site joins: who it is to be, where the cloud is, how to know it, and a secret.
+
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
+use hyper::Uri;
+use rand::Rng as _;
+use ring::digest::SHA256;
+use serde::{Deserialize, Serialize};
+use umbel_core::{catalog::Name, site_sync::Digest};
+use umbel_http::{guard::Secret, sites::LinkError};
+
+const PREFIX: &str = "umbel_site_";
+const URLS_MAX: usize = 16;
+/// The name of its authority has to fit, too.
+const SITE_BYTES_MAX: usize = 100;
+
+/// There is no `Debug`, because of the secret.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Token {
+    pub(super) site: String,
+    pub(super) urls: Vec<String>,
+    /// The only authority that the site trusts to sign the cloud's API, in PEM.
+    pub(super) ca: Option<String>,
+    pub(super) secret: String,
+}
+
+impl Token {
+    pub(super) fn text(&self) -> Secret {
+        let json = serde_json::to_vec(self).unwrap_or_default();
+        Secret::new(format!("{PREFIX}{}", BASE64.encode(json)))
+    }
+
+    /// Reads one, also from a mail that broke it into lines.
+    pub(super) fn parse(text: &str) -> Result<Self, LinkError> {
+        let wrong = |why: &str| LinkError::Invalid("#/token", why.to_owned());
+        let text: String = text
+            .trim_start_matches('\u{feff}')
+            .split_whitespace()
+            .collect();
+        let digits = text.strip_prefix(PREFIX).ok_or_else(|| {
+            wrong("the token of a site begins with `umbel_site_`: `umbel ctl sites token NAME --cloud URL` in the cloud makes one")
+        })?;
+        let json = BASE64.decode(digits).ok();
+        let token = json.and_then(|json| serde_json::from_slice::<Self>(&json).ok());
+        let token = token.filter(|token| site_name(&token.site).is_ok());
+        token.ok_or_else(|| wrong("the token is cut off or changed: copy all of it"))
+    }
+}
+
+pub(super) fn new_secret() -> String {
+    BASE64.encode(rand::rng().random::<[u8; 32]>())
+}
+
+pub(super) fn digest(secret: &str) -> Digest {
+    let digest = ring::digest::digest(&SHA256, secret.as_bytes());
+    digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
+}
+
+/// The name of a site that can be linked.
+pub(super) fn site_name(site: &str) -> Result<Name, LinkError> {
+    let wrong = |why| LinkError::Invalid("path:name", why);
+    if site.len() > SITE_BYTES_MAX {
+        return Err(wrong(format!(
+            "the name of a linked site has at most {SITE_BYTES_MAX} bytes"
+        )));
+    }
+    Name::parse(site).map_err(|why| wrong(why.to_string()))
+}
+
+/// Addresses of the cloud, each without a slash at its end.
+pub(super) fn urls(urls: &[String]) -> Result<Vec<String>, LinkError> {
+    let wrong = |why| LinkError::Invalid("#/urls", why);
+    if !(1..=URLS_MAX).contains(&urls.len()) {
+        return Err(wrong(format!(
+            "a site needs 1 to {URLS_MAX} addresses of the cloud"
+        )));
+    }
+    let checked = urls.iter().map(|url| {
+        let url = url.trim().trim_end_matches('/');
+        let is_fit = url.parse::<Uri>().is_ok_and(|uri| uri.scheme_str() == Some("https") && umbel_web::is_private(&uri));
+        let why = "an address of the cloud is that of its API with TLS, like https://cloud.example.com:8444, without user or query";
+        (is_fit && !url.contains(['@', '?', '#'])).then(|| url.to_owned()).ok_or_else(|| wrong(why.to_owned()))
+    });
+    checked.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_read_from_broken_lines_and_not_from_a_part() {
+        let token = Token {
+            site: "hq".to_owned(),
+            urls: vec!["https://cloud:8444".to_owned()],
+            ca: None,
+            secret: "s".to_owned(),
+        };
+        let text = token.text().reveal().to_owned();
+        let golden = r#"{"site":"hq","urls":["https://cloud:8444"],"ca":null,"secret":"s"}"#;
+        assert_eq!(text, format!("umbel_site_{}", BASE64.encode(golden)));
+        let (first, second) = text.split_at(40);
+        let read = Token::parse(&format!("\u{feff}{first}\r\n  {second}\n")).unwrap();
+        assert_eq!(read.urls, token.urls);
+        let cut = Token::parse(first).err().unwrap();
+        assert!(cut.to_string().contains("cut off"), "{cut}");
+    }
+
+    #[test]
+    fn the_cloud_is_reached_with_tls_only() {
+        let one = |url: &str| urls(&[url.to_owned()]);
+        assert_eq!(
+            one(" https://cloud/umbel/ ").unwrap(),
+            ["https://cloud/umbel"]
+        );
+        for wrong in [
+            "http://localhost:8080",
+            "cloud:8444",
+            "https://a:b@cloud",
+            "https://cloud?x",
+            "",
+        ] {
+            assert!(one(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Golden bytes. A sample that changes parts sites from a cloud of another release.
+
+use umbel_core::{
+    device::LastError,
+    event::EventId,
+    ids::ShardId,
+    site_sync::{Item, Pace, Replica},
+};
+
+use super::*;
+
+fn hex(message: &impl Serialize) -> String {
+    let bytes = encode(message).unwrap().into_iter();
+    bytes.fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
+}
+
+#[test]
+fn calls_and_replies_keep_their_bytes() {
+    let (device, now) = (DeviceId::parse("d").unwrap(), Timestamp::from_millis(5));
+    let (key, ticket) = (
+        ("k".to_owned(), "n".to_owned()),
+        Ticket {
+            shard: ShardId(4),
+            key: vec![9],
+        },
+    );
+    let change = Change::Item {
+        item: Item::Device(device.clone()),
+        replica: Replica::default(),
+        version: 7,
+    };
+    let last_error = Some(LastError {
+        at: now,
+        message: "m".to_owned(),
+    });
+    let batch = Batch {
+        greeting: Greeting {
+            number: 1,
+            restores: 2,
+            pace: Pace::default(),
+            now,
+            waiting: 3,
+            last_error,
+        },
+        receipts: vec![(ticket.clone(), Verdict::Later)],
+        changes: vec![change.clone()],
+        events: [(device, vec![Part::new(EventId::parse("e").unwrap())])].into(),
+        wanted: 8,
+    };
+    let answer = Answer {
+        number: 1,
+        generation: 2,
+        now,
+        verdicts: vec![Verdict::Settled, Verdict::Unknown],
+        has_events: true,
+        changes: vec![(ticket, change)],
+        waiting: 3,
+        is_preparing: false,
+        edition: 6,
+        authority: None,
+    };
+    let calls = [
+        Call::Join([1; 32]),
+        Call::Sync(Box::new(batch)),
+        Call::Manifest,
+        Call::Fetch(vec![key.clone()]),
+        Call::Certify("p".to_owned()),
+        Call::Wait(6),
+    ];
+    let replies = [
+        Reply::Joined(2),
+        Reply::Synced(Box::new(answer)),
+        Reply::Manifest(6, [(key, 7)].into()),
+        Reply::Fetched(vec![None, Some("s".to_owned())]),
+        Reply::Certified("p".to_owned()),
+        Reply::Waited(true),
+    ];
+    let all: Vec<_> = calls
+        .iter()
+        .map(hex)
+        .chain(replies.iter().map(hex))
+        .collect();
+    assert_eq!(all, GOLDEN);
+}
+
+const GOLDEN: [&str; 12] = [
+    "01000101010101010101010101010101010101010101010101010101010101010101",
+    "01010102fb2c01000005030105016d01040109010100000164000000000000070101640101650000000000000008",
+    "0102",
+    "010301016b016e",
+    "01040170",
+    "010506",
+    "010002",
+    "01010102050200020101040109000001640000000000000703000600",
+    "01020601016b016e07",
+    "01030200010173",
+    "01040170",
+    "010501",
+];

@@ -1,0 +1,165 @@
+//! Confirm or go back.
+
+use std::{
+    io::{Read as _, Write as _},
+    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
+    path::PathBuf,
+    thread,
+};
+
+use serde_json::{Value, json};
+use umbel_tests::eventually;
+
+use super::Fleet;
+
+/// The application is as its configuration says.
+const APPLY: &str = r#"
+cat > running; echo "$UMBEL_CONFIG_VERSION" >> applied
+if grep -q firewall running; then touch cut; else rm -f cut; fi
+if grep -q unfit running; then echo 'no such mode' >&2; exit 1; fi
+"#;
+const HEALTH: &str = "if grep -q sick running; then echo 'no frames' >&2; exit 1; fi";
+const VERSIONS: &str = "
+    v1.0: {interval: 30, light: {level: 3, hue: 1}}
+    v1.1: {mode: unfit}
+    v1.2: {mode: sick}
+    v1.3: {mode: firewall}
+    v1.4: {mode: sick, twice: true}
+    v2.0: {light: {level: 4}, broker_url: 'https://elsewhere.invalid'}";
+
+/// A line to the node that carries nothing while a file is there.
+fn line(to: SocketAddr, cut: PathBuf) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    thread::spawn(move || {
+        for near in listener.incoming().flatten() {
+            let Ok(far) = TcpStream::connect(to) else {
+                return;
+            };
+            let back = (far.try_clone().unwrap(), near.try_clone().unwrap());
+            for (mut from, mut to) in [(near, far), back] {
+                let cut = cut.clone();
+                thread::spawn(move || {
+                    let mut piece = [0; 4096];
+                    while let Ok(count @ 1..) = from.read(&mut piece)
+                        && !cut.exists()
+                        && to.write_all(&piece[..count]).is_ok()
+                    {}
+                    drop(to.shutdown(Shutdown::Both));
+                });
+            }
+        }
+    });
+    port
+}
+
+#[test]
+#[expect(
+    clippy::too_many_lines,
+    reason = "one story, so that one node serves it"
+)]
+fn a_device_confirms_a_good_configuration_and_goes_back_from_each_kind_of_bad_one() {
+    let fleet = Fleet::start();
+    fleet.provision("cam");
+    fleet.write("apply", APPLY);
+    fleet.write("health", HEALTH);
+    let port = line(fleet.node.at.mqtts, fleet.path("cut"));
+    // Short only where it is meant to run out.
+    let start = |deadline: &str| {
+        let hooks = "--on-config 'sh apply' --health-check 'sh health' --healthy-for 0s";
+        fleet.agent(
+            "cam",
+            &format!("--mqtt localhost:{port} {hooks} --confirm-within {deadline}"),
+        )
+    };
+    let activate = |version: &str| {
+        fleet.apply(&format!(
+            "kind: configuration\nname: cams\nspec:\n  active: {version}\n  versions:{VERSIONS}"
+        ));
+    };
+    let file =
+        || serde_json::from_str::<Value>(&fleet.read("cam/config/device_config.json")).unwrap();
+    let shadow = "devices/cam/shadows/config";
+    let goes_back = |version: &str, words: &str| {
+        let told = fleet.knows(shadow, "/reported/config_error/version", version);
+        let reported = &told["reported"];
+        assert!(
+            reported["config_error"]["reason"]
+                .as_str()
+                .unwrap()
+                .contains(words),
+            "{told}"
+        );
+        assert_eq!(
+            (&reported["version"], &file()["config_version"]),
+            (&json!("v1.0"), &json!("v1.0"))
+        );
+        assert!(
+            fleet
+                .read("applied")
+                .ends_with(&format!("{version}\nv1.0\n"))
+        );
+    };
+
+    activate("v1.0");
+    let agent = start("10m");
+    fleet.knows("devices/cam", "/configuration", "v1.0");
+    assert_eq!(
+        fleet.read("running"),
+        "{\"interval\":30,\"light\":{\"hue\":1,\"level\":3}}\n"
+    );
+    fleet.run("umbel-edge --dir cam status");
+
+    fleet.apply("{kind: rollout, name: next, spec: {targets: {devices: [cam]}, action: {configuration: {name: cams, version: v1.1}}}}");
+    let told = fleet.knows("rollouts/next/executions", "/items/0/status", "failed");
+    assert!(told.to_string().contains("no such mode"), "{told}");
+    goes_back("v1.1", "no such mode");
+    fleet.fails(
+        "umbel-edge --dir cam status",
+        1,
+        "v1.0; went back from v1.1",
+    );
+    drop(agent);
+
+    let agent = start("6s");
+    activate("v1.2");
+    goes_back("v1.2", "no frames");
+    activate("v1.3");
+    goes_back("v1.3", "the server is not reached");
+    drop(agent);
+    assert_eq!(fleet.read("applied").matches("v1.1").count(), 1);
+
+    // Killed on trial: it goes back without any network, gets a second chance, and no third.
+    activate("v1.4");
+    for attempt in 1..=2 {
+        let agent = start("10m");
+        eventually("it is on trial", || {
+            (fleet.read("applied").matches("v1.4").count() == attempt).then_some(())
+        });
+        drop(agent);
+        assert_eq!(file()["config_version"], "v1.4");
+        if attempt == 2 {
+            // An application that links the crate never starts with it. This client leaves the hook to the next.
+            let client = umbel_edge::Client::builder(fleet.path("cam"))
+                .without_mqtt()
+                .start()
+                .unwrap();
+            assert_eq!(client.configuration().unwrap().version.unwrap(), "v1.0");
+        }
+        let _offline = fleet.agent("cam", "--mqtt $NOWHERE --on-config 'sh apply'");
+        fleet.shows("cam", "/configuration/on_trial", Value::Null);
+        assert_eq!(file()["config_version"], "v1.0");
+    }
+    let _agent = start("10m");
+    goes_back("v1.4", "twice");
+
+    let home = file()["broker_url"].clone();
+    activate("v2.0");
+    let told = fleet.knows(shadow, "/reported/version", "v2.0");
+    assert_eq!(told["reported"], told["desired"]);
+    assert_eq!(
+        (&file()["light"], &file()["broker_url"]),
+        (&json!({"level": 4}), &home)
+    );
+    fleet.run("umbel-edge --dir cam status");
+}

@@ -1,0 +1,128 @@
+//! The queue on disk, from `umbel-edge send` to the node.
+
+use serde_json::Value;
+use umbel_testbed::{Clock, Disk, FileSystem};
+use umbel_tests::{campaign, outcome};
+
+use super::Fleet;
+
+fn arrivals(fleet: &Fleet, device: &str) -> Vec<Value> {
+    let page = fleet.node.get(&format!(
+        "/api/v1/devices/{device}/events?order=arrival&limit=1000"
+    ));
+    page["items"].as_array().unwrap().clone()
+}
+
+#[test]
+#[expect(
+    clippy::too_many_lines,
+    reason = "one story, so that one node serves it"
+)]
+fn what_was_queued_offline_arrives_in_order_and_what_is_refused_blocks_nothing() {
+    let fleet = Fleet::start();
+    fleet.provision("box");
+    let offline = fleet.agent("box", "--server $NOWHERE --mqtt $NOWHERE");
+    fleet.write(
+        "windows.json",
+        "\u{feff}[\r\n  {\"id\": \"b\", \"confidence\": 7},\r\n  {\"id\": \"c\"}\r\n]\r\n",
+    );
+    fleet.run(
+        r#"set -e; export UMBEL_EDGE_DIR=box
+           umbel-edge send event '{"id": "a", "kind": "opened", "door": 3, "at": "2026-01-02T03:04:05Z"}'
+           iconv -f UTF-8 -t UTF-16LE windows.json | umbel-edge send event
+           umbel-edge send event '{"id": "a"}'
+           umbel-edge send message umbel/devices/other/x no
+           head -c 200000 /dev/zero | umbel-edge send message umbel/devices/box/large
+           printf '{"volts": 4}\n{"volts": 5, "amps": 2}\n' | umbel-edge send telemetry
+           umbel-edge send report --shadow lights '{"on": true}'"#,
+    );
+    fleet.fails(
+        "echo '{\"id\": \"d\"} \n 17' | umbel-edge --dir box send event",
+        2,
+        "line 2",
+    );
+    // This one is queued by a clock that has not been set yet.
+    let clock = Clock::create(fleet.node.folder()).unwrap();
+    clock.set(-15_000 * 86_400).unwrap();
+    let mut unset = fleet.shell("umbel-edge --dir box send event '{\"id\": \"e\"}'");
+    assert_eq!(outcome(unset.envs(clock.environment()), "").out, "e\n");
+    umbel_tests::eventually("the status says why", || {
+        let told = fleet.attempt("umbel-edge --dir box status");
+        (told.code == Some(1)
+            && told.out.contains("11 waiting")
+            && told.out.contains("cannot be reached"))
+        .then_some(())
+    });
+    drop(offline);
+
+    // A file that somebody has spoilt does not cut the device off.
+    fleet.write("box/config/device_config.json", "{");
+    let _agent = fleet.agent_with("box", "", clock.environment());
+    let status = fleet.shows("box", "/queue/items", 0);
+    assert_eq!(
+        (
+            &status["queue"]["delivered"],
+            &status["queue"]["dead_letters"]
+        ),
+        (&8.into(), &3.into())
+    );
+    let events = arrivals(&fleet, "box");
+    assert_eq!(
+        events.iter().map(|event| &event["id"]).collect::<Vec<_>>(),
+        ["a", "c", "d", "e"]
+    );
+    assert_eq!(events[0]["data"]["door"], 3);
+    assert!(
+        events[0]["at"]
+            .as_str()
+            .unwrap()
+            .starts_with("2026-01-02T03:04:05")
+    );
+    assert!(
+        events[3]["at"].as_str() > events[0]["at"].as_str(),
+        "{events:?}"
+    );
+    fleet.knows("devices/box/shadows/lights", "/reported/on", true);
+    umbel_tests::eventually("the metrics are there", || {
+        let told = fleet.node.get("/api/v1/devices/box/metrics").to_string();
+        (told.contains("volts") && told.contains("amps")).then_some(())
+    });
+
+    let letters = fleet.run("umbel-edge --dir box dead-letters");
+    for words in ["`confidence`", "answers 403", "answers 413"] {
+        assert!(letters.contains(words), "{words}");
+    }
+    fleet.fails("umbel-edge --dir box status", 1, "dead letters: 3");
+    fleet.run("umbel-edge --dir box dead-letters --clear");
+    fleet.shows("box", "/problems", Value::Array(Vec::new()));
+}
+
+#[test]
+fn a_full_disk_takes_nothing_new_and_loses_nothing_old() {
+    let fleet = Fleet::start();
+    let disk = Disk::create(fleet.node.folder(), FileSystem::Ext4, 32 << 20).unwrap();
+    fleet.provision("box");
+    fleet.run("mv box disk/ && ln -s disk/box box");
+    fleet.run("seq 500 | sed 's/.*/{\"id\": &}/' | umbel-edge --dir box send event");
+    disk.fill().unwrap();
+
+    fleet.fails("umbel-edge --dir box send event {}", 1, "the disk is full");
+    let agent = fleet.agent("box", "--on-command 'rm disk/ballast'");
+    let status = fleet.shows("box", "/queue/items", 0);
+    assert_eq!(
+        (&status["queue"]["delivered"], &status["queue"]["refused"]),
+        (&500.into(), &1.into())
+    );
+    assert_eq!(arrivals(&fleet, "box").len(), 500);
+
+    fleet.run("umbel ctl command box clean-up --wait");
+    fleet.run("umbel-edge --dir box send event {}");
+    fleet.shows("box", "/queue/delivered", 501);
+    drop(agent);
+}
+
+#[test]
+fn no_event_is_lost_or_reordered_by_kills_and_power_cuts() {
+    let options = "--events 1500 --kills 6 --power-cuts 4 --control-cycles 3 --seed 7";
+    campaign("edge", &options.split(' ').collect::<Vec<_>>());
+}

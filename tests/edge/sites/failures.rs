@@ -1,0 +1,161 @@
+//! Nodes die in the middle of an exchange, and an end is put back to what it was.
+
+use serde_json::{Value, json};
+use umbel_tests::{Cluster, Member, eventually};
+
+use super::{Pair, done, get, plan, write};
+
+const DEVICES: usize = 60;
+
+fn device(n: usize) -> String {
+    format!("lamp-{n}")
+}
+
+#[test]
+fn nothing_is_lost_when_either_end_is_killed_in_the_middle_of_an_exchange() {
+    let mut pair = Pair::new(Cluster::with(plan(3)), Cluster::with(plan(1)));
+    pair.join("--every 1s");
+    pair.line.cut();
+    let filler = "x".repeat(4_000);
+    for n in 0..DEVICES {
+        for (end, node) in [("site", pair.site()), ("cloud", pair.cloud())] {
+            write(
+                node,
+                "PUT",
+                &format!("devices/{}", device(n)),
+                &json!({"site": "hq"}),
+            );
+            node.updated(&device(n), &json!({ end: filler, "both": end }));
+        }
+    }
+    // The first shard's owner looks after the link. Each cut falls at another place of a call or its answer.
+    let driver = pair.cloud.shards(0).unwrap()[0]["owner"].as_u64().unwrap();
+    let driver = pair.cloud.index_of(driver);
+    for (bytes, is_site) in [(60_000, true), (190_000, false), (130_000, true)] {
+        pair.line.mend_for(bytes);
+        eventually("the line breaks", || {
+            drop(
+                pair.site()
+                    .http("POST", "/api/v1/sites/hq/link/sync", &[], b""),
+            );
+            pair.line.is_cut().then_some(())
+        });
+        if is_site {
+            pair.site.node_mut(0).kill();
+            pair.site.node_mut(0).start();
+        } else {
+            pair.cloud.node_mut(driver).kill();
+        }
+    }
+    pair.line.mend();
+    pair.sync();
+    for n in 0..DEVICES {
+        assert_eq!(
+            pair.shadow(&device(n))["desired"],
+            json!({"site": filler, "cloud": filler, "both": "cloud"})
+        );
+        let lost = pair.conflicts(&format!("device={}", device(n)));
+        assert!(
+            lost.contains(&json!([
+                "shadow",
+                "/desired/both",
+                "later",
+                "cloud",
+                "site"
+            ])),
+            "{lost:?}"
+        );
+    }
+}
+
+/// Makes a backup, and gives back what puts it in the place of the node.
+fn back_up(node: &Member) -> impl FnOnce(&mut Member) + use<> {
+    let passphrase = "--passphrase-file passphrase";
+    done(
+        node,
+        &format!(
+            "echo long enough for this > passphrase; umbel backup --out all.backup {passphrase}"
+        ),
+    );
+    move |node| {
+        node.kill();
+        node.wipe();
+        done(
+            node,
+            &format!(
+                "umbel restore --config {} --in all.backup {passphrase}",
+                node.config()
+            ),
+        );
+        node.start();
+    }
+}
+
+#[test]
+fn an_end_that_is_restored_from_a_backup_gets_back_what_the_other_has() {
+    let mut pair = Pair::start();
+    pair.join("");
+    for (end, other) in [("cloud", "site"), ("site", "cloud")] {
+        let name = |what: &str| format!("{what}-{end}");
+        let node = if end == "site" {
+            pair.site()
+        } else {
+            pair.cloud()
+        };
+        for what in ["kept", "gone"] {
+            write(
+                node,
+                "PUT",
+                &format!("devices/{}", name(what)),
+                &json!({"site": "hq"}),
+            );
+        }
+        node.updated(&name("kept"), &json!({"n": 1}));
+        pair.sync();
+        let restore = back_up(node);
+        node.updated(&name("kept"), &json!({"n": 2}));
+        write(
+            node,
+            "DELETE",
+            &format!("devices/{}", name("gone")),
+            &Value::Null,
+        );
+        write(
+            pair.site(),
+            "POST",
+            &format!("devices/{}/events", name("kept")),
+            &json!({"events": [{"id": "e"}]}),
+        );
+        pair.sync();
+
+        restore(
+            if end == "site" {
+                &mut pair.site
+            } else {
+                &mut pair.cloud
+            }
+            .node_mut(0),
+        );
+        pair.follow_cloud();
+        let node = if end == "site" {
+            pair.site()
+        } else {
+            pair.cloud()
+        };
+        node.updated(&name("kept"), &json!({"after": true}));
+        pair.sync();
+        assert_eq!(
+            pair.shadow(&name("kept"))["desired"],
+            json!({"n": 2, "after": true}),
+            "{other} had it"
+        );
+        assert_eq!(
+            pair.both(&format!("devices/{}", name("gone")), |one| one),
+            Value::Null
+        );
+        assert_eq!(
+            get(pair.cloud(), &format!("devices/{}/events/e", name("kept")))["id"],
+            "e"
+        );
+    }
+}

@@ -1,0 +1,226 @@
+//! Sites that run an Umbel of their own, and a line to the cloud that is cut.
+
+mod certificates;
+mod failures;
+mod month;
+mod sync;
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+use umbel_tests::{Cluster, Line, Member, Outcome, Plan, eventually, outcome, program};
+
+/// A cloud, the site `hq`, and the line between them.
+struct Pair {
+    cloud: Cluster,
+    site: Cluster,
+    line: Line,
+}
+
+fn plan(nodes: usize) -> Plan {
+    Plan {
+        nodes,
+        shards: 4,
+        has_certificates: true,
+        more: "[api]\nbind = \"127.0.0.1:0\"\n",
+        ..Plan::default()
+    }
+}
+
+impl Pair {
+    /// Not yet joined.
+    fn new(cloud: Cluster, site: Cluster) -> Self {
+        let this = Self {
+            cloud,
+            site,
+            line: Line::to(&[]),
+        };
+        this.follow_cloud();
+        for end in [this.cloud(), this.site()] {
+            has_authority(end);
+        }
+        this
+    }
+
+    fn start() -> Self {
+        Self::new(Cluster::with(plan(1)), Cluster::with(plan(1)))
+    }
+
+    /// Has the line lead to the nodes of the cloud that run now.
+    fn follow_cloud(&self) {
+        let targets: Vec<_> = self.cloud.running().map(|node| node.at("api")).collect();
+        self.line.lead_to(&targets);
+    }
+
+    fn cloud(&self) -> &Member {
+        self.cloud.running().next().unwrap()
+    }
+
+    fn site(&self) -> &Member {
+        self.site.running().next().unwrap()
+    }
+
+    fn token(&self) -> String {
+        done(
+            self.cloud(),
+            &format!("umbel ctl sites token hq --cloud {}", self.line.url()),
+        )
+        .trim()
+        .to_owned()
+    }
+
+    fn join(&self, options: &str) {
+        done(
+            self.site(),
+            &format!("umbel ctl sites join {} {options}", self.token()),
+        );
+    }
+
+    /// Has the site exchange until neither end has anything to send.
+    fn sync(&self) {
+        let mut last = Value::Null;
+        let is_in_step = |link: &Value| {
+            link["state"] == "connected" && link["to_send"] == 0 && link["events_to_send"] == false
+        };
+        // Patience is for each step forward: a thousand devices take their time on a busy machine.
+        while !is_in_step(&last) || !is_in_step(&link(self.cloud())) {
+            last = eventually(format!("an exchange comes forward from {last}"), || {
+                let answer = self
+                    .site()
+                    .http("POST", "/api/v1/sites/hq/link/sync", &[], b"")
+                    .ok()?;
+                let now = answer.json();
+                let has_moved = ["sent", "received", "to_send"]
+                    .iter()
+                    .any(|count| now[count] != last[count]);
+                let is_over =
+                    answer.status == 200 && is_in_step(&now) && is_in_step(&link(self.cloud()));
+                let state = if answer.status == 200 {
+                    now["state"].clone()
+                } else {
+                    json!("under way")
+                };
+                (answer.status < 300 && (has_moved || is_over)).then(|| {
+                    let mut now = now;
+                    now["state"] = state;
+                    now
+                })
+            });
+        }
+    }
+
+    /// What both ends have the same of a path, as `shown` shows it.
+    fn both(&self, path: &str, shown: impl Fn(Value) -> Value) -> Value {
+        let [site, cloud] = [self.site(), self.cloud()].map(|end| shown(get(end, path)));
+        assert_eq!(site, cloud, "{path} at the site, and in the cloud");
+        site
+    }
+
+    /// The state of a device's classic shadow, which is the same on both ends.
+    fn shadow(&self, device: &str) -> Value {
+        self.both(
+            &shadow(device),
+            |one| json!({"desired": one["desired"], "reported": one["reported"]}),
+        )
+    }
+
+    /// Of each conflict, which both ends have, what it is about, why, and what was kept and lost.
+    fn conflicts(&self, query: &str) -> Vec<Value> {
+        let all = self.both(&format!("sites/hq/conflicts?{query}"), |page| {
+            page["items"].clone()
+        });
+        let short = |one: &Value| {
+            json!([
+                one["kind"],
+                one["member"],
+                one["reason"],
+                one["kept"]["value"],
+                one["lost"]["value"]
+            ])
+        };
+        all.as_array().unwrap().iter().map(short).collect()
+    }
+}
+
+/// Waits until a new cluster has taken over the authority of its machine.
+fn has_authority(node: &Member) {
+    eventually("the authority is in the catalog", || {
+        shell(node, "umbel ctl get authority default")
+            .code
+            .filter(|code| *code == 0)
+    });
+}
+
+fn shadow(device: &str) -> String {
+    format!("devices/{device}/shadows/$classic")
+}
+
+fn link(node: &Member) -> Value {
+    get(node, "sites/hq/link")
+}
+
+/// What a node has at a path of the API; null if there is no such thing.
+fn get(node: &Member, path: &str) -> Value {
+    eventually(path, || {
+        let answer = node
+            .http("GET", &format!("/api/v1/{path}"), &[], b"")
+            .ok()?;
+        match answer.status {
+            200 => Some(answer.json()),
+            404 => Some(Value::Null),
+            _ => None,
+        }
+    })
+}
+
+/// Changes something, as a client with retries does. Null is no body.
+fn write(node: &Member, method: &str, path: &str, body: &Value) {
+    let body = if body.is_null() {
+        String::new()
+    } else {
+        body.to_string()
+    };
+    eventually(path, || {
+        let json = [("content-type", "application/json")];
+        let answer = node
+            .http(method, &format!("/api/v1/{path}"), &json, body.as_bytes())
+            .ok()?;
+        assert!(
+            answer.status < 300 || answer.status >= 429,
+            "{method} {path}: {}",
+            answer.text()
+        );
+        (answer.status < 300).then_some(())
+    });
+}
+
+/// Runs a line of a shell in the folder of a node, whose `umbel ctl` asks that node.
+fn shell(node: &Member, line: &str) -> Outcome {
+    let ours = program("umbel");
+    let mut command = Command::new("bash");
+    command
+        .args(["-euo", "pipefail", "-c", line])
+        .current_dir(node.folder())
+        .env("UMBEL_SERVER", node.server())
+        .env(
+            "PATH",
+            format!(
+                "{}:/usr/local/bin:/usr/bin:/bin",
+                ours.parent().unwrap().display()
+            ),
+        );
+    outcome(&mut command, "")
+}
+
+fn done(node: &Member, line: &str) -> String {
+    let done = shell(node, line);
+    assert_eq!(done.code, Some(0), "{line}: {done:?}");
+    done.out
+}
+
+/// Why a line fails.
+fn refusal(node: &Member, line: &str) -> String {
+    let done = shell(node, line);
+    assert_ne!(done.code, Some(0), "{line}: {done:?}");
+    done.error
+}

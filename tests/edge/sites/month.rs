@@ -1,0 +1,111 @@
+//! A site of a thousand devices that is away for a month.
+
+use std::thread;
+
+use serde_json::{Value, json};
+use umbel_tests::Cluster;
+
+use super::{Pair, get, has_authority, link, plan, shadow, write};
+
+const DEVICES: usize = 1_000;
+const DAY: i64 = 86_400;
+
+/// Does something for each device; requests share commits.
+fn each(work: impl Fn(usize, &str) + Sync) {
+    const THREADS: usize = 16;
+    thread::scope(|scope| {
+        for first in 0..THREADS {
+            let work = &work;
+            scope.spawn(move || {
+                (first..DEVICES)
+                    .step_by(THREADS)
+                    .for_each(|n| work(n, &format!("lamp-{n}")))
+            });
+        }
+    });
+}
+
+#[test]
+fn after_a_month_away_a_thousand_devices_are_equal_and_only_what_changed_travelled() {
+    let mut ends = [(); 2].map(|()| Cluster::with(plan(1)));
+    let clocks = ends.each_mut().map(|end| {
+        let node = end.node_mut(0);
+        has_authority(node);
+        node.kill();
+        let clock = node.own_clock();
+        node.start();
+        clock
+    });
+    let [cloud, site] = ends;
+    let pair = Pair::new(cloud, site);
+    let (site, cloud) = (pair.site(), pair.cloud());
+    each(|n, device| {
+        write(
+            site,
+            "PUT",
+            &format!("devices/{device}"),
+            &json!({"type": "lamp"}),
+        );
+        write(
+            site,
+            "PATCH",
+            &shadow(device),
+            &json!({"reported": {"n": n, "day": 0}}),
+        );
+    });
+    pair.join("--every 1d");
+    pair.sync();
+    let (before, at_first) = (link(site), pair.line.bytes());
+
+    pair.line.cut();
+    for day in (3..=30).step_by(3) {
+        // The site's clock gains a minute a day.
+        clocks[0].set(day * DAY).unwrap();
+        clocks[1].set(day * (DAY + 60)).unwrap();
+        for n in 0..20 {
+            write(
+                site,
+                "PATCH",
+                &shadow(&format!("lamp-{n}")),
+                &json!({"reported": {"day": day}}),
+            );
+            cloud.updated(&format!("lamp-{}", 100 + n), &json!({"day": day}));
+        }
+    }
+    assert_eq!(
+        [
+            &link(site)["to_send"],
+            &link(cloud)["to_send"],
+            &link(cloud)["state"]
+        ],
+        [&json!(20), &json!(20), &json!("silent")]
+    );
+    let offset = pair.line.bytes();
+    pair.line.mend();
+    pair.sync();
+
+    let grown = |count: &str| link(site)[count].as_u64().unwrap() - before[count].as_u64().unwrap();
+    assert_eq!((grown("sent"), grown("received")), (20, 20));
+    let bytes = pair.line.bytes() - offset;
+    assert!(
+        bytes * 5 < at_first,
+        "{bytes} bytes after a month, {at_first} for all"
+    );
+    each(|n, device| {
+        let state = pair.shadow(device);
+        assert_eq!(
+            state["reported"],
+            json!({"n": n, "day": if n < 20 { 30 } else { 0 }})
+        );
+        assert_eq!(
+            state["desired"]["day"],
+            if (100..120).contains(&n) {
+                json!(30)
+            } else {
+                Value::Null
+            }
+        );
+    });
+    assert_eq!(get(cloud, "devices/count?q=site:hq")["count"], DEVICES);
+    assert_eq!(pair.conflicts(""), Vec::<Value>::new());
+}

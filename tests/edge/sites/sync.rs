@@ -1,0 +1,324 @@
+//! What travels, what is merged, and what people see of it.
+
+use serde_json::{Value, json};
+use umbel_tests::{PATIENCE, Session, eventually};
+
+use super::{Pair, done, get, link, refusal, shadow, write};
+
+const FACES: &str = "sites/hq/enrollments";
+
+fn face(id: &str, value: f32) -> Value {
+    json!({"additions": [{"user_id": id, "model": "m", "embedding": vec![value; 128]}]})
+}
+
+fn record(one: Value) -> Value {
+    json!([one["site"], one["type"], one["tags"], one["groups"]])
+}
+
+#[test]
+fn both_ends_come_to_hold_the_same_and_what_is_lost_stands_in_the_log() {
+    let pair = Pair::start();
+    what_was_there_before_the_join_travels(&pair);
+    changes_of_both_ends_are_merged_by_member(&pair);
+    deletions_travel_and_nothing_comes_back(&pair);
+    only_the_cloud_says_whose_a_device_is(&pair);
+    resources_come_down_and_the_site_brings_configurations(&pair);
+    events_go_up(&pair);
+}
+
+fn what_was_there_before_the_join_travels(pair: &Pair) {
+    let (site, cloud) = (pair.site(), pair.cloud());
+    write(
+        cloud,
+        "PUT",
+        "devices/door",
+        &json!({"site": "hq", "type": "door"}),
+    );
+    write(cloud, "PUT", "devices/far", &json!({"site": "other"}));
+    cloud.updated("door", &json!({"mode": "day"}));
+    write(cloud, "POST", FACES, &face("ada", 0.5));
+    write(cloud, "POST", "sites/other/enrollments", &face("eve", 0.5));
+    write(site, "PUT", "devices/cam", &json!({"tags": {"floor": "2"}}));
+    write(
+        site,
+        "PATCH",
+        "devices/cam/shadows/lens",
+        &json!({"reported": {"zoom": 2}}),
+    );
+    write(site, "PUT", "devices/far", &json!({"type": "namesake"}));
+    let token = pair.token();
+    assert_eq!(link(cloud)["state"], "invited");
+    done(site, &format!("echo {token} | umbel ctl sites join -"));
+    pair.sync();
+
+    assert_eq!(pair.both("devices/door", record)[1], "door");
+    assert_eq!(pair.both("devices/cam", record)[0], "hq");
+    assert_eq!(pair.shadow("door")["desired"]["mode"], "day");
+    assert_eq!(
+        pair.both("devices/cam/shadows/lens", |one| one["reported"].clone()),
+        json!({"zoom": 2})
+    );
+    assert_eq!(
+        pair.both(FACES, |list| json!([
+            list["total_enrolled"],
+            list["checksum"]
+        ]))[0],
+        1
+    );
+    assert_eq!(get(site, "sites/other/enrollments")["total_enrolled"], 0);
+    assert_eq!(record(get(cloud, "devices/far"))[0], "other");
+    assert_eq!(pair.conflicts("device=far")[0][2], "name-taken");
+    assert!(refusal(site, &format!("umbel ctl sites join {token}")).contains("the token is used"));
+    assert!(refusal(cloud, "umbel ctl sites sync").contains("do this at the site"));
+}
+
+fn changes_of_both_ends_are_merged_by_member(pair: &Pair) {
+    let (site, cloud) = (pair.site(), pair.cloud());
+    let mut door = site.connect(Session::new("door"));
+    door.subscribe("$aws/things/door/shadow/update/delta", 1);
+    pair.line.cut();
+    site.updated("door", &json!({"mode": "night", "volume": 3}));
+    write(
+        site,
+        "PATCH",
+        &shadow("door"),
+        &json!({"reported": {"open": true}}),
+    );
+    write(
+        site,
+        "PATCH",
+        "devices/door",
+        &json!({"tags": {"by": "site"}}),
+    );
+    write(site, "POST", FACES, &face("ada", 0.25));
+    cloud.updated("door", &json!({"mode": "away"}));
+    write(
+        cloud,
+        "PATCH",
+        "devices/door",
+        &json!({"tags": {"owner": "cloud"}}),
+    );
+    write(cloud, "POST", FACES, &face("ada", 0.125));
+    assert!(refusal(site, "umbel ctl sites sync").contains(&pair.line.url()));
+    assert_eq!(
+        (link(site)["state"].clone(), link(cloud)["to_send"].clone()),
+        (json!("failing"), json!(3))
+    );
+    pair.line.mend();
+    pair.sync();
+
+    let merged = json!({"desired": {"mode": "away", "volume": 3}, "reported": {"open": true}});
+    assert_eq!(pair.shadow("door"), merged);
+    assert_eq!(
+        pair.both("devices/door", record)[2],
+        json!({"by": "site", "owner": "cloud"})
+    );
+    while !door.message(PATIENCE).unwrap().payload.contains("away") {}
+    assert_eq!(
+        pair.conflicts("device=door"),
+        [json!(["shadow", "/desired/mode", "later", "away", "night"])]
+    );
+    let ada = pair.both(&format!("{FACES}/ada"), |one| one["embedding"].clone());
+    let log = done(cloud, "umbel ctl sites conflicts -o json");
+    assert!(
+        log.contains("faces/ada") && !log.contains(&ada.as_str().unwrap()[..16]),
+        "{log}"
+    );
+    assert!(done(site, "umbel ctl sites conflicts").contains(r#"cloud: "away""#));
+    assert!(
+        link(cloud)["last_error"]["message"]
+            .as_str()
+            .unwrap()
+            .contains(&pair.line.url())
+    );
+}
+
+fn deletions_travel_and_nothing_comes_back(pair: &Pair) {
+    write(
+        pair.site(),
+        "DELETE",
+        "devices/cam/shadows/lens",
+        &Value::Null,
+    );
+    write(pair.site(), "DELETE", &format!("{FACES}/ada"), &Value::Null);
+    write(pair.cloud(), "DELETE", "devices/cam", &Value::Null);
+    pair.cloud().updated("door", &json!({"volume": null}));
+    pair.cloud().presence("door", "online");
+    pair.site().presence("door", "offline");
+    pair.sync();
+    for gone in [
+        "devices/cam",
+        "devices/cam/shadows/lens",
+        &format!("{FACES}/ada"),
+    ] {
+        assert_eq!(pair.both(gone, |one| one), Value::Null);
+    }
+    assert_eq!(pair.shadow("door")["desired"], json!({"mode": "away"}));
+    assert_eq!(get(pair.cloud(), "devices/door")["state"], "offline");
+    let counts = || [&link(pair.site())["sent"], &link(pair.site())["received"]].map(Value::clone);
+    let before = counts();
+    pair.sync();
+    assert_eq!(counts(), before);
+}
+
+fn only_the_cloud_says_whose_a_device_is(pair: &Pair) {
+    let (site, cloud) = (pair.site(), pair.cloud());
+    let json = [("content-type", "application/json")];
+    let moved = site
+        .http(
+            "PATCH",
+            "/api/v1/devices/door",
+            &json,
+            br#"{"site":"other"}"#,
+        )
+        .unwrap();
+    assert_eq!(moved.status, 400, "{}", moved.text());
+    write(cloud, "PATCH", "devices/door", &json!({"site": "other"}));
+    site.updated("door", &json!({"mode": "late"}));
+    write(
+        site,
+        "POST",
+        "devices/door/events",
+        &json!({"events": [{"id": "knock"}]}),
+    );
+    write(
+        cloud,
+        "PATCH",
+        "devices/far",
+        &json!({"site": "hq", "tags": {"was": "other"}}),
+    );
+    pair.sync();
+    assert_eq!(
+        [get(site, "devices/door"), get(site, &shadow("door"))],
+        [Value::Null, Value::Null]
+    );
+    assert_eq!(cloud.shadow("door")["desired"]["mode"], "away");
+    let mut lost = pair.conflicts("device=door");
+    let events = lost.iter().position(|one| one[1] == "/events").unwrap();
+    assert_eq!(lost.remove(events)[4][0]["id"], "knock");
+    assert_eq!(
+        (&lost[0][2], &lost[0][4]["/desired/mode"]),
+        (&json!("moved"), &json!("late"))
+    );
+    let far = pair.both("devices/far", record);
+    assert_eq!(
+        (&far[1], &far[2]),
+        (&json!("namesake"), &json!({"was": "other"}))
+    );
+}
+
+fn resources_come_down_and_the_site_brings_configurations(pair: &Pair) {
+    let (site, cloud) = (pair.site(), pair.cloud());
+    let versions = |seconds: u32| json!({"spec": {"versions": {"v1.0": {"every": seconds}}}});
+    write(cloud, "PUT", "configurations/all", &versions(30));
+    write(
+        cloud,
+        "PUT",
+        "groups/doors",
+        &json!({"spec": {"description": "of the cloud"}}),
+    );
+    write(cloud, "PUT", "sites/other", &json!({"spec": {}}));
+    write(
+        site,
+        "PUT",
+        "groups/doors",
+        &json!({"spec": {"description": "of the site"}}),
+    );
+    let every = |node| get(node, "devices/far/shadows/config")["desired"]["every"].clone();
+    eventually(
+        "the site has brought the configuration, and the cloud knows",
+        || {
+            pair.sync();
+            (every(cloud) == 30).then_some(())
+        },
+    );
+    assert_eq!(every(site), 30);
+    assert_eq!(
+        pair.both("groups/doors", |one| one["spec"].clone())["description"],
+        "of the cloud"
+    );
+    assert_eq!(get(site, "sites/other"), Value::Null);
+    assert_eq!(pair.conflicts("limit=1")[0][2], "cloud-owns");
+    assert!(
+        pair.conflicts("device=far")
+            .iter()
+            .all(|one| one[0] == "device")
+    );
+    write(cloud, "DELETE", "groups/doors", &Value::Null);
+    pair.sync();
+    assert_eq!(get(site, "groups/doors"), Value::Null);
+}
+
+fn events_go_up(pair: &Pair) {
+    pair.line.cut();
+    write(pair.site(), "PUT", "devices/box", &json!({}));
+    let events: Vec<_> = (0..300)
+        .map(|n| json!({"id": format!("e{n}"), "kind": "seen", "person": "ada"}))
+        .collect();
+    write(
+        pair.site(),
+        "POST",
+        "devices/box/events",
+        &json!({ "events": events }),
+    );
+    assert_eq!(link(pair.site())["events_to_send"], true);
+    pair.line.mend();
+    pair.sync();
+    assert_eq!(
+        pair.both("devices/box/event-count", |one| one["count"].clone()),
+        300
+    );
+    assert_eq!(
+        get(pair.cloud(), "devices/box/events/e299")["person"],
+        "ada"
+    );
+}
+
+#[test]
+fn a_live_site_is_in_step_unasked_and_the_cloud_says_when_it_is_away() {
+    let pair = Pair::start();
+    let (site, cloud) = (pair.site(), pair.cloud());
+    let _lamp = site.connect(Session::new("lamp").keep_alive(0));
+    pair.join("--every 1d --live");
+    cloud.presence("lamp", "online");
+    cloud.updated("lamp", &json!({"on": true}));
+    eventually("the change is at the site", || {
+        (get(site, &shadow("lamp"))["desired"]["on"] == true).then_some(())
+    });
+
+    done(site, "umbel ctl sites set --every 1s --live false");
+    eventually("the cloud knows the pace", || {
+        (link(cloud)["every_seconds"] == 1).then_some(())
+    });
+    write(
+        cloud,
+        "PATCH",
+        "alert-rules/sites-silent",
+        &json!({"spec": {"for": "0s", "every": "1s"}}),
+    );
+    pair.line.cut();
+    cloud.updated("lamp", &json!({"on": false}));
+    assert_eq!(cloud.presence("lamp", "stale")["reason"], "SITE_AWAY");
+    assert!(done(cloud, "umbel ctl sites").contains("silent"));
+    eventually("metrics and an alert say so", || {
+        let metrics =
+            ["umbel_site_silent", "umbel_site_unsent_changes"].map(|name| cloud.metric(name, "hq"));
+        let alerts = get(cloud, "alerts").to_string();
+        (metrics.iter().all(|value| *value > 0.0) && alerts.contains("no exchange with site hq"))
+            .then_some(())
+    });
+    assert_eq!(get(site, "devices/lamp")["state"], "online");
+    pair.line.mend();
+    cloud.presence("lamp", "online");
+
+    done(cloud, "umbel ctl sites unlink hq");
+    cloud.presence("lamp", "offline");
+    assert!(refusal(site, "umbel ctl sites sync").contains("it was unlinked"));
+    site.updated("lamp", &json!({"while": "thrown out"}));
+    pair.join("");
+    pair.sync();
+    assert_eq!(
+        pair.shadow("lamp")["desired"],
+        json!({"on": false, "while": "thrown out"})
+    );
+}

@@ -1,0 +1,192 @@
+//! The certificate service, alone and in a cluster; there also the metadata, which has to hold on every node at once.
+
+use std::{collections::BTreeSet, net::SocketAddr, process::Command, thread};
+
+use serde_json::{Value, json};
+use umbel_core::time::Timestamp;
+use umbel_tests::{Cluster, Plan, Session, eventually, outcome, request};
+
+use super::{Api, COLONS, Dev, JSON, MAC, SENSOR, WARM, frame, issue, tables};
+
+/// Asked until no shard is on the move.
+fn credentials(service: SocketAddr) -> Value {
+    eventually("a certificate is told", || {
+        Some(issue(service, COLONS)).filter(|answer| answer.status == 200)
+    })
+    .json()
+}
+
+#[test]
+fn a_controller_gets_the_same_certificate_until_it_is_revoked() {
+    let dev = Dev::start(&[]);
+    let (api, service) = (dev.api(), dev.at("f2_certificates"));
+    let ask = |method, path, body: &str| {
+        request(service, method, path, &[JSON], body.as_bytes()).unwrap()
+    };
+    assert_eq!(ask("GET", "/health", "").json()["status"], "ok");
+    for mac in [
+        MAC,
+        "02-00-5e-10-00-a1",
+        "02:00:5e:10:00:zz",
+        "",
+        "../../ca",
+    ] {
+        let refused = issue(service, mac);
+        assert_eq!(
+            (refused.status, refused.json()),
+            (400, json!({"detail": "Invalid MAC format"}))
+        );
+    }
+    for body in ["{}", "", "[]", r#"{"mac":5}"#] {
+        assert_eq!(ask("POST", "/issue", body).status, 422, "{body}");
+    }
+
+    api.send("PUT", "devices/02005e1000c3", &json!({"type": "lock"}));
+    assert_eq!(
+        issue(service, "02:00:5e:10:00:c3").status,
+        403,
+        "it is no controller"
+    );
+
+    let mut first = issue(service, COLONS).json();
+    let members: Vec<_> = first.as_object().unwrap().keys().collect();
+    assert_eq!(
+        members,
+        ["ca_cert", "client_cert", "expires_at", "mac", "private_key"]
+    );
+    let text = outcome(
+        Command::new("openssl").args(["x509", "-noout", "-text"]),
+        first["client_cert"].as_str().unwrap(),
+    );
+    let text = text.out.replace(' ', "");
+    for words in ["(2048bit)", "sha256WithRSAEncryption", "CN=02005e1000a1"] {
+        assert!(text.contains(words), "{words}: {text}");
+    }
+    let time = |text: &Value| Timestamp::parse(text.as_str().unwrap()).unwrap();
+    let log = || api.get("provisioning/log")["items"].take();
+    let entry = eventually("it is in the log", || {
+        log()
+            .as_array()?
+            .iter()
+            .find(|entry| entry["outcome"] == "accepted")
+            .cloned()
+    });
+    assert_eq!([&entry["door"], &entry["device"]], ["f2", MAC]);
+    assert_eq!(
+        (time(&first["expires_at"])
+            .since(time(&entry["at"]))
+            .as_secs()
+            + 3600)
+            / 86_400,
+        365
+    );
+    first["mac"] = COLONS.to_uppercase().into();
+    assert_eq!(issue(service, &COLONS.to_uppercase()).json(), first);
+
+    let known = api.get(&format!("devices/{MAC}/certificates"));
+    let id = known["items"][0]["id"].as_str().unwrap();
+    api.ctl(&["certificate", "deactivate", id]);
+    assert_eq!(issue(service, COLONS).status, 403);
+    api.ctl(&["certificate", "revoke", id]);
+    let second = credentials(service);
+    assert_ne!(second["private_key"], first["private_key"]);
+    api.ctl(&["certificate", "revoke", "--device", MAC, "--until", "1d"]);
+    assert_eq!(issue(service, COLONS).status, 403);
+    api.send(
+        "POST",
+        &format!("devices/{MAC}/certificates/readmit"),
+        &json!({}),
+    );
+    assert_ne!(credentials(service)["private_key"], second["private_key"]);
+
+    let line = second["private_key"]
+        .as_str()
+        .unwrap()
+        .lines()
+        .nth(3)
+        .unwrap();
+    let found = outcome(
+        Command::new("grep")
+            .args(["-rlF", "-e", line])
+            .arg(dev.folder.path()),
+        "",
+    );
+    assert_eq!(found.out, "", "no key lies open in data or log");
+}
+
+#[test]
+fn an_expired_certificate_is_replaced_and_an_unlisted_controller_gets_none() {
+    let dev = Dev::start(&[
+        ("UMBEL__F2_CERTIFICATES__VALID_FOR", "2s"),
+        ("UMBEL__DEVICES__ADMISSION", "listed"),
+    ]);
+    let service = dev.at("f2_certificates");
+    assert_eq!(issue(service, COLONS).status, 403);
+    dev.api().send("POST", "controller-metadata", &tables());
+    let first = credentials(service);
+    eventually("it is replaced", || {
+        (credentials(service)["client_cert"] != first["client_cert"]).then_some(())
+    });
+}
+
+#[test]
+fn all_nodes_tell_one_certificate_and_decode_by_the_last_change() {
+    let mut cluster = Cluster::with(Plan {
+        has_certificates: true,
+        more: "[f2_certificates]\nbind = \"127.0.0.1:0\"\n",
+        ..Plan::default()
+    });
+    let services: Vec<_> = cluster
+        .running()
+        .map(|node| node.at("f2_certificates"))
+        .collect();
+    let asked: Vec<_> = services
+        .repeat(2)
+        .into_iter()
+        .map(|at| thread::spawn(move || credentials(at).to_string()))
+        .collect();
+    let told: BTreeSet<_> = asked
+        .into_iter()
+        .map(|asked| asked.join().unwrap())
+        .collect();
+    assert_eq!(told.len(), 1);
+    let api = |cluster: &Cluster, n| Api(cluster.node(n).at("http"));
+    // Changes may be repeated, and on a busy machine a shard may be without its owner.
+    let change = |api: Api, method: &str, path: &str, body: &Value| {
+        eventually(path, || {
+            (api.ask(method, path, &[JSON], body.to_string()).status < 300).then_some(())
+        });
+    };
+    let decodes = |cluster: &Cluster, n, wanted: f64| {
+        let mut client = cluster.node(n).connect(Session::new("gateway"));
+        client.publish(SENSOR, &frame(WARM).to_string());
+        eventually(format!("node {n} decodes {wanted}"), || {
+            (api(cluster, n).latest(5, "Temperature") == Some(wanted)).then_some(())
+        });
+    };
+    change(api(&cluster, 0), "POST", "controller-metadata", &tables());
+    decodes(&cluster, 1, 24.5);
+    let mut point = tables()["datapoints"][0].take();
+    point["decimals"] = 1.into();
+    change(
+        api(&cluster, 2),
+        "PUT",
+        "controller-metadata/datapoints/1",
+        &point,
+    );
+    decodes(&cluster, 1, 245.0);
+
+    for n in cluster.indices() {
+        cluster.node_mut(n).kill();
+    }
+    for n in [1, 2] {
+        cluster.node_mut(n).start();
+    }
+    assert!(told.contains(&credentials(cluster.node(2).at("f2_certificates")).to_string()));
+    eventually("the metadata is there", || {
+        api(&cluster, 1)
+            .get("controller-metadata/datapoints/1")
+            .eq(&point)
+            .then_some(())
+    });
+}

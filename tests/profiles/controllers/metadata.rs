@@ -1,0 +1,191 @@
+//! Importing, exporting and editing the tables, and who may.
+
+use serde_json::{Value, json};
+
+use super::{Api, Dev, JSON, MAC, tables};
+
+fn export(api: Api) -> Value {
+    api.ctl(&["controllers", "export"]).parse().unwrap()
+}
+
+#[test]
+fn tables_come_in_as_people_export_them_and_go_out_as_they_came() {
+    let dev = Dev::start(&[]);
+    let (api, empty) = (dev.api(), export(dev.api()));
+    let utf16 = |text: &str| -> Vec<u8> {
+        format!("\u{feff}{text}")
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect()
+    };
+    let import = |pins: &str, more: &[&str]| {
+        let files = [
+            dev.file("Pin.csv", pins),
+            dev.file("Device.txt", utf16("DeviceId\tDeviceName\tDeviceTemplateId\tMacAddress\r\n1\tHall\t1\t02-00-5E-10-00-A1\r\n5\tHall climate\t2\tNULL\r\n6\tKitchen power\t3\t\r\n")),
+            dev.file("export (1).csv", "\u{feff}connectorid;controllerid;connectornumber;createdat\n1;1;J1;today\n2;1;2;today\n"),
+            dev.file("points.json", json!({"DataPoint": tables()["datapoints"]}).to_string()),
+        ];
+        let files = files.each_ref().map(|file| file.to_str().unwrap());
+        api.try_ctl(
+            &[
+                &["--output", "json", "controllers", "import"],
+                &files[..],
+                more,
+            ]
+            .concat(),
+        )
+    };
+    let pins = "\"PinId\",\"ConnectorId\",\"Position\",\"DeviceId\"\r\n1,1,1,5\r\n2,2,2,6\r\n";
+    let refused = import(&pins.replace(",6", ",7"), &[]);
+    assert_eq!(refused.code, Some(2));
+    assert!(
+        refused.error.contains("table pins, row 3, column deviceid"),
+        "{}",
+        refused.error
+    );
+    let counts = |more: &[&str], what: &str| {
+        import(pins, more).out.parse::<Value>().unwrap()["tables"]["devices"][what].take()
+    };
+    assert_eq!(counts(&["--dry-run"], "created"), 3);
+    assert_eq!(
+        (export(api), api.get("devices/f2-sensor-5")),
+        (empty, Value::Null)
+    );
+    assert_eq!([counts(&[], "created"), counts(&[], "unchanged")], [3, 3]);
+    assert_eq!(export(api), tables());
+    assert_eq!(api.get(&format!("devices/{MAC}"))["type"], "f2");
+
+    api.ctl(&[
+        "controllers",
+        "set",
+        "devices",
+        "5",
+        "DeviceName==1+1",
+        "claimingcode=open-sesame",
+    ]);
+    assert_eq!(
+        api.get("devices/f2-sensor-5")["attributes"]["devicename"],
+        "=1+1"
+    );
+    let csv = api.ctl(&["controllers", "export", "--csv", "devices"]);
+    assert!(csv.contains("5,'=1+1,2,"), "{csv}");
+    let again = api
+        .ask(
+            "POST",
+            "controller-metadata",
+            &[("content-type", "text/csv")],
+            csv,
+        )
+        .json();
+    assert_eq!(
+        again["tables"],
+        json!({"devices": {"created": 0, "updated": 0, "unchanged": 3}})
+    );
+    let audit = api.ctl(&["--output", "json", "audit"]);
+    assert!(
+        audit.contains("devices/5") && !audit.contains("open-sesame"),
+        "{audit}"
+    );
+    let tried = json!({"topic": super::SENSOR, "payload": super::frame(super::WARM).to_string()});
+    assert_eq!(
+        api.send("POST", "streams/f2-sensors/test", &tried)["metrics"]["Humidity"],
+        45.1
+    );
+
+    assert_eq!(
+        api.send("POST", "profiles/f2/test", &tried)["metrics"]["CO2"],
+        680.0
+    );
+    rights_hold(&dev);
+    api.ctl(&["controllers", "delete", "devices", "5"]);
+    assert_eq!(
+        api.get("controller-metadata/pins/1"),
+        json!({"pinid": 1, "connectorid": 1, "position": 1})
+    );
+    assert_eq!(api.get("devices/f2-sensor-5"), Value::Null);
+    api.ctl(&["controllers", "delete", "devices", "1"]);
+    let left = api.get(&format!("devices/{MAC}"));
+    assert_eq!(
+        [&left["type"], &left["attributes"]["deviceid"]],
+        [&json!("f2"), &Value::Null]
+    );
+    many_rows_go_in_batches_and_come_in_order(&dev);
+}
+
+fn rights_hold(dev: &Dev) {
+    let admin =
+        std::fs::read_to_string(dev.folder.path().join("data/state/local-admin-token")).unwrap();
+    let (api, admin) = (dev.api(), format!("Bearer {}", admin.trim()));
+    let put = |path: &str, spec: Value| {
+        api.ask(
+            "PUT",
+            path,
+            &[JSON, ("authorization", &admin)],
+            json!({ "spec": spec }).to_string(),
+        )
+        .json()
+    };
+    put("users/anna", json!({"roles": ["operator"]}));
+    let as_one = |name: &str, spec: Value| {
+        let bearer = format!(
+            "Bearer {}",
+            put(&format!("tokens/{name}"), spec)["token"]
+                .as_str()
+                .unwrap()
+        );
+        move |method: &str, path: &str| {
+            api.ask(
+                method,
+                path,
+                &[JSON, ("authorization", &bearer)],
+                if method == "GET" { "" } else { "{}" },
+            )
+        }
+    };
+    let viewer = as_one("viewer", json!({"user": "anna", "roles": ["viewer"]}));
+    let local = as_one("hq", json!({"user": "anna", "devices": "site:hq"}));
+    for path in [
+        "controller-metadata",
+        "controller-metadata/devices",
+        "controller-metadata/devices/5",
+    ] {
+        let text = viewer("GET", path).text();
+        assert!(
+            text.contains("=1+1") && !text.contains("open-sesame"),
+            "{path}: {text}"
+        );
+        assert_eq!(local("GET", path).status, 403);
+    }
+    for asker in [&viewer, &local] {
+        assert_eq!(asker("POST", "controller-metadata").status, 403);
+        assert_eq!(asker("PUT", "controller-metadata/devices/5").status, 403);
+    }
+    let wiring = format!("devices/{MAC}/wiring");
+    assert!(local("GET", &wiring).status >= 403);
+    api.send("PATCH", &format!("devices/{MAC}"), &json!({"site": "hq"}));
+    assert_eq!(local("GET", &wiring).json()["deviceid"], 1);
+}
+
+/// More than a batch of `umbel ctl`, than a page of a shard, and than an ordinary body.
+fn many_rows_go_in_batches_and_come_in_order(dev: &Dev) {
+    let (api, ids) = (dev.api(), 1..=4_500);
+    let rows: Vec<_> = ids
+        .map(|id| json!({"devicetypeid": id, "typename": format!("{id:040}")}))
+        .collect();
+    let document = json!({ "devicetypes": rows });
+    api.ctl(&[
+        "controllers",
+        "import",
+        dev.file("types.json", document.to_string())
+            .to_str()
+            .unwrap(),
+    ]);
+    let again = api.send("POST", "controller-metadata?dry_run=true", &document);
+    assert_eq!(again["tables"]["devicetypes"]["unchanged"], 4_500);
+    assert_eq!(export(api)["devicetypes"], document["devicetypes"]);
+    let listed: Value = api
+        .ctl(&["--output", "json", "controllers", "get", "devicetypes"])
+        .parse()
+        .unwrap();
+    assert_eq!(listed["items"], document["devicetypes"]);
+}

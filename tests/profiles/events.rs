@@ -1,0 +1,284 @@
+//! Events of devices and their files, in a cluster whose nodes are killed, and in an S3 store.
+
+use std::{
+    fs,
+    io::Write as _,
+    net::TcpStream,
+    path::{Path, PathBuf},
+    process::Command,
+    thread,
+};
+
+use serde_json::{Value, json};
+use umbel_tests::{Answer, Cluster, Member, Running, Served, eventually};
+
+pub(super) const JSON: (&str, &str) = ("content-type", "application/json");
+
+/// A node that is alone, with more in its configuration.
+pub(super) fn alone(more: &str, prepare: impl FnOnce(&Path)) -> Served {
+    let listener = "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"anonymous\"\n";
+    Served::start(&format!("{listener}{more}"), prepare)
+}
+
+/// The files below a folder.
+pub(super) fn files(folder: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
+    paths
+        .flat_map(|path| {
+            if path.is_dir() {
+                files(&path)
+            } else {
+                vec![path]
+            }
+        })
+        .collect()
+}
+
+/// Several chunks, each different.
+fn recording() -> Vec<u8> {
+    (0..300_000_u32).flat_map(u32::to_be_bytes).collect()
+}
+
+/// Asks as a device does, until it is done.
+fn done(node: &Member, method: &str, path: &str, header: (&str, &str), body: &[u8]) -> Answer {
+    let answer = eventually(path, || {
+        let answer = node.http(method, &format!("/api/v1/{path}"), &[header], body);
+        answer.ok().filter(|answer| answer.status < 500)
+    });
+    assert!(answer.status < 300, "{path}: {}", answer.text());
+    answer
+}
+
+fn post(node: &Member, device: &str, events: &Value) {
+    let (path, body) = (
+        format!("devices/{device}/events"),
+        json!({"events": events}),
+    );
+    let answer = done(node, "POST", &path, JSON, body.to_string().as_bytes());
+    assert_eq!(answer.status, 200, "{}", answer.text());
+}
+
+fn get(node: &Member, path: &str) -> Answer {
+    done(node, "GET", path, JSON, b"")
+}
+
+fn media(node: &Member) -> PathBuf {
+    node.folder().join("data/media")
+}
+
+#[test]
+fn parts_make_one_whole_event_through_kills_and_a_person_is_deleted_on_a_node_that_is_down() {
+    let mut cluster = Cluster::start();
+    let (owner, video) = (cluster.owner_of("cam"), ("content-type", "video/mp4"));
+    let others = cluster.others(owner);
+    done(cluster.node(owner), "PUT", "devices/cam", JSON, b"{}");
+    let clip = |event: &str| format!("devices/cam/events/{event}/attachments/1080p%2F..");
+    let start =
+        |id: &str| json!([{"id": id, "kind": "motion", "at": 1_796_457_600, "person": "EMP-1"}]);
+
+    // One has its file first and one its start; a third is half uploaded.
+    done(cluster.node(owner), "PUT", &clip("a"), video, &recording());
+    post(cluster.node(owner), "cam", &start("b"));
+    let mut half = TcpStream::connect(cluster.node(owner).at("http")).unwrap();
+    write!(
+        half,
+        "PUT /api/v1/{} HTTP/1.0\r\nContent-Length: 99\r\n\r\nhalf",
+        clip("c")
+    )
+    .unwrap();
+    let incoming = media(cluster.node(owner)).join("incoming");
+    eventually("the upload has begun", || files(&incoming).pop());
+    cluster.node_mut(owner).kill();
+    let (one, other) = (cluster.node(others[0]), cluster.node(others[1]));
+    thread::scope(|scope| {
+        scope.spawn(|| done(one, "PUT", &clip("b"), video, &recording()));
+        scope.spawn(|| done(other, "PUT", &clip("b"), video, &recording()));
+        scope.spawn(|| post(one, "cam", &json!([{"id": "a", "ended_at": 1_796_457_609}])));
+        post(other, "cam", &start("a"));
+    });
+    let all = get(one, "devices/cam/events?order=arrival").json();
+    let gist = |event: &Value| json!([event["id"], event["kind"], event["attachments"][0]["size"]]);
+    let gists: Vec<_> = all["items"].as_array().unwrap().iter().map(gist).collect();
+    assert_eq!(gists, ["a", "b"].map(|id| json!([id, "motion", 1_200_000])));
+    assert_eq!(all["items"][0]["ended_at"], "2026-12-05T08:00:09.000Z");
+    let away = one
+        .http("GET", &format!("/api/v1/{}", clip("a")), &[], b"")
+        .unwrap();
+    assert_eq!(away.status, 503, "{}", away.text());
+
+    cluster.node_mut(owner).start();
+    assert_eq!(files(&incoming), [] as [PathBuf; 0]);
+    for node in cluster.running() {
+        assert!(
+            ["a", "b"]
+                .iter()
+                .all(|id| get(node, &clip(id)).body == recording())
+        );
+    }
+    let part = done(
+        cluster.node(others[0]),
+        "GET",
+        &clip("a"),
+        ("range", "bytes=600000-"),
+        b"",
+    );
+    assert_eq!(
+        part.header("content-range"),
+        Some("bytes 600000-1199999/1200000")
+    );
+    assert!(part.status == 206 && part.body == recording()[600_000..]);
+
+    cluster.node_mut(owner).kill();
+    let node = cluster.node(others[0]);
+    post(
+        node,
+        "cam",
+        &json!([{"id": "d", "kind": "motion", "person": "EMP-2"}]),
+    );
+    let deleted = done(node, "DELETE", "persons/EMP-1", JSON, b"").json();
+    assert!(
+        !deleted["pending_nodes"].as_array().unwrap().is_empty(),
+        "{deleted}"
+    );
+    let left = get(node, "device-events").json();
+    assert_eq!(
+        (&left["items"][0]["id"], left["items"].get(1)),
+        (&json!("d"), None)
+    );
+    assert!(!files(&media(cluster.node(owner))).is_empty());
+    cluster.node_mut(owner).start();
+    eventually("no node has a file", || {
+        cluster
+            .running()
+            .all(|node| files(&media(node)).is_empty())
+            .then_some(())
+    });
+}
+
+#[test]
+fn what_is_full_says_so_and_has_room_again_when_its_time_is_over() {
+    let config = "[events]\nmax_per_device = 1\n[media]\nmax_size = \"8KiB\"\nkeep = \"1s\"\n";
+    let node = alone(config, |_| {});
+    node.http("PUT", "/api/v1/devices/cam", &[JSON], b"{}");
+    let put = |event: &str, bytes: usize| {
+        let path = format!("/api/v1/devices/cam/events/{event}/attachments/page");
+        node.http(
+            "PUT",
+            &path,
+            &[("content-type", "text/html")],
+            &vec![b'<'; bytes],
+        )
+    };
+    for (event, bytes, status, said) in [
+        ("a", 9_000, 503, "media.max_size"),
+        ("a", 0, 400, "empty"),
+        ("a", 10, 200, "url"),
+        ("b", 10, 503, "events.max_per_device"),
+    ] {
+        let answer = put(event, bytes);
+        assert!(
+            answer.status == status && answer.text().contains(said),
+            "{}",
+            answer.text()
+        );
+    }
+    let metrics = node.http("GET", "/metrics", &[], b"").text();
+    assert!(metrics.contains("umbel_media_full_total 1"));
+    assert!(metrics.contains("umbel_device_events_total{outcome=\"full\"} 1"));
+    eventually("the event outlives its file", || {
+        let event = node
+            .http("GET", "/api/v1/devices/cam/events/a", &[], b"")
+            .json();
+        let is_gone = files(&node.folder().join("data/media")).is_empty();
+        (is_gone && event["attachments"] == json!([])).then_some(())
+    });
+    eventually("there is room", || {
+        (put("a", 8_000).status == 200).then_some(())
+    });
+}
+
+#[test]
+#[expect(clippy::print_stderr, reason = "a test that cannot run says so")]
+fn files_go_to_an_s3_store_that_checks_signatures() {
+    let rclone = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/rclone/bin/rclone");
+    if !rclone.exists() {
+        eprintln!("skipped: .ci/setup installs rclone only where there is micromamba");
+        return;
+    }
+    let store = tempfile::tempdir().unwrap();
+    let (bucket, log) = (store.path().join("root/clips"), store.path().join("log"));
+    fs::create_dir_all(&bucket).unwrap();
+    let mut serve = Command::new(rclone);
+    serve.args([
+        "serve",
+        "s3",
+        "root",
+        "--addr",
+        "127.0.0.1:0",
+        "--auth-key",
+        "umbel,right",
+    ]);
+    let _server = Running::start(serve.args(["--log-file", "log"]).current_dir(&store));
+    let address = eventually("rclone listens", || {
+        let log = fs::read_to_string(&log).ok()?;
+        Some(
+            log.split_once("[http://")?
+                .1
+                .split_once(['/', ']'])?
+                .0
+                .to_owned(),
+        )
+    });
+    let node = |secret: &str| {
+        let config = format!(
+            "[media]\ns3_endpoint = \"http://{address}\"\ns3_bucket = \"clips\"\ns3_access_key = \"umbel\"\n\
+             s3_secret_key_file = \"@/secret\"\n"
+        );
+        let node = alone(&config, |folder| {
+            fs::write(folder.join("secret"), secret).unwrap()
+        });
+        node.http("PUT", "/api/v1/devices/cam", &[JSON], b"{}");
+        node
+    };
+    let (event, path) = (
+        "/api/v1/devices/cam/events/a",
+        "/api/v1/devices/cam/events/a/attachments/v",
+    );
+    let refused = node("wrong").http("PUT", path, &[], &recording());
+    assert!(
+        refused.status == 503 && refused.text().contains("403"),
+        "{}",
+        refused.text()
+    );
+
+    let node = node("right\r\n");
+    let stored = node.http(
+        "PUT",
+        path,
+        &[("content-type", "image/svg+xml")],
+        &recording(),
+    );
+    assert_eq!(stored.status, 200, "{}", stored.text());
+    assert_eq!(
+        [&bucket, &node.folder().join("data/media")].map(|at| files(at).len()),
+        [1, 0]
+    );
+    let whole = node.http("GET", path, &[], b"");
+    assert!(whole.body == recording());
+    assert_eq!(
+        whole.header("content-type"),
+        Some("application/octet-stream")
+    );
+    assert_eq!(
+        node.http("GET", path, &[("range", "bytes=-4")], b"").body,
+        299_999_u32.to_be_bytes()
+    );
+    assert_eq!(node.http("DELETE", event, &[], b"").status, 200);
+    eventually("the object is deleted", || {
+        files(&bucket).is_empty().then_some(())
+    });
+}

@@ -1,0 +1,478 @@
+//! Face-recognition boxes with `curl`, from their registration to the deletion of a person.
+
+use std::{
+    fs,
+    io::{Read as _, Write as _},
+    net::TcpStream,
+    process::Command,
+};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use serde_json::{Value, json};
+use umbel_core::time::Timestamp;
+use umbel_tests::{Authority, Events, PATIENCE, Receiver, Served, eventually, outcome, program};
+
+use super::events::{JSON, alone, files};
+
+const NODE: &str = r#"
+[tls]
+ca = "@/ca/ca.pem"
+certificate = "@/ca/server.pem"
+key = "@/ca/server.key"
+
+[api]
+bind = "127.0.0.1:0"
+
+[devices]
+heartbeat_intervals = { hasty = "1s" }
+
+[events]
+max_per_device = 3
+"#;
+
+const FLEET: &str = "
+kind: configuration
+name: recognition
+spec: {type: jetson_nano, versions: {v2.3: {recognition: {confidence_threshold: 0.85}}}}
+---
+kind: role
+name: box
+spec:
+  rights:
+    - {kinds: [events, devices], verbs: [write]}
+    - {kinds: [enrollments, devices], verbs: [read]}
+";
+
+const PICTURE: &[u8] = b"\xff\xd8 a face \xff\xd9";
+/// How `curl` proves that it is the box.
+const OWN: &str = "--cert box.pem --key factory/batch.key -H 'X-Device-ID: cam-007'";
+
+struct Site(Served);
+
+impl Site {
+    fn start() -> Self {
+        let site = Self(alone(NODE, |folder| drop(Authority::create(folder))));
+        fs::write(site.0.folder().join("fleet.yaml"), FLEET).unwrap();
+        site.shell(
+            "$UMBEL ca --dir factory init --name Factory
+             $UMBEL ca --dir factory issue batch --out factory
+             $UMBEL ca --dir factory import factory --bootstrap",
+        );
+        site
+    }
+
+    fn shell(&self, line: &str) -> String {
+        let mut command = Command::new("bash");
+        command
+            .args(["-euo", "pipefail", "-c", line])
+            .current_dir(self.0.folder());
+        command
+            .env("UMBEL", program("umbel"))
+            .env("UMBEL_SERVER", self.0.server());
+        let done = outcome(&mut command, "");
+        assert_eq!(done.code, Some(0), "{line}: {done:?}");
+        done.out
+    }
+
+    /// Over HTTPS: a POST if there is a body. Status and answer.
+    fn ask(&self, proof: &str, path: &str, body: Option<&Value>) -> (u16, Value) {
+        let data = body.map_or("", |body| {
+            fs::write(self.0.folder().join("body"), body.to_string()).unwrap();
+            "--json @body"
+        });
+        let port = self.0.at("api").port();
+        let out = self.shell(&format!(
+            r"curl -sS --cacert ca/ca.pem {proof} {data} -w '\n%{{http_code}}' 'https://localhost:{port}{path}'"
+        ));
+        let (body, status) = out.rsplit_once('\n').unwrap();
+        (
+            status.parse().unwrap(),
+            serde_json::from_str(body).unwrap_or_default(),
+        )
+    }
+
+    /// As an operator on the machine.
+    fn local(&self, method: &str, path: &str, body: &Value) -> Value {
+        let body = body
+            .as_object()
+            .map(|_| body.to_string())
+            .unwrap_or_default();
+        let answer = self
+            .0
+            .http(method, &format!("/api/v1/{path}"), &[JSON], body.as_bytes());
+        assert!(answer.status < 300, "{path}: {}", answer.text());
+        answer.json()
+    }
+
+    fn items(&self, path: &str) -> Vec<Value> {
+        self.local("GET", path, &Value::Null)["items"]
+            .as_array()
+            .unwrap()
+            .clone()
+    }
+}
+
+fn batch(device: &str) -> Value {
+    json!({"device_id": device, "timestamp": "2026-12-05T08:00:05.400000Z", "events": [
+        {"event_id": "EV1-1", "device_id": device, "user_id": "EMP-1", "event_type": "facial_id", "confidence": 0.72,
+         "timestamp": "2026-12-05T08:00:00.000400Z", "image": BASE64.encode(PICTURE), "metadata": {"distance": 0.28}},
+        {"event_id": "EV2.2-1", "device_id": device, "user_id": "EMP-1", "event_type": "emotion", "confidence": 0.88,
+         "timestamp": "2026-12-05T08:00:05Z", "image": null, "emotion_code": "EV2.2"},
+    ]})
+}
+
+fn wrapped(data: &Value) -> Value {
+    let header = json!({"from": "cam-007", "auth_token": "box-secret", "timestamp": "2026-12-05T08:10:00.000000Z"});
+    json!([{"header": header}, {"data": data}])
+}
+
+fn registers_and_follows_its_configuration(site: &Site) {
+    let bootstrap = "--cert factory/batch.pem --key factory/batch.key";
+    let wish = json!({"device_id": "cam-007", "device_type": "jetson_nano", "location": {"site_id": "north"}});
+    let (status, made) = site.ask(
+        bootstrap,
+        "/iot-broker/api/registration",
+        Some(&wrapped(&wish)),
+    );
+    assert_eq!(status, 201, "{made}");
+    let pem = BASE64.decode(made["certificate"]["device_cert"].as_str().unwrap());
+    fs::write(site.0.folder().join("box.pem"), pem.unwrap()).unwrap();
+    assert!(
+        site.shell("openssl x509 -in box.pem -noout -subject")
+            .contains("cam-007")
+    );
+    for path in ["/api/v1/devices/register", "/data/devices"] {
+        assert_eq!(site.ask(bootstrap, path, Some(&wish)).0, 409);
+    }
+    site.shell("$UMBEL ctl apply -f fleet.yaml");
+    let beat = |path: &str, is_waiting: bool| {
+        eventually(path, || {
+            let (_, answer) = site.ask(OWN, path, Some(&json!({"status": "operational"})));
+            assert_eq!(answer["ack"], true, "{answer}");
+            (answer["config_update_available"] == is_waiting).then_some(())
+        });
+    };
+    beat("/api/v1/devices/cam-007/heartbeat", true);
+    let (_, config) = site.ask(OWN, "/api/v1/devices/cam-007/config", None);
+    assert_eq!(config["config_version"], "v2.3");
+    assert_eq!(
+        site.ask(OWN, "/api/v1/devices/cam-007/config?version=v2.3", None)
+            .0,
+        304
+    );
+    beat("/data/devices/cam-007/heartbeat", false);
+    beat("/heartbeat", false);
+}
+
+fn sends_events_twice_and_again_after_a_refusal(site: &Site) {
+    let taken = (200, json!({"success": true, "accepted": 2, "rejected": 0}));
+    for _ in 0..2 {
+        assert_eq!(
+            site.ask(OWN, "/api/v1/events", Some(&batch("cam-007"))),
+            taken
+        );
+        assert_eq!(site.items("devices/cam-007/events").len(), 2);
+    }
+    assert_eq!(
+        site.shell("$UMBEL ctl events download cam-007 EV1-1 | base64")
+            .trim(),
+        BASE64.encode(PICTURE)
+    );
+    // The device may have three.
+    let more = json!({"events": [
+        {"event_id": "x", "event_type": "unknown_face"}, {"event_id": "y", "event_type": "liveness_fail"}, {"event_id": "z"},
+    ]});
+    assert_eq!(site.ask(OWN, "/api/v1/events", Some(&more)).0, 503);
+    site.shell("$UMBEL ctl events delete cam-007 EV2.2-1");
+    let errors = json!([{"event_id": "z", "error": "`event_type` is missing"}]);
+    let some = json!({"success": true, "accepted": 2, "rejected": 1, "errors": errors});
+    assert_eq!(site.ask(OWN, "/api/v1/events", Some(&more)), (207, some));
+    let all = site.items("devices/cam-007/events?order=arrival");
+    assert!(
+        all.iter()
+            .map(|event| &event["kind"])
+            .eq(["facial_id", "unknown_face", "liveness_fail"].iter())
+    );
+    site.shell("$UMBEL ctl events delete cam-007 x; $UMBEL ctl events delete cam-007 y");
+}
+
+fn syncs_enrolments(site: &Site) {
+    let embedding = BASE64.encode([1; 512]);
+    let face = |id: &str| json!({"user_id": id, "embedding": embedding, "model": "ArcFace"});
+    let change = |change: Value| site.local("POST", "sites/north/enrollments", &change);
+    let sync = |query: &str| {
+        let path = format!("/data/enrollments/sync?device_id=cam-007&model=ArcFace&{query}");
+        let (_, answer) = site.ask(OWN, &path, None);
+        let count = |list: &str| answer[list].as_array().unwrap().len();
+        (
+            (
+                count("additions"),
+                count("removals"),
+                answer["full_sync_required"] == true,
+            ),
+            answer,
+        )
+    };
+    change(json!({"additions": [face("EMP-0"), face("EMP-1")]}));
+    let (gist, first) = sync("since_version=0&force_full=false");
+    assert_eq!(gist, (2, 0, false));
+    change(json!({"additions": [face("EMP-2")], "removals": ["EMP-0"]}));
+    for _ in 0..2 {
+        assert_eq!(
+            sync(&format!("since_version={}", first["sync_version"])).0,
+            (1, 1, false)
+        );
+    }
+    let (gist, full) = sync("since_version=0&force_full=true");
+    let own = site.shell(&format!(
+        r"for id in EMP-1 EMP-2; do printf '%s\0' $id; echo {embedding} | base64 -d | openssl sha256 -binary; done | sha256sum"
+    ));
+    assert_eq!(
+        (gist, &full["checksum"]),
+        ((2, 0, true), &json!(format!("sha256:{}", &own[..64])))
+    );
+    let publish = |id: &str| {
+        let body = json!({"employee_id": id}).to_string();
+        site.0
+            .http("POST", "/data/enrollment/publish", &[JSON], body.as_bytes())
+            .json()
+    };
+    assert_eq!(
+        publish("EMP-1")["data"],
+        json!({"employee_id": "EMP-1", "devices_notified": 1})
+    );
+    assert_eq!(publish("EMP-0")["code"], "ENROLLMENT_NOT_FOUND");
+}
+
+fn speaks_as_later_generations(site: &Site) {
+    let clip =
+        wrapped(&json!({"event_id": "EV1-2", "video_clip": BASE64.encode(vec![7; 3 << 20])}));
+    assert_eq!(site.ask(OWN, "/media", Some(&clip)).0, 200);
+    let message = wrapped(&json!({
+        "event_id": "EV1-2", "event_type": "face_recognition", "person_id": "EMP-1", "person_name": "A Name", "debug": [],
+        "metadata": {"confidence": 0.72},
+    }));
+    let taken = json!({"success": true, "accepted": 1, "rejected": 0, "event_id": "EV1-2"});
+    let several = json!({"device_id": "cam-007", "messages": [message]});
+    for (path, body) in [
+        ("/events", &message),
+        ("/data/events", &message),
+        ("/iot-broker/api/data/events", &several),
+    ] {
+        assert_eq!(site.ask(OWN, path, Some(body)), (200, taken.clone()));
+    }
+    let jpeg = format!("{OWN} -H 'Content-Type: image/jpeg' -d picture");
+    let (status, stored) = site.ask(&jpeg, "/v1/images?event_id=EV1-2", None);
+    assert_eq!(status, 201, "{stored}");
+    assert_eq!(
+        site.0
+            .http("GET", stored["image_ref"].as_str().unwrap(), &[], b"")
+            .text(),
+        "picture"
+    );
+    let found = site.items("device-events?person=EMP-1&kind=face_recognition");
+    let [event] = found.as_slice() else {
+        panic!("{found:?}")
+    };
+    assert_eq!(event["at"], "2026-12-05T08:10:00.000Z");
+    assert_eq!(event["data"], json!({"metadata": {"confidence": 0.72}}));
+    assert_eq!(event["attachments"][1]["size"], 3 << 20);
+}
+
+fn is_refused_in_its_own_words(site: &Site) {
+    site.local("PUT", "devices/cam-008", &json!({"type": "hasty"}));
+    let key = |more: &str| {
+        let token = site.shell(&format!("$UMBEL token create {more}"));
+        format!("-H 'Authorization: Bearer {}'", token.trim())
+    };
+    let other = key("cam-008 --role box --devices id:cam-008");
+    let large = json!({"events": [{"image": "A".repeat(4 << 20)}]});
+    for (proof, body, expected, code) in [
+        (
+            other.as_str(),
+            batch("cam-009"),
+            404,
+            "DEVICE_NOT_REGISTERED",
+        ),
+        (&other, batch("cam-007"), 404, "DEVICE_NOT_REGISTERED"),
+        (
+            "-H 'X-Device-ID: cam-007'",
+            batch("cam-007"),
+            401,
+            "DEVICE_NOT_REGISTERED",
+        ),
+        (OWN, batch("cam-008"), 403, "FORBIDDEN"),
+        (OWN, json!({"events": 1}), 400, "INVALID_EVENT_FORMAT"),
+        (OWN, large, 413, "UPLOAD_TOO_LARGE"),
+    ] {
+        let (status, answer) = site.ask(proof, "/api/v1/events", Some(&body));
+        let said = json!({"success": false, "error": answer["error"].as_str(), "code": code, "details": {}});
+        assert_eq!((status, answer), (expected, said));
+    }
+    // With the same ids as the events of the other box.
+    assert_eq!(
+        site.ask(&other, "/api/v1/events", Some(&batch("cam-008")))
+            .0,
+        200
+    );
+    assert_eq!(
+        site.ask(&other, "/heartbeat", Some(&json!({"device_id": "cam-008"})))
+            .0,
+        200
+    );
+    let (viewer, near) = (
+        key("v --role viewer"),
+        key("n --role operator --devices id:cam-008"),
+    );
+    let picture = "/api/v1/devices/cam-007/events/EV1-1/attachments/image";
+    assert_eq!(
+        [&viewer, OWN, &near].map(|proof| site.ask(proof, picture, None).0),
+        [403, 403, 404]
+    );
+    let (_, seen) = site.ask(&near, "/api/v1/device-events?id=EV1-1", None);
+    assert_eq!(
+        (&seen["items"][0]["device"], seen["items"].get(1)),
+        (&json!("cam-008"), None)
+    );
+    let (_, deleted) = site.ask(
+        &format!("{near} -X DELETE"),
+        "/api/v1/persons/EMP-1/events",
+        None,
+    );
+    assert_eq!(deleted["events"], 2, "only those of its device");
+}
+
+fn keeps_an_event_with_a_blemish_and_mixes_nobody_up(site: &Site) {
+    let events = json!({"device_id": "cam-008", "events": [
+        {"event_id": "same", "event_type": "facial_id", "user_id": "EMP-8", "confidence": 1.000_000_1,
+         "timestamp": "2026-12-05T08:00:00+00:00Z", "metadata": {"landmarks": "0".repeat(9_000)}},
+        {"event_id": "same", "event_type": "facial_id", "user_id": "EMP-9", "image": BASE64.encode(PICTURE)},
+        {"event_id": "..", "event_type": "facial_id"},
+    ]});
+    let answer = site.local("POST", "events", &events);
+    assert_eq!(answer["errors"][0]["event_id"], "..", "{answer}");
+    let kept = site.local("GET", "devices/cam-008/events/same", &Value::Null);
+    let gist = ["person", "confidence", "at", "attachments"].map(|name| &kept[name]);
+    assert_eq!(
+        json!(gist),
+        json!(["EMP-8", 1.0, "2026-12-05T08:00:00.000Z", []])
+    );
+    site.local("DELETE", "persons/EMP-8", &Value::Null);
+
+    let mut line = TcpStream::connect(site.0.at("http")).unwrap();
+    line.write_all(b"POST /events HTTP/1.0\r\nContent-Length: 99\r\n\r\n[")
+        .unwrap();
+    line.set_read_timeout(Some(PATIENCE * 2)).unwrap();
+    let mut answer = String::new();
+    line.read_to_string(&mut answer).unwrap();
+    assert!(
+        answer.contains(" 503 ") && answer.contains("retry-after"),
+        "a line that stalls: {answer}"
+    );
+}
+
+fn is_offline_after_three_missed_heartbeats(site: &Site) {
+    let beat = site.local("POST", "devices/cam-008/heartbeat", &json!({}));
+    let at = |value: &Value| Timestamp::parse(value.as_str().unwrap()).unwrap();
+    let device = eventually("it is offline", || {
+        Some(site.local("GET", "devices/cam-008", &Value::Null))
+            .filter(|device| device["state"] == "offline")
+    });
+    let last = &device["heartbeat"]["at"];
+    assert!(at(last) <= at(&beat["server_time"]), "{device}");
+    assert!(
+        at(&device["since"]).since(at(last)).as_millis() >= 2_900,
+        "{device}"
+    );
+}
+
+#[test]
+fn a_box_lives_its_life_and_a_person_is_deleted() {
+    let (site, hook) = (Site::start(), Receiver::start(|_, _| Some((204, ""))));
+    let sink = json!({"kind": "sink", "name": "hook", "spec": {"type": "webhook", "url": hook.url("/"), "streams": ["device-events"]}});
+    site.shell(&format!("echo '{sink}' | $UMBEL ctl apply -f -"));
+    registers_and_follows_its_configuration(&site);
+    let mut live = Events::open(site.0.at("http"), &[]);
+    sends_events_twice_and_again_after_a_refusal(&site);
+    syncs_enrolments(&site);
+    speaks_as_later_generations(&site);
+    is_refused_in_its_own_words(&site);
+    keeps_an_event_with_a_blemish_and_mixes_nobody_up(&site);
+    is_offline_after_three_missed_heartbeats(&site);
+
+    let timeline = eventually("the timeline has the events", || {
+        Some(site.items("devices/cam-007/timeline?kind=event")).filter(|all| all.len() == 5)
+    });
+    let sunk = hook.wait_for("/", 8).into_iter().map(|one| one.body);
+    let elsewhere = [
+        live.about("EV1-1").1,
+        json!(timeline).to_string(),
+        sunk.collect(),
+    ];
+    for told in elsewhere {
+        assert!(
+            told.contains("facial_id") && !told.contains("EMP-1"),
+            "{told}"
+        );
+    }
+    assert!(
+        site.shell("$UMBEL ctl events --person EMP-1")
+            .contains("image, video")
+    );
+    let deleted = site.shell("$UMBEL ctl events delete-person EMP-1");
+    assert_eq!(deleted, "deleted: events 2, attachments 3, enrolments 1\n");
+    let jpeg = format!("{OWN} -H 'Content-Type: image/jpeg' -d late");
+    assert_eq!(site.ask(&jpeg, "/v1/images?event_id=EV1-1", None).0, 201);
+    assert_eq!(site.items("device-events"), [] as [Value; 0]);
+    eventually("no file is left", || {
+        files(&site.0.folder().join("data/media"))
+            .is_empty()
+            .then_some(())
+    });
+    let audited = eventually("it is audited", || {
+        let entries = site.shell("$UMBEL ctl audit --kind person --name EMP-1 -o json");
+        let entries: Value = serde_json::from_str(&entries).unwrap();
+        entries["items"]
+            .as_array()?
+            .iter()
+            .find(|entry| entry["verb"] == "delete")
+            .cloned()
+    });
+    assert_eq!(audited["before"]["events"], 2, "{audited}");
+    assert!(
+        !["EMP-1", "A Name", "box-secret"]
+            .iter()
+            .any(|word| site.0.log().contains(word))
+    );
+}
+
+#[test]
+fn the_simulator_needs_only_a_node() {
+    let node = alone("", |_| {});
+    let mut play = Command::new(program("umbel-loadtest"));
+    play.args([
+        "faces",
+        "--every",
+        "200ms",
+        "--server",
+        &node.at("http").to_string(),
+    ]);
+    let _playing = umbel_tests::Running::start(&mut play);
+    for number in 1..=3 {
+        eventually("each generation beats, syncs and sends pictures", || {
+            let get = |more: &str| {
+                node.http(
+                    "GET",
+                    &format!("/api/v1/devices/face-box-{number}{more}"),
+                    &[],
+                    b"",
+                )
+                .json()
+            };
+            let has_picture = get("/events")["items"][0]["attachments"][0]["name"] == "image";
+            let is_there =
+                get("")["state"] == "online" && get("/enrollment-status")["status"] == "synced";
+            (has_picture && is_there).then_some(())
+        });
+    }
+}

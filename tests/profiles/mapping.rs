@@ -1,0 +1,390 @@
+//! Somebody writes the profile of the docs, tries it, and runs it; and the shipped ones on a cluster.
+
+use std::{fs, net::SocketAddr, path::Path, process::Command};
+
+use serde_json::{Value, json};
+use umbel_tests::{
+    Cluster, Message, Node, Outcome, PATIENCE, Plan, Session, eventually, outcome, program,
+    request, umbel,
+};
+
+const PAGE: &str = include_str!("../../docs/profiles.md");
+const NOT_AUTHORIZED: u8 = 0x87;
+
+/// The first block of the page in this language.
+fn block(language: &str) -> &'static str {
+    let (_, rest) = PAGE.split_once(&format!("```{language}\n")).unwrap();
+    rest.split_once("```").unwrap().0
+}
+
+fn ctl(api: SocketAddr, line: &str) -> Outcome {
+    let server = format!("http://{api}");
+    let words = ["ctl", "--server", &server]
+        .into_iter()
+        .chain(line.split(' '));
+    umbel(&words.collect::<Vec<_>>())
+}
+
+fn get(api: SocketAddr, path: &str) -> Value {
+    eventually(format!("{path} is there"), || {
+        let answer = request(api, "GET", &format!("/api/v1/{path}"), &[], b"").ok()?;
+        (answer.status == 200).then(|| answer.json())
+    })
+}
+
+fn becomes(api: SocketAddr, path: &str, pointer: &str, value: &Value) {
+    eventually(format!("{pointer} of {path} is {value}"), || {
+        (get(api, path).pointer(pointer) == Some(value)).then_some(())
+    });
+}
+
+/// Sends a command; the path of its execution.
+fn command(api: SocketAddr, device: &str, words: &str) -> String {
+    let done = ctl(api, &format!("command {device} {words} -o json"));
+    assert_eq!(done.code, Some(0), "{done:?}");
+    let execution: Value = serde_json::from_str(&done.out).unwrap();
+    format!(
+        "devices/{device}/commands/{}",
+        execution["id"].as_str().unwrap()
+    )
+}
+
+fn holding(folder: &Path, ca: &Path, name: &str, client: &str) -> Session {
+    let file = |ending: &str| folder.join(format!("{name}.{ending}"));
+    Session::new(client).with_certificate(ca, &file("pem"), &file("key"))
+}
+
+fn open(mut session: Session, at: SocketAddr) -> Session {
+    eventually("it is let in", || {
+        (session.try_open(at) == Some(0)).then_some(())
+    });
+    session
+}
+
+fn next(session: &mut Session) -> (String, Value) {
+    let Message { topic, payload, .. } = session.message(PATIENCE).unwrap();
+    (
+        topic,
+        serde_json::from_str(&payload).unwrap_or(Value::String(payload)),
+    )
+}
+
+#[test]
+fn the_example_of_the_docs_is_tried_without_a_server() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("valve.yaml");
+    let test = |spec: &str, topic: &str| {
+        fs::write(&file, spec).unwrap();
+        let mut command = Command::new(program("umbel"));
+        command
+            .args(["ctl", "profile", "test", "--topic", topic, "-f"])
+            .arg(&file);
+        outcome(
+            &mut command,
+            r#"{"lpm": 12.5, "mv": 3600, "open": true, "fw": "2.1"}"#,
+        )
+    };
+    let read = |text: &str| serde_json::from_str::<Value>(text).unwrap();
+    let saved_on_windows = format!("\u{feff}{}", block("yaml").replace('\n', "\r\n"));
+    let done = test(&saved_on_windows, "aq/a17/out/state");
+    assert_eq!((done.code, read(&done.out)), (Some(0), read(block("json"))));
+    let done = test(block("yaml"), "aq/a17/state");
+    assert_eq!(done.code, Some(3));
+    assert!(
+        done.error.contains("it takes `aq/{device}/out/link`"),
+        "{done:?}"
+    );
+    let done = test(
+        &block("yaml").replace("registration", "registraton"),
+        "aq/a17/out/state",
+    );
+    assert_eq!(done.code, Some(2));
+    assert!(
+        done.error
+            .contains("did you mean `registration`?, in /spec/messages/1"),
+        "{done:?}"
+    );
+}
+
+#[test]
+fn a_valve_that_nobody_programmed_for_is_a_device_like_any_other() {
+    let mut node = Node::start();
+    let file = node.folder().join("valve.yaml");
+    fs::write(&file, block("yaml")).unwrap();
+    assert_eq!(
+        ctl(node.at.http, &format!("apply -f {}", file.display())).code,
+        Some(0)
+    );
+    node.issue("valve-A17");
+    let come = |node: &Node| {
+        let valve = holding(
+            &node.folder().join("issued"),
+            &node.at.ca,
+            "valve-A17",
+            "aq_a17",
+        );
+        let mut valve = open(valve.with_will("aq/A17/out/link", ""), node.at.mqtts);
+        // It says that it is there before it listens.
+        assert_eq!(valve.publish("aq/A17/out/link", "UP"), 0);
+        assert_eq!(valve.subscribe("aq/A17/in/+", 1), 1);
+        valve
+    };
+    let (mut valve, api) = (come(&node), node.at.http);
+    assert_eq!(valve.publish("aq/B2/out/link", "up"), NOT_AUTHORIZED);
+    assert_eq!(
+        valve.publish("aq/A17/out/state", r#"{"lpm":12.5,"open":true,"fw":"2.1"}"#),
+        0
+    );
+    assert_eq!(
+        get(api, "devices?q=type:valve+firmware:2.1")["items"][0]["id"],
+        "valve-A17"
+    );
+    becomes(
+        api,
+        "devices/valve-A17/metrics",
+        "/metrics/flow/value",
+        &json!(12.5),
+    );
+
+    let refused = ctl(api, "command valve-A17 open minutes=500");
+    assert!(refused.error.contains("from 1 to 120"), "{refused:?}");
+    for (error, status) in [(Value::Null, "succeeded"), (json!("jammed"), "failed")] {
+        let execution = command(api, "valve-A17", "open minutes=15");
+        let (topic, order) = next(&mut valve);
+        assert_eq!(
+            (topic.as_str(), &order["min"]),
+            ("aq/A17/in/open", &json!(15))
+        );
+        assert_eq!(get(api, &execution)["status"], "sent");
+        let answer = json!({"ref": order["ref"], "err": error}).to_string();
+        assert_eq!(valve.publish("aq/A17/out/ack", &answer), 0);
+        let execution = get(api, &execution);
+        assert_eq!(
+            (&execution["status"], &execution["reason"]),
+            (&json!(status), &error)
+        );
+    }
+    command(api, "valve-A17", "schedule minutes=20");
+    command(api, "valve-A17", "schedule start=07:30");
+    assert_eq!(
+        [next(&mut valve).1, next(&mut valve).1],
+        ["06:00,20", "07:30,20"]
+    );
+
+    assert_eq!(valve.publish("aq/A17/out/state", "{\"lpm\":"), 0);
+    let status = ctl(api, "profile status valve");
+    assert!(status.out.contains("the payload is not JSON"), "{status:?}");
+
+    // What is acknowledged is there after a crash.
+    for _ in 0..2 {
+        assert_eq!(valve.publish("aq/A17/out/leak", r#"{"n":1,"l":3}"#), 0);
+    }
+    node.restart();
+    let api = node.at.http;
+    let events = &get(api, "devices/valve-A17/events")["items"];
+    assert_eq!(
+        (&events[0]["data"], &events[1]),
+        (&json!({"litres": 3}), &Value::Null)
+    );
+    let mut valve = come(&node);
+    assert_eq!(next(&mut valve).1, "07:30,20");
+    valve.reset();
+    becomes(
+        api,
+        "devices/valve-A17/shadows/$classic",
+        "/reported/connected",
+        &json!(false),
+    );
+
+    // Somebody else speaks for one that has no connection.
+    let mut bridge = open(Session::new("bridge.1"), node.at.mqtt);
+    for (word, state) in [("up", "online"), ("down", "offline")] {
+        assert_eq!(bridge.publish("aq/b2/out/link", word), 0);
+        let device = get(api, "devices/valve-B2");
+        assert_eq!(
+            (&device["state"], &device["type"]),
+            (&json!(state), &json!("valve"))
+        );
+    }
+}
+
+#[test]
+fn shipped_profiles_hold_on_every_node_of_a_cluster() {
+    let cluster = Cluster::with(Plan {
+        has_certificates: true,
+        ..Plan::default()
+    });
+    let api = cluster.node(0).at("http");
+    let done = ctl(api, "profile apply hive-cam f2");
+    assert_eq!(done.code, Some(0), "{done:?}");
+    for node in cluster.running() {
+        becomes(
+            node.at("http"),
+            "profiles",
+            "/items/1/name",
+            &json!("hive-cam"),
+        );
+    }
+    cameras(&cluster);
+    controller(&cluster);
+}
+
+fn member(cluster: &Cluster, name: &str, client: &str) -> Session {
+    let folder = cluster.issue_once(name);
+    holding(&folder, &folder.join("ca.pem"), name, client)
+}
+
+fn cameras(cluster: &Cluster) {
+    let (api, door) = (cluster.node(0).at("http"), |node| {
+        cluster.node(node).at("mqtts")
+    });
+    let (connection, connected) = (
+        "prod/device/connection/hive-cam/CAM1",
+        r#"{"status":"connected"}"#,
+    );
+    let come = |node| {
+        let camera = member(cluster, "camera_client", "CAM1").with_will(connection, "DISCONNECT");
+        let mut camera = open(camera, door(node));
+        assert_eq!(camera.subscribe("prod/honeycomb/CAM1/#", 1), 1);
+        assert_eq!(camera.publish(connection, connected), 0);
+        camera
+    };
+    let mut first = come(1);
+    let mut other = open(member(cluster, "camera_client", "CAM2"), door(2));
+    assert_eq!(other.subscribe("prod/honeycomb/CAM1/#", 1), NOT_AUTHORIZED);
+    assert_eq!(other.publish(connection, ""), NOT_AUTHORIZED);
+    assert_eq!(
+        other.publish("$aws/things/CAM2/shadow/get", ""),
+        NOT_AUTHORIZED
+    );
+    let _own = open(member(cluster, "LAMP", "LAMP"), door(0));
+    open(member(cluster, "DOOR", "DOOR"), door(0)).disconnect();
+    becomes(api, "devices/DOOR", "/state", &json!("offline"));
+    let json = [("content-type", "application/json")];
+    eventually("a lock is registered", || {
+        let answer = request(
+            api,
+            "PUT",
+            "/api/v1/devices/LOCK",
+            &json,
+            br#"{"type":"lock"}"#,
+        );
+        answer.ok().filter(|answer| answer.status < 300)
+    });
+    for taken in ["+", "CAM1/x", "#", "LAMP", "lamp", "DOOR", "LOCK"] {
+        let code = member(cluster, "camera_client", taken).try_open(door(2));
+        assert!(code > Some(0), "{taken}: {code:?}");
+    }
+
+    command(api, "CAM1", "mode mode=armed");
+    assert_eq!(next(&mut first).1["mode"], "ARMED");
+    for (word, state) in [
+        (r#"{"status":"sleeping"}"#, "offline"),
+        (connected, "online"),
+    ] {
+        assert_eq!(first.publish(connection, word), 0);
+        assert_eq!(get(api, "devices/CAM1")["state"], state);
+    }
+    // The will of the first connection comes when the second is there, which is told its mode once.
+    let mut second = come(2);
+    assert_eq!(second.publish(connection, connected), 0);
+    command(api, "CAM1", "reboot");
+    let (restored, after) = (next(&mut second).1, next(&mut second).0);
+    assert!(
+        restored["requestId"]
+            .as_str()
+            .unwrap()
+            .starts_with("restore_"),
+        "{restored}"
+    );
+    assert_eq!(
+        (&restored["mode"], after.as_str()),
+        (&json!("ARMED"), "prod/honeycomb/CAM1/system/reboot")
+    );
+    assert_eq!(get(api, "devices/CAM1")["state"], "online");
+
+    let done = ctl(api, "certificate revoke --device CAM1 --until 1d");
+    assert_eq!(done.code, Some(0), "{done:?}");
+    assert_eq!(second.end(), Some(NOT_AUTHORIZED));
+    let code = member(cluster, "camera_client", "cam1").try_open(door(2));
+    assert_eq!(code, Some(NOT_AUTHORIZED));
+    open(member(cluster, "camera_client", "CAM3"), door(1)).disconnect();
+    other.ping();
+    assert_eq!(ctl(api, "delete profile hive-cam").code, Some(0));
+    assert_eq!(other.end(), Some(NOT_AUTHORIZED));
+}
+
+fn controller(cluster: &Cluster) {
+    const MAC: &str = "0a1b2c3d4e5f";
+    let (api, door) = (cluster.node(0).at("http"), |node| {
+        cluster.node(node).at("mqtts")
+    });
+    let mut device = open(member(cluster, MAC, "f2-0a:1b:2c:3d:4e:5f"), door(1));
+    assert_eq!(device.subscribe(&format!("cmnd/f2-{MAC}/+/+/+"), 1), 1);
+    assert_eq!(
+        device.publish("stat/f2-0a1b2c3d4e50/network", "{}"),
+        NOT_AUTHORIZED
+    );
+    let epoch = get(api, &format!("devices/{MAC}"))["epoch"].clone();
+
+    let execution = command(api, MAC, "strike-state connector=2");
+    assert_eq!(
+        next(&mut device),
+        (
+            format!("cmnd/f2-{MAC}/access-control-mode/J2/strike-1"),
+            json!("")
+        )
+    );
+    let answer = format!("stat/f2-{MAC}/access-control-mode/J2/strike-1");
+    assert_eq!(device.publish(&answer, r#"{"status":false}"#), 0);
+    assert_eq!(get(api, &execution)["status"], "succeeded");
+
+    // Under the spelling that it subscribed to last, and until it has the state that was ordered.
+    assert_eq!(device.subscribe("cmnd/f2-0a:1b:2c:3d:4e:5f/+/+/+", 1), 1);
+    let execution = command(api, MAC, "strike connector=J2 power-flag=1");
+    assert_eq!(
+        next(&mut device).0,
+        "cmnd/f2-0a:1b:2c:3d:4e:5f/access-control-mode/J2/strike-1"
+    );
+    for (state, status) in [(false, "sent"), (true, "succeeded")] {
+        assert_eq!(
+            device.publish(&answer, &json!({"status": state}).to_string()),
+            0
+        );
+        assert_eq!(get(api, &execution)["status"], status);
+    }
+
+    let reader = format!("tele/f2-{MAC}/access-control-mode/J2/reader-1");
+    for _ in 0..2 {
+        let reading = r#"{"timestamp":"2030-01-01 08:00:00.000001","data":"b'badge'"}"#;
+        assert_eq!(device.publish(&reader, reading), 0);
+    }
+    let events = &get(api, &format!("devices/{MAC}/events"))["items"];
+    assert_eq!(
+        (&events[0]["data"]["text"], &events[1]),
+        (&json!("badge"), &Value::Null)
+    );
+    let shadow = get(api, &format!("devices/{MAC}/shadows/$classic"));
+    assert!(!shadow.to_string().contains("badge"), "{shadow}");
+
+    // A script on the controller, even under the id of another one.
+    let mut script = open(member(cluster, MAC, "f2-0a1b2c3d4e50"), door(2));
+    assert_eq!(
+        script.publish("stat/f2-0a1b2c3d4e50/network", "{}"),
+        NOT_AUTHORIZED
+    );
+    assert_eq!(
+        script.publish(&format!("stat/f2-{MAC}/network"), r#"{"ip":"192.0.2.6"}"#),
+        0
+    );
+    let known = get(api, &format!("devices/{MAC}"));
+    assert_eq!(known["network"]["ip_address"], "192.0.2.6");
+    assert_eq!(
+        (&known["state"], &known["epoch"]),
+        (&json!("online"), &epoch)
+    );
+
+    let done = ctl(api, &format!("certificate revoke --device {MAC}"));
+    assert_eq!(done.code, Some(0), "{done:?}");
+    assert_eq!([device.end(), script.end()], [Some(NOT_AUTHORIZED); 2]);
+}
