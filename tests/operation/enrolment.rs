@@ -113,6 +113,8 @@ fn a_new_device_registers_once_connects_and_renews() {
     let (status, answer) = register(&node, "factory/batch-7", &body);
     assert_eq!(status, 201, "{answer}");
     assert_eq!(answer["status"], "provisioned");
+    let mqtt = answer["broker_endpoints"]["mqtt"].as_str().unwrap();
+    assert!(mqtt.ends_with(&format!(":{}", node.at("mqtts").port())));
     keep(node.folder(), "edge-1", &answer, "factory/batch-7.key");
     let device = node.http("GET", "/api/v1/devices/edge-1", &[], b"").json();
     assert_eq!(

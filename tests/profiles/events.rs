@@ -71,6 +71,7 @@ fn media(node: &Member) -> PathBuf {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "one story")]
 fn parts_make_one_whole_event_through_kills_and_a_person_is_deleted_on_a_node_that_is_down() {
     let mut cluster = Cluster::start();
     let (owner, video) = (cluster.owner_of("cam"), ("content-type", "video/mp4"));
@@ -203,6 +204,7 @@ fn what_is_full_says_so_and_has_room_again_when_its_time_is_over() {
 
 #[test]
 #[expect(clippy::print_stderr, reason = "a test that cannot run says so")]
+#[expect(clippy::too_many_lines, reason = "one story")]
 fn files_go_to_an_s3_store_that_checks_signatures() {
     let rclone = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/rclone/bin/rclone");
     if !rclone.exists() {
@@ -239,7 +241,7 @@ fn files_go_to_an_s3_store_that_checks_signatures() {
              s3_secret_key_file = \"@/secret\"\n"
         );
         let node = alone(&config, |folder| {
-            fs::write(folder.join("secret"), secret).unwrap()
+            fs::write(folder.join("secret"), secret).unwrap();
         });
         node.http("PUT", "/api/v1/devices/cam", &[JSON], b"{}");
         node

@@ -271,9 +271,8 @@ fn speaks_as_later_generations(site: &Site) {
         "picture"
     );
     let found = site.items("device-events?person=EMP-1&kind=face_recognition");
-    let [event] = found.as_slice() else {
-        panic!("{found:?}")
-    };
+    assert_eq!(found.len(), 1, "{found:?}");
+    let event = &found[0];
     assert_eq!(event["at"], "2026-12-05T08:10:00.000Z");
     assert_eq!(event["data"], json!({"metadata": {"confidence": 0.72}}));
     assert_eq!(event["attachments"][1]["size"], 3 << 20);
@@ -403,11 +402,11 @@ fn a_box_lives_its_life_and_a_person_is_deleted() {
     let timeline = eventually("the timeline has the events", || {
         Some(site.items("devices/cam-007/timeline?kind=event")).filter(|all| all.len() == 5)
     });
-    let sunk = hook.wait_for("/", 8).into_iter().map(|one| one.body);
+    let posted = hook.wait_for("/", 8).into_iter().map(|one| one.body);
     let elsewhere = [
         live.about("EV1-1").1,
         json!(timeline).to_string(),
-        sunk.collect(),
+        posted.collect(),
     ];
     for told in elsewhere {
         assert!(

@@ -107,6 +107,11 @@ fn the_example_of_the_docs_is_tried_without_a_server() {
 }
 
 #[test]
+#[expect(
+    clippy::too_many_lines,
+    clippy::cognitive_complexity,
+    reason = "one story"
+)]
 fn a_valve_that_nobody_programmed_for_is_a_device_like_any_other() {
     let mut node = Node::start();
     let file = node.folder().join("valve.yaml");
@@ -234,6 +239,7 @@ fn member(cluster: &Cluster, name: &str, client: &str) -> Session {
     holding(&folder, &folder.join("ca.pem"), name, client)
 }
 
+#[expect(clippy::too_many_lines, reason = "one story")]
 fn cameras(cluster: &Cluster) {
     let (api, door) = (cluster.node(0).at("http"), |node| {
         cluster.node(node).at("mqtts")
@@ -272,8 +278,8 @@ fn cameras(cluster: &Cluster) {
         answer.ok().filter(|answer| answer.status < 300)
     });
     for taken in ["+", "CAM1/x", "#", "LAMP", "lamp", "DOOR", "LOCK"] {
-        let code = member(cluster, "camera_client", taken).try_open(door(2));
-        assert!(code > Some(0), "{taken}: {code:?}");
+        let refusal = member(cluster, "camera_client", taken).try_open(door(2));
+        assert!(refusal > Some(0), "{taken}: {refusal:?}");
     }
 
     command(api, "CAM1", "mode mode=armed");
@@ -306,14 +312,15 @@ fn cameras(cluster: &Cluster) {
     let done = ctl(api, "certificate revoke --device CAM1 --until 1d");
     assert_eq!(done.code, Some(0), "{done:?}");
     assert_eq!(second.end(), Some(NOT_AUTHORIZED));
-    let code = member(cluster, "camera_client", "cam1").try_open(door(2));
-    assert_eq!(code, Some(NOT_AUTHORIZED));
+    let refusal = member(cluster, "camera_client", "cam1").try_open(door(2));
+    assert_eq!(refusal, Some(NOT_AUTHORIZED));
     open(member(cluster, "camera_client", "CAM3"), door(1)).disconnect();
     other.ping();
     assert_eq!(ctl(api, "delete profile hive-cam").code, Some(0));
     assert_eq!(other.end(), Some(NOT_AUTHORIZED));
 }
 
+#[expect(clippy::cognitive_complexity, reason = "one story")]
 fn controller(cluster: &Cluster) {
     const MAC: &str = "0a1b2c3d4e5f";
     let (api, door) = (cluster.node(0).at("http"), |node| {

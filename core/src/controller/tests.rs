@@ -153,7 +153,11 @@ fn an_address_is_read_in_every_spelling_and_nothing_else_is() {
         "02:00:5e:10:00",
         "02:00:5e:10:00:ä",
     ] {
-        assert_eq!(Mac::parse(text).or(Mac::with_colons(text)), None, "{text}");
+        assert_eq!(
+            Mac::parse(text).or_else(|| Mac::with_colons(text)),
+            None,
+            "{text}"
+        );
     }
     assert_eq!(Mac::with_colons("02005e1000a1"), None);
     assert_eq!(Mac::with_colons("02-00-5e-10-00-a1"), None);
@@ -304,6 +308,10 @@ fn a_fault_names_table_row_and_column() {
         let fault = file("body", text).faults[0].to_string();
         assert!(fault.contains(told), "{fault}");
     }
+}
+
+#[test]
+fn a_row_that_does_not_fit_the_others_is_named() {
     let store = Store::default().with(&hall());
     for (tables, told) in [
         (

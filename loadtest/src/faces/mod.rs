@@ -206,8 +206,8 @@ pub(crate) async fn run(args: FacesArgs) -> Result<()> {
     let boxes: Vec<_> = boxes.collect();
     let first = boxes.first().context("the ports file names no `http`")?;
     let people = json!({"additions": PEOPLE.map(wire::enrollment).collect::<Vec<_>>()});
-    let list = format!("/api/v1/sites/{SITE}/enrollments");
-    let enrolled = first.ask("POST", &list, Some(&people)).await;
+    let enrollments = format!("/api/v1/sites/{SITE}/enrollments");
+    let enrolled = first.ask("POST", &enrollments, Some(&people)).await;
     enrolled.context("no node takes the enrolments; is `umbel dev` running?")?;
     for one in &boxes {
         one.install().await?;

@@ -59,10 +59,10 @@ fn scan(person: u16) -> Vec<bool> {
         let now = colour(person, square % side, square / side);
         for (now, before) in now.into_iter().zip(before) {
             let step = i32::from(now - before);
-            let size = i32::BITS - step.abs().leading_zeros();
+            let category = i32::BITS - step.abs().leading_zeros();
             let value = if step < 0 { step - 1 } else { step };
-            bits.extend((0..4).rev().map(|bit| size >> bit & 1 == 1));
-            bits.extend((0..size).rev().map(|bit| value >> bit & 1 == 1));
+            bits.extend((0..4).rev().map(|bit| category >> bit & 1 == 1));
+            bits.extend((0..category).rev().map(|bit| value >> bit & 1 == 1));
             bits.push(false);
         }
         before = now;

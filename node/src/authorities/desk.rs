@@ -3,7 +3,12 @@
 mod proof;
 mod revocation_list;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tokio::sync::Mutex;
@@ -45,7 +50,8 @@ pub(crate) struct Desk {
     /// Who is asked before a device gets its identity.
     pub(crate) hooks: Hooks,
     admission: Admission,
-    mqtt_port: Option<u16>,
+    /// The listener that devices are told of, and its port once that is bound.
+    mqtt: Option<(String, OnceLock<u16>)>,
     /// Common names of certificates that many devices share.
     shared: Vec<String>,
     /// Makes keys for devices that have none.
@@ -76,9 +82,13 @@ impl Desk {
                 config::Admission::Open => Admission::Open,
                 config::Admission::Listed => Admission::Listed,
             },
-            mqtt_port: listener
-                .map(|listener| listener.bind.port())
-                .filter(|port| *port != 0),
+            mqtt: listener.map(|listener| {
+                let port = match listener.bind.port() {
+                    0 => OnceLock::new(),
+                    port => port.into(),
+                };
+                (listener.name.clone(), port)
+            }),
             shared: config
                 .listeners
                 .iter()
@@ -87,6 +97,15 @@ impl Desk {
             keys: KeyMaker::default(),
             lists: Mutex::default(),
             fresh: Fresh::default(),
+        }
+    }
+
+    /// The MQTT listeners are bound: now a port that was configured as 0 is known.
+    pub(crate) fn listening(&self, listeners: &BTreeMap<String, SocketAddr>) {
+        if let Some((name, port)) = &self.mqtt
+            && let Some(bound) = listeners.get(name)
+        {
+            port.get_or_init(|| bound.port());
         }
     }
 
@@ -337,7 +356,7 @@ impl Enrolment for Desk {
     }
 
     fn mqtt_port(&self) -> Option<u16> {
-        self.mqtt_port
+        self.mqtt.as_ref()?.1.get().copied()
     }
 
     fn revocation_list<'a>(

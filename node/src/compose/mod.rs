@@ -114,7 +114,7 @@ impl Node {
             access: Arc::clone(&access),
             broker,
             api: Arc::new(api),
-            enrolment,
+            enrolment: Arc::clone(&enrolment),
             gatekeeper: Arc::clone(&people) as Arc<dyn Gatekeeper>,
             stopping: health.stopping(),
             clock,
@@ -127,6 +127,7 @@ impl Node {
                 return Err(error);
             },
         };
+        enrolment.listening(&edges.endpoints().listeners);
         health.listening();
         edges.add_cluster_endpoints(cluster.addresses());
         let listeners = edges.tls_listeners().clone();

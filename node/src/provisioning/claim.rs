@@ -2,8 +2,8 @@
 //! own, and then, by a template, the name that goes with it.
 //!
 //! The certificate is signed first and worth nothing; its token, which any node can open, says which it is. A template may have
-//! somebody else asked first ([`hook`](super::hook)). A device that hears no answer sends the same again, or begins anew: in both
-//! cases it is one device. One that comes with its own certificate, and whose policy opens these topics, renews it.
+//! somebody else asked first ([`hook`](super::hook)). A device that hears no answer sends the same again, and is one
+//! device. One that comes with its own certificate, and whose policy opens these topics, renews it.
 
 use std::collections::BTreeMap;
 

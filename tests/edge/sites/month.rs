@@ -19,13 +19,14 @@ fn each(work: impl Fn(usize, &str) + Sync) {
             scope.spawn(move || {
                 (first..DEVICES)
                     .step_by(THREADS)
-                    .for_each(|n| work(n, &format!("lamp-{n}")))
+                    .for_each(|n| work(n, &format!("lamp-{n}")));
             });
         }
     });
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "one story")]
 fn after_a_month_away_a_thousand_devices_are_equal_and_only_what_changed_travelled() {
     let mut ends = [(); 2].map(|()| Cluster::with(plan(1)));
     let clocks = ends.each_mut().map(|end| {

@@ -9,6 +9,7 @@ fn export(api: Api) -> Value {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "one story")]
 fn tables_come_in_as_people_export_them_and_go_out_as_they_came() {
     let dev = Dev::start(&[]);
     let (api, empty) = (dev.api(), export(dev.api()));

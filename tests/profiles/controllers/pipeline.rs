@@ -108,6 +108,7 @@ fn unknown(api: Api, what: &str) -> f64 {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "one story")]
 fn a_frame_reaches_both_topics_the_table_and_the_sensors_device() {
     let (dev, postgres, [at]) = (
         Dev::start(&[]),
