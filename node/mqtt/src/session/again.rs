@@ -46,18 +46,41 @@ pub(super) struct Trouble {
     next: Option<Pin<Box<Sleep>>>,
 }
 
+/// Who makes another attempt at what was not taken.
+#[derive(Debug)]
+pub(super) enum Retry {
+    /// The client is told.
+    Never,
+    /// The session, with this.
+    Here(Box<Message>),
+    /// It is a request to a shadow.
+    ByRouter,
+}
+
+impl Retry {
+    pub(super) fn message(&self) -> Option<&Message> {
+        match self {
+            Self::Here(message) => Some(message),
+            Self::Never | Self::ByRouter => None,
+        }
+    }
+}
+
 impl Session {
-    /// What has to be kept of a message for another attempt; nothing for a client that can be told.
-    pub(super) fn for_another_attempt(&self, message: &Message) -> Option<Box<Message>> {
-        let is_repeated =
-            !self.speaks_v5() && !matches!(aws::parse(&message.topic), Some(AwsTopic::Shadow(_)));
-        is_repeated.then(|| Box::new(message.clone()))
+    pub(super) fn for_another_attempt(&self, message: &Message) -> Retry {
+        if matches!(aws::parse(&message.topic), Some(AwsTopic::Shadow(_))) {
+            Retry::ByRouter
+        } else if self.speaks_v5() {
+            Retry::Never
+        } else {
+            Retry::Here(Box::new(message.clone()))
+        }
     }
 
     /// Whether a message that was not taken is tried again, instead of ending the connection.
     pub(super) fn tries_again(&mut self, reply: &Reply, outcome: Outcome) -> bool {
         let may_pass = matches!(outcome, Outcome::QuotaExceeded | Outcome::Unavailable);
-        if !may_pass || reply.again.is_none() {
+        if !may_pass || reply.retry.message().is_none() {
             self.trouble = None;
             return false;
         }
@@ -97,7 +120,7 @@ impl Session {
         let mut replies = std::mem::take(&mut self.replies);
         let mut missed = BTreeSet::new();
         for reply in &mut replies {
-            let Some(message) = &reply.again else {
+            let Some(message) = reply.retry.message() else {
                 continue;
             };
             let is_missing = reply.after.known().is_some_and(|known| !known.is_done());
@@ -105,7 +128,7 @@ impl Session {
                 continue;
             }
             missed.insert(message.topic.clone());
-            let message = message.as_ref().clone();
+            let message = message.clone();
             if let What::PubRec(id) = reply.what {
                 // exactly once: neither what was done nor what is under way is begun again
                 if is_missing {

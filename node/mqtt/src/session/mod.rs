@@ -11,6 +11,7 @@ mod acknowledge;
 mod again;
 mod alias;
 mod deliver;
+mod pace;
 mod publish;
 mod reply;
 mod subscribe;
@@ -32,7 +33,7 @@ use umbel_core::{
     topic::TopicError,
 };
 
-use self::{again::Trouble, alias::Aliases, reply::Reply};
+use self::{again::Trouble, alias::Aliases, pace::Pace, reply::Reply};
 use crate::{
     broker::{
         Connections, End, Eviction, Mailbox, Pulse, Rejection, State,
@@ -60,6 +61,8 @@ pub struct Session {
     window: u16,
     /// Acknowledgements in the order they have to leave.
     replies: VecDeque<Reply>,
+    /// How many of them may be for shadows.
+    pace: Pace,
     /// Messages of an older client cannot be kept for the moment.
     trouble: Option<Box<Trouble>>,
     aliases: Option<Box<Aliases>>,
@@ -113,6 +116,7 @@ impl Session {
             is_bridge: parts.is_bridge,
             window: parts.window,
             replies: VecDeque::new(),
+            pace: Pace::new(),
             trouble: None,
             aliases: None,
             alias_max: parts.alias_max,
@@ -174,7 +178,8 @@ impl Session {
     /// they would be sent away for it each time. And reading does not wait for *their* part of QoS 2, because PUBREL comes
     /// behind what is not read.
     pub fn wants_input(&self) -> bool {
-        self.replies.len() < usize::from(self.broker.config().receive_maximum.max(1)) * 2
+        self.pace.has_room()
+            && self.replies.len() < usize::from(self.broker.config().receive_maximum.max(1)) * 2
     }
 
     /// Takes a packet of the client.

@@ -10,9 +10,10 @@ use std::{
     task::{Context, Poll},
 };
 
-use umbel_core::{message::Message, topic::Filter};
+use tokio::time::Instant;
+use umbel_core::topic::Filter;
 
-use super::{Session, say};
+use super::{Session, again::Retry, say};
 use crate::{
     broker::{Outcome, Pending, Verdicts},
     close::{Close, CloseCause},
@@ -26,8 +27,9 @@ use crate::{
 pub(super) struct Reply {
     pub(super) what: What,
     pub(super) after: Pending,
-    /// The message, if its client cannot be told that it was not taken.
-    pub(super) again: Option<Box<Message>>,
+    pub(super) retry: Retry,
+    /// Since when it has a place in the [window of shadow requests](super::pace).
+    paced: Option<Instant>,
 }
 
 /// What is acknowledged.
@@ -67,24 +69,30 @@ impl Session {
         after: Pending,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
-        self.reply_to(None, what, after, out)
+        self.reply_to(Retry::Never, what, after, out)
     }
 
     /// As [`Self::reply`], to a message that may have to be tried again.
     pub(super) fn reply_to(
         &mut self,
-        again: Option<Box<Message>>,
+        retry: Retry,
         what: What,
         after: Pending,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
         if self.replies.is_empty()
             && let Pending::Ready(outcome) = after
-            && (outcome.is_done() || again.is_none())
+            && (outcome.is_done() || retry.message().is_none())
         {
             return self.answer(what, outcome, out);
         }
-        self.replies.push_back(Reply { what, after, again });
+        let paced = matches!(retry, Retry::ByRouter).then(|| self.pace.begin());
+        self.replies.push_back(Reply {
+            what,
+            after,
+            retry,
+            paced,
+        });
         Ok(())
     }
 
@@ -97,7 +105,8 @@ impl Session {
             self.replies.push_back(Reply {
                 what,
                 after: Pending::Ready(Outcome::Done),
-                again: None,
+                retry: Retry::Never,
+                paced: None,
             });
         }
     }
@@ -125,6 +134,9 @@ impl Session {
             if self.tries_again(&reply, outcome) {
                 self.replies.push_front(reply);
                 continue;
+            }
+            if let Some(since) = reply.paced {
+                self.pace.end(since);
             }
             self.answer(reply.what, outcome, out)?;
         }

@@ -243,14 +243,15 @@ async fn a_connection_with_much_to_acknowledge_is_not_read() {
     let gate = Arc::new(tokio::sync::Semaphore::new(0));
     let world = World::with_gate(&gate);
     let mut device = world.connect(hello("d1", V3)).await;
-    for _ in 0..200 {
+    device.publish("$aws/things/d1/shadow/update", "{}", Qos::AtLeastOnce);
+    for _ in 1..200 {
         assert!(
             device
                 .session
                 .as_ref()
                 .is_some_and(crate::session::Session::wants_input)
         );
-        device.publish("$aws/things/d1/shadow/update", "{}", Qos::AtLeastOnce);
+        device.publish("behind/it", "", Qos::AtLeastOnce);
     }
     assert!(
         !device
@@ -267,6 +268,27 @@ async fn a_connection_with_much_to_acknowledge_is_not_read() {
             .as_ref()
             .is_some_and(crate::session::Session::wants_input)
     );
+}
+
+#[tokio::test]
+async fn a_burst_of_shadow_requests_is_read_as_the_owners_answer() {
+    let gate = Arc::new(tokio::sync::Semaphore::new(0));
+    let world = World::with_gate(&gate);
+    let mut device = world.connect(hello("d1", V3)).await;
+    let mut bursts = Vec::new();
+    for _ in 0..2 {
+        let mut read = 0;
+        let wants_input = crate::session::Session::wants_input;
+        while device.session.as_ref().is_some_and(wants_input) {
+            device.publish("$aws/things/d1/shadow/update", "{}", Qos::AtLeastOnce);
+            read += 1;
+        }
+        gate.add_permits(read);
+        world.settle().await;
+        assert_eq!(device.hear().len(), read);
+        bursts.push(read);
+    }
+    assert!(bursts[0] == 32 && bursts[1] > 32, "{bursts:?}");
 }
 
 #[tokio::test]
