@@ -11,7 +11,8 @@ fn face(id: &str, value: f32) -> Value {
     json!({"additions": [{"user_id": id, "model": "m", "embedding": vec![value; 128]}]})
 }
 
-fn record(one: &Value) -> Value {
+#[expect(clippy::needless_pass_by_value, reason = "as `Pair::both` gives it")]
+fn record(one: Value) -> Value {
     json!([one["site"], one["type"], one["tags"], one["groups"]])
 }
 
@@ -66,7 +67,7 @@ fn what_was_there_before_the_join_travels(pair: &Pair) {
         1
     );
     assert_eq!(get(site, "sites/other/enrollments")["total_enrolled"], 0);
-    assert_eq!(record(&get(cloud, "devices/far"))[0], "other");
+    assert_eq!(record(get(cloud, "devices/far"))[0], "other");
     assert_eq!(pair.conflicts("device=far")[0][2], "name-taken");
     assert!(refusal(site, &format!("umbel ctl sites join {token}")).contains("the token is used"));
     assert!(refusal(cloud, "umbel ctl sites sync").contains("do this at the site"));
