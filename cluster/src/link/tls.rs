@@ -29,15 +29,15 @@ pub(super) const ALPN_JOIN: &[u8] = b"umbel-join/1";
 
 const SUFFIX: &str = "umbel.internal";
 
-/// What links speak, by name: the order of a library's defaults changes between releases, and P-384 first costs eight
-/// times the processor time. The last group and ciphers are for nodes of other releases.
+/// What links speak, by name: the order of a library's defaults changes between releases, and a server takes P-384 if it
+/// has it, at eight times the processor time. The last group and ciphers are for nodes of other releases.
 #[expect(
     deprecated,
     reason = "ring has no post-quantum key exchange; the manual says so"
 )]
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
-        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],
+        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1],
         cipher_suites: vec![
             suite::TLS13_AES_128_GCM_SHA256,
             suite::TLS13_AES_256_GCM_SHA384,

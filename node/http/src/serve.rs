@@ -16,8 +16,9 @@ use axum::{Router, body::Body};
 use hyper::{Request, body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::{
-    RootCertStore, ServerConfig,
+    RootCertStore, ServerConfig, SupportedProtocolVersion,
     pki_types::{CertificateDer, PrivateKeyDer},
+    server::{Acceptor, WebPkiClientVerifier, danger::ClientCertVerifier},
 };
 use thiserror::Error;
 use tokio::{
@@ -27,8 +28,9 @@ use tokio::{
     task::JoinHandle,
     time::{sleep, timeout},
 };
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tower::ServiceExt;
+use umbel_pki::ServerTls;
 
 use crate::{limits::Limits, metrics as names};
 
@@ -97,14 +99,9 @@ pub fn tls(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     authorities: RootCertStore,
-) -> Result<Arc<ServerConfig>, TlsError> {
+) -> Result<Arc<ServerTls>, TlsError> {
     let verifier = umbel_pki::client_verifier(Arc::new(authorities), true)?;
-    let mut config = ServerConfig::builder_with_provider(umbel_pki::provider())
-        .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(chain, key)?;
-    config.alpn_protocols = ALPN.iter().map(|name| name.to_vec()).collect();
-    Ok(Arc::new(config))
+    offer((chain, key), verifier, rustls::DEFAULT_VERSIONS, &ALPN)
 }
 
 /// TLS for our API: browsers and programs need no certificate; a device may show the one that an authority of `devices`
@@ -113,17 +110,17 @@ pub fn api_tls(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     devices: Option<RootCertStore>,
-) -> Result<Arc<ServerConfig>, TlsError> {
-    let builder = ServerConfig::builder_with_provider(umbel_pki::provider())
-        .with_safe_default_protocol_versions()?;
-    let builder = match devices {
-        Some(authorities) => builder
-            .with_client_cert_verifier(umbel_pki::client_verifier(Arc::new(authorities), true)?),
-        None => builder.with_no_client_auth(),
+) -> Result<Arc<ServerTls>, TlsError> {
+    let verifier = match devices {
+        Some(authorities) => umbel_pki::client_verifier(Arc::new(authorities), true)?,
+        None => WebPkiClientVerifier::no_client_auth(),
     };
-    let mut config = builder.with_single_cert(chain, key)?;
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
+    offer(
+        (chain, key),
+        verifier,
+        rustls::DEFAULT_VERSIONS,
+        &[b"http/1.1"],
+    )
 }
 
 /// TLS for cameras, which have no certificate yet.
@@ -131,31 +128,48 @@ pub fn camera_tls(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     is_tls12_only: bool,
-) -> Result<Arc<ServerConfig>, TlsError> {
+) -> Result<Arc<ServerTls>, TlsError> {
     let versions: &[_] = if is_tls12_only {
         &[&rustls::version::TLS12]
     } else {
         rustls::DEFAULT_VERSIONS
     };
-    let builder = ServerConfig::builder_with_provider(umbel_pki::provider());
-    let builder = builder.with_protocol_versions(versions)?;
-    Ok(Arc::new(
-        builder.with_no_client_auth().with_single_cert(chain, key)?,
-    ))
+    offer(
+        (chain, key),
+        WebPkiClientVerifier::no_client_auth(),
+        versions,
+        &[],
+    )
+}
+
+fn offer(
+    (chain, key): (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>),
+    verifier: Arc<dyn ClientCertVerifier>,
+    versions: &[&'static SupportedProtocolVersion],
+    alpn: &[&[u8]],
+) -> Result<Arc<ServerTls>, TlsError> {
+    ServerTls::new(move |provider| {
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(versions)?
+            .with_client_cert_verifier(Arc::clone(&verifier))
+            .with_single_cert(chain.clone(), key.clone_key())?;
+        config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
+        Ok(config)
+    })
 }
 
 /// What a server offers, replaceable while it runs. Connections keep what they were opened with.
 #[derive(Clone, Debug)]
-pub struct TlsSwitch(Arc<ArcSwap<ServerConfig>>);
+pub struct TlsSwitch(Arc<ArcSwap<ServerTls>>);
 
 impl TlsSwitch {
     /// Offers `config` from the start.
-    pub fn new(config: Arc<ServerConfig>) -> Self {
+    pub fn new(config: Arc<ServerTls>) -> Self {
         Self(Arc::new(ArcSwap::new(config)))
     }
 
     /// Offers `config` from the next handshake on.
-    pub fn replace(&self, config: Arc<ServerConfig>) {
+    pub fn replace(&self, config: Arc<ServerTls>) {
         self.0.store(config);
     }
 }
@@ -265,8 +279,12 @@ async fn connection(
         let peer = Peer { certificates };
         return exchange(&door, stream, peer, Origin(address.ip())).await;
     };
-    let acceptor = TlsAcceptor::from(tls.0.load_full());
-    match timeout(door.limits.header_timeout, acceptor.accept(stream)).await {
+    let handshake = async {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let config = tls.0.load().for_client(&start.client_hello());
+        start.into_stream(config).await
+    };
+    match timeout(door.limits.header_timeout, Box::pin(handshake)).await {
         Ok(Ok(stream)) => {
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let certificates = certificates.iter().cloned().collect();

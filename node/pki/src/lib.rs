@@ -37,4 +37,4 @@ pub use request::{RequestError, SigningRequest};
 pub use revocation_list::{LIST_LIFE, Listed, revocation_list_pem};
 pub use signer::{Signed, Signer, SignerError, pem, public_key_pem, template_of_claim};
 pub use site::{is_signed_by_site, site_authority_name};
-pub use tls::{client_verifier, provider, verify_client};
+pub use tls::{ServerTls, client_verifier, provider, verify_client};

@@ -4,8 +4,8 @@
 use std::{sync::Arc, time::Duration};
 
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
-    SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, NamedGroup, RootCertStore,
+    ServerConfig, SignatureScheme,
     client::danger::HandshakeSignatureValid,
     crypto::{
         CryptoProvider,
@@ -13,7 +13,7 @@ use rustls::{
     },
     pki_types::{CertificateDer, UnixTime},
     server::{
-        VerifierBuilderError, WebPkiClientVerifier,
+        ClientHello, VerifierBuilderError, WebPkiClientVerifier,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
@@ -34,7 +34,7 @@ const SIGNATURES: [SignatureScheme; 9] = [
     SignatureScheme::RSA_PKCS1_SHA512,
 ];
 
-/// Key exchange and ciphers, in our order of preference. P-384 stays for clients that have nothing else.
+/// Key exchange and ciphers, in our order of preference. A server takes them from [`ServerTls`].
 #[expect(
     deprecated,
     reason = "ring has no post-quantum key exchange; the manual says so"
@@ -55,6 +55,43 @@ pub fn provider() -> Arc<CryptoProvider> {
         ],
         ..ring::default_provider()
     })
+}
+
+/// What a listener offers. A server of rustls takes P-384 from whoever has it, whatever the order of its provider, and spends a
+/// round trip on that. So P-384 is in a configuration of its own, for clients that have nothing else.
+#[derive(Debug)]
+pub struct ServerTls {
+    cheap: Arc<ServerConfig>,
+    p384: Arc<ServerConfig>,
+}
+
+impl ServerTls {
+    /// `build` is called for each of the two.
+    pub fn new<E>(
+        build: impl Fn(Arc<CryptoProvider>) -> Result<ServerConfig, E>,
+    ) -> Result<Arc<Self>, E> {
+        let with = |is_p384: bool| {
+            let mut provider = Arc::unwrap_or_clone(provider());
+            let groups = &mut provider.kx_groups;
+            groups.retain(|group| (group.name() == NamedGroup::secp384r1) == is_p384);
+            build(Arc::new(provider)).map(Arc::new)
+        };
+        Ok(Arc::new(Self {
+            cheap: with(false)?,
+            p384: with(true)?,
+        }))
+    }
+
+    /// The configuration for this client.
+    pub fn for_client(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
+        let offered = hello.named_groups().unwrap_or_default();
+        let fits = |config: &ServerConfig| {
+            let mut groups = config.crypto_provider().kx_groups.iter();
+            groups.any(|group| offered.contains(&group.name()))
+        };
+        let needs_p384 = !fits(&self.cheap) && fits(&self.p384);
+        Arc::clone(if needs_p384 { &self.p384 } else { &self.cheap })
+    }
 }
 
 /// Checks that client certificates lead to one of these authorities. Whether a client is let in is decided later, by the
@@ -153,8 +190,9 @@ fn later(now: UnixTime, by: Duration) -> UnixTime {
 #[cfg(test)]
 mod tests {
     use rustls::{
-        CipherSuite, ClientConfig, ClientConnection, NamedGroup, ServerConfig, ServerConnection,
+        CipherSuite, ClientConfig, ClientConnection, HandshakeKind, ServerConnection,
         pki_types::{PrivateKeyDer, ServerName, pem::PemObject},
+        server::Acceptor,
         version::{TLS12, TLS13},
     };
     use umbel_core::ids::DeviceId;
@@ -166,6 +204,30 @@ mod tests {
         let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
         let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
         (vec![certificate], key)
+    }
+
+    fn shake_hands(client: ClientConfig, offer: &ServerTls) -> ServerConnection {
+        let name = ServerName::try_from("localhost").unwrap();
+        let mut client = ClientConnection::new(Arc::new(client), name).unwrap();
+        let (mut acceptor, mut bytes) = (Acceptor::default(), Vec::new());
+        client.write_tls(&mut bytes).unwrap();
+        acceptor.read_tls(&mut bytes.as_slice()).unwrap();
+        let accepted = acceptor.accept().unwrap().unwrap();
+        let config = offer.for_client(&accepted.client_hello());
+        let mut server = accepted.into_connection(config).unwrap();
+        while client.is_handshaking() || server.is_handshaking() {
+            bytes.clear();
+            if server.write_tls(&mut bytes).unwrap() > 0 {
+                client.read_tls(&mut bytes.as_slice()).unwrap();
+                client.process_new_packets().unwrap();
+            }
+            bytes.clear();
+            if client.write_tls(&mut bytes).unwrap() > 0 {
+                server.read_tls(&mut bytes.as_slice()).unwrap();
+                server.process_new_packets().unwrap();
+            }
+        }
+        server
     }
 
     #[test]
@@ -181,41 +243,33 @@ mod tests {
         roots.add(root).unwrap();
         let roots = Arc::new(roots);
         let (chain, key) = pair(&server.unwrap());
-        let server = ServerConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_client_cert_verifier(client_verifier(Arc::clone(&roots), false).unwrap())
-            .with_single_cert(chain, key)
-            .unwrap();
-        let server = Arc::new(server);
+        let server = ServerTls::new(|provider| {
+            ServerConfig::builder_with_provider(provider)
+                .with_safe_default_protocol_versions()?
+                .with_client_cert_verifier(client_verifier(Arc::clone(&roots), false).unwrap())
+                .with_single_cert(chain.clone(), key.clone_key())
+        });
+        let server = server.unwrap();
         for (version, suite) in [
             (&TLS13, CipherSuite::TLS13_AES_128_GCM_SHA256),
             (&TLS12, CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256),
         ] {
-            let (chain, key) = pair(&client);
-            let client = ClientConfig::builder_with_provider(provider())
-                .with_protocol_versions(&[version])
-                .unwrap()
-                .with_root_certificates(Arc::clone(&roots))
-                .with_client_auth_cert(chain, key)
-                .unwrap();
-            let name = ServerName::try_from("localhost").unwrap();
-            let mut client = ClientConnection::new(Arc::new(client), name).unwrap();
-            let mut server = ServerConnection::new(Arc::clone(&server)).unwrap();
-            while client.is_handshaking() || server.is_handshaking() {
-                let mut bytes = Vec::new();
-                client.write_tls(&mut bytes).unwrap();
-                server.read_tls(&mut bytes.as_slice()).unwrap();
-                server.process_new_packets().unwrap();
-                bytes.clear();
-                server.write_tls(&mut bytes).unwrap();
-                client.read_tls(&mut bytes.as_slice()).unwrap();
-                client.process_new_packets().unwrap();
+            for (left_out, group) in [(0, NamedGroup::X25519), (2, NamedGroup::secp384r1)] {
+                let mut offered = Arc::unwrap_or_clone(provider());
+                offered.kx_groups.drain(..left_out);
+                let (chain, key) = pair(&client);
+                let client = ClientConfig::builder_with_provider(Arc::new(offered))
+                    .with_protocol_versions(&[version])
+                    .unwrap()
+                    .with_root_certificates(Arc::clone(&roots))
+                    .with_client_auth_cert(chain, key);
+                let server = shake_hands(client.unwrap(), &server);
+                let taken = server.negotiated_key_exchange_group().unwrap();
+                assert_eq!(taken.name(), group);
+                assert_eq!(server.handshake_kind(), Some(HandshakeKind::Full));
+                assert_eq!(server.negotiated_cipher_suite().unwrap().suite(), suite);
+                assert!(server.peer_certificates().is_some());
             }
-            let group = server.negotiated_key_exchange_group().unwrap().name();
-            assert_eq!(group, NamedGroup::X25519);
-            assert_eq!(server.negotiated_cipher_suite().unwrap().suite(), suite);
-            assert!(server.peer_certificates().is_some());
         }
         let schemes = client_verifier(roots, false)
             .unwrap()

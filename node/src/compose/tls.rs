@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use parking_lot::Mutex;
-use rustls::{RootCertStore, ServerConfig, pki_types::CertificateDer};
+use rustls::{RootCertStore, pki_types::CertificateDer};
 use umbel_http::serve::{self, TlsSwitch};
 use umbel_mqtt::transport::tls::{ClientCertificates, Inside, TlsHandle, server_config};
+use umbel_pki::ServerTls;
 
 use super::error::StartError;
 use crate::{
@@ -251,20 +252,20 @@ impl Offer {
         replaced.map_err(|error| StartError::Tls(error.to_string()))
     }
 
-    fn aws(&self) -> Result<Arc<ServerConfig>, StartError> {
+    fn aws(&self) -> Result<Arc<ServerTls>, StartError> {
         let (chain, key) = self.pair()?;
         let offered = serve::tls(chain, key, self.devices()?);
         offered.map_err(|error| StartError::Tls(error.to_string()))
     }
 
-    fn camera(&self, is_tls12_only: bool) -> Result<Arc<ServerConfig>, StartError> {
+    fn camera(&self, is_tls12_only: bool) -> Result<Arc<ServerTls>, StartError> {
         let (chain, key) = self.pair()?;
         let offered = serve::camera_tls(chain, key, is_tls12_only);
         offered.map_err(|error| StartError::Tls(error.to_string()))
     }
 
     /// The API's own certificate or that of all. Devices may show theirs, and new ones what is good for enrolment.
-    fn api(&self) -> Result<Arc<ServerConfig>, StartError> {
+    fn api(&self) -> Result<Arc<ServerTls>, StartError> {
         let api = self.config.api.as_ref();
         let api = api.ok_or_else(|| StartError::Tls("no [api] section".to_owned()))?;
         let mut clients = self.devices()?;
@@ -276,7 +277,7 @@ impl Offer {
     }
 
     /// A client certificate is required where it is the identity.
-    fn mqtt(&self, identity: Identity, inside: Inside) -> Result<Arc<ServerConfig>, StartError> {
+    fn mqtt(&self, identity: Identity, inside: Inside) -> Result<Arc<ServerTls>, StartError> {
         let (chain, key) = self.pair()?;
         let clients = match identity {
             Identity::Certificate => {

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use umbel_actors::remote::site_sync::{Party, Task, Ticket, Verdict};
 use umbel_core::{
     device::LastError,
-    site_sync::{Cloud, End, Greeting, Link},
+    site_sync::{Cloud, End, Greeting, Link, Role},
 };
 use umbel_http::sites::LinkError;
 
@@ -45,6 +45,7 @@ pub(super) async fn run(sites: Arc<Sites>, site: String, cloud: Cloud) {
             site,
             end: End::Site,
         },
+        role: Role::Site(cloud.clone()),
         receipts: Vec::new(),
         bytes: BATCH_BYTES,
         failures: 0,
@@ -69,6 +70,8 @@ pub(super) async fn run(sites: Arc<Sites>, site: String, cloud: Cloud) {
 struct Exchanges {
     sites: Arc<Sites>,
     party: Party,
+    /// A new join replaces it a moment before these exchanges are ended: what they have to say is not of that link.
+    role: Role,
     /// For the changes of the last answer.
     receipts: Vec<(Ticket, Verdict)>,
     bytes: u32,
@@ -103,7 +106,9 @@ impl Exchanges {
     async fn link(&self) -> Result<(Link, u64), LinkError> {
         let site = &self.party.site;
         let (mut links, restores) = self.sites.rows()?.links(Some(site)).await?;
-        let link = links.remove(site).filter(Link::is_joined);
+        let link = links
+            .remove(site)
+            .filter(|link| link.is_joined() && link.role == self.role);
         Ok((
             link.ok_or_else(|| LinkError::NotLinked(site.clone()))?,
             restores,
@@ -112,9 +117,11 @@ impl Exchanges {
 
     async fn change(&self, change: impl Fn(&mut Link)) -> Result<(), LinkError> {
         let rows = self.sites.rows()?;
-        Ok(rows
-            .change(&self.party.site, |link| link.iter_mut().for_each(&change))
-            .await?)
+        let changed = rows.change(&self.party.site, |link| {
+            let ours = link.iter_mut().filter(|link| link.role == self.role);
+            ours.for_each(&change);
+        });
+        Ok(changed.await?)
     }
 
     async fn exchange(&mut self, dialer: &Dialer) -> Result<(), LinkError> {

@@ -76,6 +76,9 @@ async fn the_api_describes_itself_in_openapi_3_1() {
             "/api/v1/configurations",
             "/api/v1/configurations/{name}",
             "/api/v1/configurations/{name}/revisions",
+            "/api/v1/controller-metadata",
+            "/api/v1/controller-metadata/{table}",
+            "/api/v1/controller-metadata/{table}/{row}",
             "/api/v1/deliveries",
             "/api/v1/device-events",
             "/api/v1/devices",
@@ -108,6 +111,7 @@ async fn the_api_describes_itself_in_openapi_3_1() {
             "/api/v1/devices/{id}/shadows/{name}",
             "/api/v1/devices/{id}/timeline",
             "/api/v1/devices/{id}/trace",
+            "/api/v1/devices/{id}/wiring",
             "/api/v1/enrollments/publish",
             "/api/v1/enrollments/sync",
             "/api/v1/events",
@@ -172,11 +176,16 @@ async fn the_api_describes_itself_in_openapi_3_1() {
             "/api/v1/sinks/{name}/dead-letters",
             "/api/v1/sinks/{name}/dead-letters/retry",
             "/api/v1/sinks/{name}/revisions",
+            "/api/v1/site-links",
             "/api/v1/sites",
             "/api/v1/sites/{name}",
+            "/api/v1/sites/{name}/conflicts",
             "/api/v1/sites/{name}/enrollment-status",
             "/api/v1/sites/{name}/enrollments",
             "/api/v1/sites/{name}/enrollments/{user_id}",
+            "/api/v1/sites/{name}/link",
+            "/api/v1/sites/{name}/link/sync",
+            "/api/v1/sites/{name}/link/token",
             "/api/v1/sites/{name}/revisions",
             "/api/v1/sites/{name}/zones",
             "/api/v1/slow-consumers",
@@ -221,9 +230,15 @@ async fn every_operation_has_a_name_and_declares_its_failures() {
                 assert!(responses.contains_key(status), "{method} {path}: {status}");
             }
             if matches!(method.as_str(), "put" | "patch") {
-                for status in ["404", "409", "412", "415", "429"] {
+                for status in ["404", "409", "415", "429"] {
                     assert!(responses.contains_key(status), "{method} {path}: {status}");
                 }
+                let has_versions = !path.starts_with("/api/v1/controller-metadata");
+                assert_eq!(
+                    responses.contains_key("412"),
+                    has_versions,
+                    "{method} {path}"
+                );
             }
         }
     }

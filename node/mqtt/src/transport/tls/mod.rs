@@ -9,7 +9,7 @@ use rustls::{
     RootCertStore, ServerConfig,
     crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer},
-    server::Acceptor,
+    server::{Acceptor, WebPkiClientVerifier},
 };
 use thiserror::Error;
 use tokio::{
@@ -18,6 +18,7 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake, server::TlsStream};
+use umbel_pki::ServerTls;
 
 use self::record_size::Recorded;
 use crate::limits::Limits;
@@ -69,34 +70,30 @@ pub fn server_config(
     key: PrivateKeyDer<'static>,
     clients: ClientCertificates,
     inside: Inside,
-) -> Result<Arc<ServerConfig>, TlsConfigError> {
-    let builder = ServerConfig::builder_with_provider(umbel_pki::provider())
-        .with_safe_default_protocol_versions()
-        .map_err(TlsConfigError::Certificate)?;
-    let (roots, is_optional) = match clients {
-        ClientCertificates::None => (None, false),
-        ClientCertificates::Optional(roots) => (Some(roots), true),
-        ClientCertificates::Required(roots) => (Some(roots), false),
+) -> Result<Arc<ServerTls>, TlsConfigError> {
+    let verifier = match clients {
+        ClientCertificates::None => Ok(WebPkiClientVerifier::no_client_auth()),
+        ClientCertificates::Optional(roots) => umbel_pki::client_verifier(roots, true),
+        ClientCertificates::Required(roots) => umbel_pki::client_verifier(roots, false),
     };
-    let builder = match roots {
-        None => builder.with_no_client_auth(),
-        Some(roots) => builder.with_client_cert_verifier(
-            umbel_pki::client_verifier(roots, is_optional)
-                .map_err(TlsConfigError::ClientAuthorities)?,
-        ),
-    };
-    let mut config = builder
-        .with_single_cert(chain, key)
-        .map_err(TlsConfigError::Certificate)?;
+    let verifier = verifier.map_err(TlsConfigError::ClientAuthorities)?;
     let names: &[&[u8]] = match inside {
         Inside::Mqtt => &ALPN_MQTT,
         Inside::WebSocket => &ALPN_HTTP,
     };
-    config.alpn_protocols = names.iter().map(|name| name.to_vec()).collect();
-    // Tickets make a reconnecting fleet cost a third; one is enough, as a connection lives long.
-    config.ticketer = ring::Ticketer::new().map_err(TlsConfigError::Tickets)?;
-    config.send_tls13_tickets = 1;
-    Ok(Arc::new(config))
+    ServerTls::new(move |provider| {
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(TlsConfigError::Certificate)?
+            .with_client_cert_verifier(Arc::clone(&verifier))
+            .with_single_cert(chain.clone(), key.clone_key())
+            .map_err(TlsConfigError::Certificate)?;
+        config.alpn_protocols = names.iter().map(|name| name.to_vec()).collect();
+        // Tickets make a reconnecting fleet cost a third; one is enough, as a connection lives long.
+        config.ticketer = ring::Ticketer::new().map_err(TlsConfigError::Tickets)?;
+        config.send_tls13_tickets = 1;
+        Ok(config)
+    })
 }
 
 /// What a record takes beside its payload, as rustls counts it.
@@ -106,16 +103,16 @@ const PAYLOAD_BYTES_MAX: usize = 16_384;
 
 /// What a listener offers, replaceable while it runs. Connections keep what they were opened with.
 #[derive(Clone)]
-pub struct TlsHandle(Arc<ArcSwap<ServerConfig>>);
+pub struct TlsHandle(Arc<ArcSwap<ServerTls>>);
 
 impl TlsHandle {
     /// Offers `config` from the start.
-    pub fn new(config: Arc<ServerConfig>) -> Self {
+    pub fn new(config: Arc<ServerTls>) -> Self {
         Self(Arc::new(ArcSwap::new(config)))
     }
 
     /// Offers `config` from the next handshake on.
-    pub fn replace(&self, config: Arc<ServerConfig>) {
+    pub fn replace(&self, config: Arc<ServerTls>) {
         self.0.store(config);
     }
 }
@@ -155,7 +152,7 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         let asked = record_size::asked(&start.io.seen);
         let accepted = start.accepted;
         let start = StartHandshake::from_parts(accepted, stream);
-        let mut config = handle.0.load_full();
+        let mut config = handle.0.load().for_client(&start.client_hello());
         if let Some(payload) = asked.into_iter().chain(record_bytes_max).min() {
             Arc::make_mut(&mut config).max_fragment_size =
                 Some(payload.min(PAYLOAD_BYTES_MAX) + RECORD_HEADER_BYTES);
