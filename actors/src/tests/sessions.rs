@@ -247,7 +247,8 @@ async fn an_end_that_cannot_be_recorded_now_is_recorded_later_without_the_caller
     .await;
 }
 
-#[tokio::test]
+// A node waits only so long for this, and a busy machine is not what is tested.
+#[tokio::test(start_paused = true)]
 async fn a_fleet_that_goes_at_once_is_recorded_also_by_a_node_that_stops() {
     const DEVICES: usize = 3_000;
     let world = World::new(quick()).await;

@@ -114,7 +114,7 @@ impl Node {
             access: Arc::clone(&access),
             broker,
             api: Arc::new(api),
-            enrolment: Arc::clone(&enrolment),
+            enrolment,
             gatekeeper: Arc::clone(&people) as Arc<dyn Gatekeeper>,
             stopping: health.stopping(),
             clock,
@@ -127,7 +127,6 @@ impl Node {
                 return Err(error);
             },
         };
-        enrolment.listening(&edges.endpoints().listeners);
         health.listening();
         edges.add_cluster_endpoints(cluster.addresses());
         let listeners = edges.tls_listeners().clone();

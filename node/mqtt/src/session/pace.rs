@@ -72,7 +72,9 @@ mod tests {
                 longest = longest.max(since.elapsed());
             }
         }
-        open.into_iter().for_each(|since| pace.end(since));
+        for since in open {
+            pace.end(since);
+        }
         longest
     }
 
