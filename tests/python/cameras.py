@@ -152,6 +152,18 @@ def walk_through(dev: Dev) -> None:
     camera.command("system/reboot")
     assert ".." in camera.put(new_event(), archive(("../x", b"x"), ("720p/1.ts", b"a"))).json(400)["error"]
 
+    # A type that only the request for an address names is found, and told.
+    quiet = new_event()
+    wish = {"fileName": f"{quiet}-1-1.zip", "metadata": {"x-amz-meta-sourceId": ID, "x-amz-meta-activityType": "MOTION_SMART"}}
+    assert dev.port("PUT", dev.port("POST", "/fileservice/presignedUploadUrl", wish).json()["url"], THUMBNAIL).status == 200
+    assert "Person Detected" in telegram.about(quiet, 1)[0]["caption"]
+    eventually("it is found by its type", lambda: quiet in str(dev.api("GET", "/api/events?activity_type=MOTION_SMART").json()))
+
+    # A recording with another key has the type and time of its event.
+    camera.upload(early, archive(("aes.key", KEY[::-1]), ("1.ts", b"other")))
+    second = dev.event(f"{early}-2", "recording_url")
+    assert (second["activity_type"], second["start_timestamp"]) == ("AUDIO", 1796467000), second
+
     settings(dev, camera)
     rights(dev, early)
     assert [len(telegram.about(*words)) for words in (("Camera Online", 2), ("Camera Offline",), (sound,), (late,), (slow,))] == [2, 1, 0, 2, 1]
@@ -239,6 +251,8 @@ def files(dev: Dev) -> None:
     with dev.socket() as connection:
         connection.sendall(head % (2_000_000, b"") + bytes(1_000_000))
         eventually("it is on its way to the disk", dev.files)
+        again = dev.port("PUT", path, RECORDING)
+        assert (again.status, again.headers["Retry-After"]) == (503, "1"), again
     eventually("nothing is left", lambda: not dev.files())
     assert dev.api("GET", "/api/events").json() == []
     eventually("the address is free", lambda: dev.port("PUT", path, RECORDING).status == 200)
@@ -274,14 +288,19 @@ def files(dev: Dev) -> None:
     (other,) = dev.api("GET", "/api/events?camera_id=OTHER").json()
     assert b"/by-form/10.ts?camera_id=OTHER" in dev.api("GET", other["recording_url"]).body
 
-    # Old events go with their files.
+    # An event that only its camera calls old stays. Those that are old go with their files.
     camera.connect()
     camera.start(event, timestamp=int(time.time()) - 3 * 86400)
     cleanup = lambda status=200, **wish: dev.api("POST", "/api/admin/cleanup", wish).json(status)
     assert cleanup(400, days=0)["success"] is False
-    assert [cleanup(**wish)["deleted_events"] for wish in ({}, {"days": 2, "dry_run": True}, {"days": 2}, {"days": 2})] == [0, 1, 1, 0]
-    eventually("its file is gone", lambda: len(dev.files()) == 5)
+    assert cleanup(days=2)["deleted_events"] == 0
     assert listed(dev)["activity_24h"] == 4
+    dev.kill()
+    faketime = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
+    dev.start(LD_PRELOAD=str(faketime), FAKETIME="+3d", FAKETIME_DONT_FAKE_MONOTONIC="1")
+    eventually("events are served", lambda: dev.api("GET", "/api/events").status == 200)
+    assert [cleanup(**wish)["deleted_events"] for wish in ({}, {"days": 4}, {"days": 2, "dry_run": True}, {"days": 2}, {"days": 2})] == [0, 0, 6, 6, 0]
+    eventually("their files are gone", lambda: not dev.files())
 
 
 def kills(dev: Dev) -> None:

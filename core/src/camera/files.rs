@@ -1,7 +1,5 @@
 //! Names of uploads and of what is in them. None of them ever becomes a path: they only say what a file is.
 
-use thiserror::Error;
-
 /// The attachment that is the key of a recording.
 pub const KEY: &str = "aes.key";
 /// The attachment that is the picture of an event.
@@ -36,17 +34,21 @@ impl Category {
     }
 }
 
-/// A name that would lead out of a folder, if anybody made a path of it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a name must have no `..` and no control characters")]
-pub struct UnsafeName;
+/// Why a name spoils its upload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BadName {
+    /// It would lead out of a folder, if anybody made a path of it, or it has control characters.
+    Unsafe,
+    /// It is video, and does not say where it belongs. A camera deletes what it was answered 200 for.
+    Unnumbered,
+}
 
 /// The folders and the file of a name, whichever slash is between them.
-fn parts(name: &str) -> Result<Vec<&str>, UnsafeName> {
+fn parts(name: &str) -> Result<Vec<&str>, BadName> {
     let parts = name.split(['/', '\\']);
     let parts: Vec<_> = parts.filter(|part| !["", "."].contains(part)).collect();
-    if parts.contains(&"..") || name.contains(char::is_control) {
-        return Err(UnsafeName);
+    if parts.contains(&"..") {
+        return Err(BadName::Unsafe);
     }
     Ok(parts)
 }
@@ -54,7 +56,7 @@ fn parts(name: &str) -> Result<Vec<&str>, UnsafeName> {
 /// The name of an upload without its folders; `None` if it is unsafe, empty or too long.
 pub fn file_name(said: &str) -> Option<&str> {
     let last = parts(said).ok()?.pop()?;
-    (last.len() <= FILE_NAME_BYTES_MAX).then_some(last)
+    (last.len() <= FILE_NAME_BYTES_MAX && !said.contains(char::is_control)).then_some(last)
 }
 
 /// The event of a file that is called `{event}-{sequence}-{part}.zip`.
@@ -82,7 +84,7 @@ pub enum Entry {
     Key,
     /// About three seconds of a recording.
     Segment {
-        /// Its resolution: 1080 for `1080p`.
+        /// Its resolution: 1080 for `1080p`, and 0 if its folder names none.
         lines: u64,
         /// Its place in the recording.
         number: u64,
@@ -93,24 +95,32 @@ pub enum Entry {
 
 impl Entry {
     /// By its name; `None` for what means nothing here.
-    pub fn of(name: &str) -> Result<Option<Self>, UnsafeName> {
+    pub fn of(name: &str) -> Result<Option<Self>, BadName> {
         let name = name.to_ascii_lowercase();
         let mut parts = parts(&name)?;
         // macOS packs a `._name` beside each file.
         let Some(file) = parts.pop().filter(|file| !file.starts_with("._")) else {
             return Ok(None);
         };
-        let segment = |stem| {
-            Some(Self::Segment {
-                lines: number(parts.last()?.strip_suffix('p')?)?,
-                number: number(stem)?,
-            })
-        };
-        Ok(match file.rsplit_once('.') {
+        let entry = match file.rsplit_once('.') {
+            _ if parts.contains(&"__macosx") => None,
             _ if file == KEY => Some(Self::Key),
-            Some((stem, "ts")) => segment(stem),
+            Some((stem, "ts")) => Some(Self::segment(parts.last().copied(), stem)?),
             Some((_, "jpg" | "jpeg" | "png")) => Some(Self::Picture),
             Some(_) | None => None,
+        };
+        if entry.is_some() && name.contains(char::is_control) {
+            return Err(BadName::Unsafe);
+        }
+        Ok(entry)
+    }
+
+    fn segment(folder: Option<&str>, stem: &str) -> Result<Self, BadName> {
+        let lines = folder.and_then(|folder| number(folder.strip_suffix('p')?));
+        let digits = stem.rsplit(|c: char| !c.is_ascii_digit()).next();
+        Ok(Self::Segment {
+            lines: lines.unwrap_or_default(),
+            number: digits.and_then(number).ok_or(BadName::Unnumbered)?,
         })
     }
 
@@ -118,6 +128,7 @@ impl Entry {
     pub fn attachment(self) -> String {
         match self {
             Self::Key => KEY.to_owned(),
+            Self::Segment { lines: 0, number } => format!("{number}.ts"),
             Self::Segment { lines, number } => format!("{lines}p/{number}.ts"),
             Self::Picture => THUMBNAIL.to_owned(),
         }
@@ -128,7 +139,7 @@ impl Entry {
 pub fn segments<'a>(names: impl Iterator<Item = &'a str>) -> Vec<(u64, &'a str)> {
     let segment = |name| match Entry::of(name) {
         Ok(Some(Entry::Segment { lines, number })) => Some((lines, number, name)),
-        Ok(Some(Entry::Key | Entry::Picture) | None) | Err(UnsafeName) => None,
+        Ok(Some(Entry::Key | Entry::Picture) | None) | Err(_) => None,
     };
     let mut all: Vec<_> = names.filter_map(segment).collect();
     all.sort_unstable();
@@ -165,15 +176,18 @@ mod tests {
             ("./Tür – 玄関.JPG", Some(Entry::Picture)),
             ("a..b.png", Some(Entry::Picture)),
             ("__MACOSX/._a.jpg", None),
-            ("720p/+7.ts", None),
-            ("7.ts", None),
+            ("__MACOSX/a.ts", None),
+            ("720p/._a.ts", None),
+            ("Icon\r", None),
+            ("720p/seg7.ts", segment),
             ("/", None),
         ] {
             assert_eq!(Entry::of(name), Ok(meant), "{name}");
         }
         for name in ["../x", "/720p/../../7.ts", "..\\x.jpg", "a\0.jpg", ".."] {
-            assert_eq!(Entry::of(name), Err(UnsafeName), "{name}");
+            assert_eq!(Entry::of(name), Err(BadName::Unsafe), "{name}");
         }
+        assert_eq!(Entry::of("720p/clip.ts"), Err(BadName::Unnumbered));
     }
 
     #[test]
@@ -198,6 +212,7 @@ mod tests {
         let best = segments(names.into_iter());
         assert_eq!(best, [(2, "1080p/2.ts"), (10, "1080p/10.ts")]);
         assert_eq!(segments(["720p/3.ts"].into_iter()), [(3, "720p/3.ts")]);
+        assert_eq!(segments(["3.ts"].into_iter()), [(3, "3.ts")]);
         let text = playlist(Some("/k"), ["/2.ts".to_owned()].into_iter());
         let end = "URI=\"/k\",IV=0x00000000000000000000000000000000\n#EXTINF:3.0,\n/2.ts\n#EXT-X-ENDLIST\n";
         assert!(text.ends_with(end), "{text}");

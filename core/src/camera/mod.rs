@@ -5,7 +5,7 @@ mod files;
 mod notice;
 
 pub use files::{
-    Category, Entry, KEY, THUMBNAIL, UnsafeName, event_of_file, file_name, playlist, segments,
+    BadName, Category, Entry, KEY, THUMBNAIL, event_of_file, file_name, playlist, segments,
 };
 pub use notice::{Occasion, activity_text, connection_text};
 
@@ -16,6 +16,9 @@ pub const PROFILE: &str = "hive-cam";
 
 /// The query that finds all of them.
 pub const QUERY: &str = "type:hive-cam OR attributes.profile:hive-cam";
+
+/// The member of an event's data that names the event whose recording it continues.
+pub const CONTINUES: &str = "continues";
 
 /// The id of a camera, which the registry has in upper case.
 pub fn id(said: &str) -> Option<DeviceId> {

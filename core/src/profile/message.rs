@@ -1,6 +1,6 @@
 //! What a message of a device means.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -24,6 +24,10 @@ use crate::{
 const SECONDS_MAX: f64 = 1e11;
 /// The end of the year 9999.
 const MILLIS_MAX: f64 = 253_402_300_799_999.0;
+/// The beginning of 2020. A clock that says less was never set.
+const EARLIEST: Timestamp = Timestamp::from_millis(1_577_836_800_000);
+/// No two time zones are further apart.
+const AHEAD_MAX: Duration = Duration::from_hours(26);
 /// Characters of an answer that are kept with its command.
 const ANSWER_MAX: usize = 1024;
 
@@ -220,6 +224,11 @@ fn is_among(words: &[String], said: &str) -> bool {
         .any(|word| word.eq_ignore_ascii_case(said.trim()))
 }
 
+/// Many devices say that all went well with an error of 0 or `false`.
+fn is_failure(said: &str) -> bool {
+    said != "false" && !said.parse::<f64>().is_ok_and(|code| code == 0.0)
+}
+
 impl Condition {
     fn holds(&self, scope: Scope<'_>) -> bool {
         if self.words.is_empty() {
@@ -326,7 +335,7 @@ impl Mapping<'_> {
         let Some(said) = self.text(self.rule.time.as_ref()) else {
             return arrival;
         };
-        time_of(said.trim()).unwrap_or_else(|| {
+        let at = time_of(said.trim()).unwrap_or_else(|| {
             self.meant.note(|| {
                 format!(
                     "`{}` is no time in seconds, milliseconds or ISO 8601: the time of arrival is taken",
@@ -334,7 +343,12 @@ impl Mapping<'_> {
                 )
             });
             arrival
-        })
+        });
+        if at < EARLIEST || at.since(arrival) > AHEAD_MAX {
+            arrival
+        } else {
+            at
+        }
     }
 
     fn answer(&self) -> Option<Answer> {
@@ -348,7 +362,7 @@ impl Mapping<'_> {
         let keys: Vec<_> = keys.map(|key| cut(&key)).collect();
         (!keys.is_empty()).then(|| Answer {
             keys,
-            failure: failure.filter(|said| said != "false").as_deref().map(cut),
+            failure: failure.filter(|said| is_failure(said)).as_deref().map(cut),
             payload: cut(&String::from_utf8_lossy(&self.message.payload)),
         })
     }
@@ -438,7 +452,7 @@ fn prefixed(readings: Readings, prefix: Option<&str>) -> Result<Readings, Decode
     Ok(named)
 }
 
-/// An event keeps the time that its device says, however far off: its duration is the difference of two.
+/// A time in seconds, milliseconds or ISO 8601.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,

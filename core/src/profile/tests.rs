@@ -195,6 +195,75 @@ fn an_event_has_the_time_of_its_device_in_any_form_and_a_will_that_of_the_server
 }
 
 #[test]
+fn a_clock_that_was_never_set_is_not_believed_and_one_in_another_zone_is() {
+    let (cam, start) = (cam(), "prod/device/message/hive-cam/C/activity/start");
+    let (now, ahead) = (NOW.seconds(), NOW.seconds() + 26 * 3600);
+    for (said, meant) in [
+        (37, now),
+        (946_684_800, now),
+        (ahead, ahead),
+        (ahead + 1, now),
+    ] {
+        let event = &tried(&cam, start, &json!({"timestamp": said}).to_string())["event"];
+        assert_eq!(event["at"], Timestamp::from_millis(meant * 1000).rfc3339());
+    }
+}
+
+#[test]
+fn only_a_status_that_says_so_makes_a_camera_offline() {
+    let cam = cam();
+    for (status, meant) in [
+        ("connected", Some("online")),
+        ("Offline", Some("offline")),
+        ("ARMED", None),
+    ] {
+        let payload = json!({"status": status}).to_string();
+        let trial = tried(&cam, "prod/device/status/hive-cam/C", &payload);
+        assert_eq!(trial["presence"].as_str(), meant, "{status}");
+    }
+}
+
+#[test]
+fn an_error_of_zero_is_no_failure() {
+    let rule = json!({"topics": "{device}", "answers": "a", "failure": "{/error}"});
+    let profile = of(&json!({"messages": [rule]})).unwrap();
+    let failure = |error: &str| {
+        let message = said_by("d", "d", &format!(r#"{{"error":{error}}}"#));
+        let meant = profile.interpret(&message, Author::Trusted).unwrap();
+        meant.answer.unwrap().failure
+    };
+    for error in ["0", "0.0", r#""0""#, "false", r#""""#, "null"] {
+        assert_eq!(failure(error), None, "{error}");
+    }
+    assert_eq!(failure("7").as_deref(), Some("7"));
+}
+
+#[test]
+fn a_topic_that_the_policy_shuts_is_a_mistake() {
+    let read = |topics: &[&str], order: &str| {
+        of(&json!({
+            "certificate": {"shared": "all"},
+            "policy": {"publish": "up/{device}/#", "subscribe": "down/x-{device}/+"},
+            "messages": [{"topics": topics}],
+            "commands": {"a": {"topic": order}},
+        }))
+    };
+    let order = "down/x-{device}/a";
+    read(&["up/{device}", "bridge/{device}"], order).unwrap();
+    read(&["bridge/all"], order).unwrap();
+    let refused = read(&["upp/{device}/a"], order).unwrap_err();
+    assert!(refused.starts_with("/spec/messages/0/topics"), "{refused}");
+    for shut in [
+        "down/x-{device}",
+        "down/x-{device}/a/b",
+        "down/y-{device}/a",
+    ] {
+        let refused = read(&["up/{device}/a"], shut).unwrap_err();
+        assert!(refused.starts_with("/spec/commands/a/topic"), "{refused}");
+    }
+}
+
+#[test]
 fn a_controller_is_one_device_however_its_address_is_spelled() {
     let f2 = f2();
     let meant = tried(

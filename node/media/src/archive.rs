@@ -8,7 +8,7 @@ use std::{
 };
 
 use thiserror::Error;
-use umbel_core::camera::Entry;
+use umbel_core::camera::{BadName, Entry};
 use zip::ZipArchive;
 
 use crate::{MediaError, Upload};
@@ -48,7 +48,7 @@ pub enum ArchiveError {
     #[error("the archive unpacks to more than {0} bytes")]
     TooLarge(u64),
     /// Nothing in it means anything here.
-    #[error("the archive has neither a picture (.jpg, .png) nor segments (1080p/1.ts)")]
+    #[error("the archive has neither a picture (.jpg, .png) nor segments (1080p/1.ts) nor aes.key")]
     Empty,
     /// The fault is not the archive's.
     #[error(transparent)]
@@ -119,8 +119,10 @@ fn survey(
             name: name.chars().take(SHOWN_CHARS_MAX).collect(),
             why,
         };
-        let entry = Entry::of(&name);
-        let entry = entry.map_err(|_unsafe| refused("has `..` or a control character"))?;
+        let entry = Entry::of(&name).map_err(|bad| match bad {
+            BadName::Unsafe => refused("has `..` or a control character"),
+            BadName::Unnumbered => refused("is a segment whose name does not end in its number"),
+        })?;
         bytes = bytes.saturating_add(file.size());
         match entry {
             _ if bytes > bytes_max => return Err(ArchiveError::TooLarge(bytes_max)),
@@ -138,7 +140,7 @@ fn survey(
             Some(entry) => wanted.extend([(entry, index)]),
         }
     }
-    if wanted.keys().all(|entry| *entry == Entry::Key) {
+    if wanted.is_empty() {
         return Err(ArchiveError::Empty);
     }
     Ok(wanted)
@@ -297,6 +299,13 @@ mod tests {
     }
 
     #[test]
+    fn a_key_alone_and_segments_without_a_folder_are_kept() {
+        assert_eq!(unpacked(&zip(&[KEY])).len(), 1);
+        let kept = unpacked(&zip(&[("seg1.ts", b"a"), ("Icon\r", b"b")]));
+        assert_eq!(kept, [("1.ts video/MP2T".to_owned(), b"a".to_vec())]);
+    }
+
+    #[test]
     fn a_hostile_archive_is_refused_by_its_cause_before_anything_is_written() {
         let mut link = ZipWriter::new(Cursor::new(Vec::new()));
         let options = SimpleFileOptions::default();
@@ -318,7 +327,8 @@ mod tests {
             (many(5000), "more than 500 entries"),
             (zip(&[("720p/1.ts", &vec![0; 2 << 20])]), "unpacks to more"),
             (zip(&[("aes.key", b"short")]), "16 bytes"),
-            (zip(&[KEY, ("notes.txt", b"x")]), "neither"),
+            (zip(&[("notes.txt", b"x")]), "neither"),
+            (zip(&[KEY, ("720p/clip.ts", b"x")]), "its number"),
             (two[..two.len() / 2].to_vec(), "no whole ZIP"),
             (vec![1; 3 << 20], "no whole ZIP"),
         ] {

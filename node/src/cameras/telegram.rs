@@ -122,7 +122,9 @@ impl Observer {
 impl EventObserver for Observer {
     /// Every part counts: the next one brings the message that a node took with it when it died.
     fn merged(&self, _before: Option<&Event>, after: &Event) {
-        if let Some(occasion) = after.known.kind.as_deref().and_then(Occasion::of_activity) {
+        if let Some(occasion) = after.known.kind.as_deref().and_then(Occasion::of_activity)
+            && !after.known.data.members().contains_key(camera::CONTINUES)
+        {
             self.tell(News::Activity(occasion, Box::new(after.clone())));
         }
     }

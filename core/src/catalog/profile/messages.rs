@@ -17,7 +17,7 @@ use crate::{
     stream::Decoder,
 };
 
-const RULES_MAX: usize = 64;
+pub(super) const RULES_MAX: usize = 64;
 
 const MEMBERS: [&str; 16] = [
     "description",

@@ -2,6 +2,7 @@
 
 mod commands;
 mod messages;
+mod reach;
 
 use std::time::Duration;
 
@@ -99,6 +100,9 @@ impl Profile {
         let certificate = certificate(&spec, &naming)?;
         let (publish, subscribe) = rights(&spec, certificate.is_some())?;
         let commands = commands::read(&spec)?;
+        let messages = messages::read(&spec, &commands)?;
+        reach::of_commands(&spec, &subscribe)?;
+        reach::of_messages(&spec, &publish)?;
         let device_type = spec.text_up_to("type", FACT_BYTES_MAX)?;
         Ok(Self {
             name: name.clone(),
@@ -110,7 +114,7 @@ impl Profile {
             naming,
             certificate,
             aliases: aliases(&spec)?,
-            messages: messages::read(&spec, &commands)?,
+            messages,
             commands,
         })
     }

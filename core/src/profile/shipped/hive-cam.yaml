@@ -40,10 +40,11 @@ spec:
         - prod/device/status/hive-cam/{device}
         - prod/device/message/hive-cam/{device}/camera/state
       time: "{/timestamp or /creationTimestamp}"
+      # Any other word, such as a mode, says nothing of the connection.
       presence:
         value: "{/status or 'online'}"
-        online: [online, active]
-        otherwise: offline
+        online: [online, active, connected, ok]
+        offline: [offline, disconnected]
       metrics:
         - { name: uptime, pointer: /uptime }
         - { name: temperature, pointer: /temperature }

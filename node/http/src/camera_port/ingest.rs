@@ -21,8 +21,12 @@ use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use http_body_util::BodyDataStream;
 use ring::hmac;
 use serde_json::Map;
-use tokio::{sync::SemaphorePermit, task::spawn_blocking, time::timeout};
-use umbel_actors::EditError;
+use tokio::{
+    sync::SemaphorePermit,
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+use umbel_actors::{EditError, EventStore};
 use umbel_core::{
     camera::{self, Entry},
     event::{Attachment, Data, EventId, NAME_BYTES_MAX, Outcome, Part},
@@ -40,6 +44,8 @@ use crate::{
 pub(crate) const RECORDING_FILE: &str = "recording_filename";
 /// The one with the type that an upload named. `activity/start` knows better, if it comes.
 pub(crate) const UPLOADED_AS: &str = "upload_activity_type";
+/// How long it is waited for, before that type becomes the event's for good.
+const START_WITHIN: Duration = Duration::from_secs(5);
 /// How long a sender may pause.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// What the reader of a form may hold, or pass over.
@@ -83,7 +89,8 @@ impl About {
         })
     }
 
-    fn part(&self, event: EventId, entries: &[Entry]) -> Part {
+    /// What an upload says of the event that takes it.
+    fn data(&self, event: &EventId, entries: &[Entry]) -> Data {
         let is_recording = entries
             .iter()
             .any(|entry| matches!(entry, Entry::Segment { .. }));
@@ -93,15 +100,16 @@ impl About {
                 Some(self.file_name.as_str()).filter(|_| is_recording),
             ),
             (UPLOADED_AS, self.activity.as_deref()),
+            (
+                camera::CONTINUES,
+                (*event != self.event).then_some(self.event.as_str()),
+            ),
         ];
         let said = said
             .into_iter()
             .filter_map(|(name, text)| Some((name.to_owned(), text?.into())));
-        Part {
-            // Both are short.
-            data: Data::of(&said.collect::<Map<_, _>>()).unwrap_or_default(),
-            ..Part::new(event)
-        }
+        // All are short.
+        Data::of(&said.collect::<Map<_, _>>()).unwrap_or_default()
     }
 }
 
@@ -167,22 +175,43 @@ impl From<ArchiveError> for Problem {
     }
 }
 
-/// The event that can take a recording: its own, or else `{event}-2` and so on. An event keeps the first file of each name, and a
-/// camera deletes what it was answered 200 for.
+/// Gives an event the type that its upload named, unless `activity/start` comes soon: the first type stays.
+async fn name_later(store: EventStore, camera: DeviceId, id: EventId, kind: String) {
+    sleep(START_WITHIN).await;
+    let event = store.get(&camera, &id).await.ok().flatten();
+    if event.is_some_and(|event| event.known.kind.is_none()) {
+        let part = Part {
+            kind: Some(kind),
+            ..Part::new(id)
+        };
+        if let Err(why) = store.write(&camera, vec![part]).await {
+            tracing::debug!(%why, "an event does not get the type of its upload");
+        }
+    }
+}
+
+/// A part of the event that can take a recording: its own, or else `{event}-2` and so on, with the type and time of the first. An
+/// event keeps the first file of each name, and a camera deletes what it was answered 200 for.
 async fn fitting_event(
     events: &Events,
     about: &About,
     new: &BTreeMap<String, Attachment>,
-) -> Result<EventId, Problem> {
+) -> Result<Part, Problem> {
+    let mut first = None;
     let later =
         (2..=RECORDINGS_MAX).map_while(|n| EventId::parse(&format!("{}-{n}", about.event)).ok());
     for id in std::iter::once(about.event.clone()).chain(later) {
         let event = events.store.get(&about.camera, &id).await?;
-        let kept = event
-            .map(|event| event.known.attachments)
-            .unwrap_or_default();
-        if agree(events, &kept, new).await {
-            return Ok(id);
+        let known = event.map_or_else(|| Part::new(id.clone()), |event| event.known);
+        let (kind, at) = first
+            .get_or_insert_with(|| (known.kind.clone(), known.at))
+            .clone();
+        if agree(events, &known.attachments, new).await {
+            return Ok(Part {
+                kind,
+                at,
+                ..Part::new(id)
+            });
         }
     }
     Err(Problem::new(Kind::Conflict).with_detail("its event has too many other recordings"))
@@ -281,8 +310,11 @@ impl Port {
             .map_err(|_panic| Problem::new(Kind::Internal))??;
         self.register(&about.camera).await?;
         let kept = kept.finish().await?;
-        let event = fitting_event(&events, about, &kept.attachments).await?;
-        let parts = vec![(about.part(event, &entries), Some(kept))];
+        let mut part = fitting_event(&events, about, &kept.attachments).await?;
+        part.data = about.data(&part.id, &entries);
+        let id = part.id.clone();
+        let unconfirmed = about.activity.clone().filter(|_| part.kind.is_none());
+        let parts = vec![(part, Some(kept))];
         match events.write(&about.camera, parts).await?.as_deref() {
             None => Err(Problem::not_found("camera", about.camera.as_str())),
             Some([Outcome::Rejected(why)]) => {
@@ -293,7 +325,13 @@ impl Port {
                 };
                 Err(Problem::new(kind).with_detail(why.to_string()))
             },
-            Some(_) => Ok(()),
+            Some(_) => {
+                if let Some(kind) = unconfirmed {
+                    let (store, camera) = (events.store, about.camera.clone());
+                    drop(tokio::spawn(name_later(store, camera, id, kind)));
+                }
+                Ok(())
+            },
         }
     }
 

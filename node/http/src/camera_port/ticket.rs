@@ -1,7 +1,8 @@
 //! The UUID in an upload address, which is its end and its signature: any node can judge it, and making one writes nothing.
 //!
 //! Bits from the left: 32 of the second at which it ends, 32 of chance, 64 of an HMAC over those and the rest of the path. Six
-//! of them give way to the version and the variant of a random UUID, which is what cameras have seen there.
+//! of them give way to the version and the variant of a random UUID, which is what cameras have seen there. The last three
+//! of chance give way to the type of activity, for which the address that cameras know has no other place.
 
 use std::{fmt, time::Duration};
 
@@ -12,14 +13,33 @@ use umbel_core::time::Timestamp;
 const LIFE: Duration = Duration::from_mins(15);
 const FIXED: u128 = 0xf << 76 | 0b11 << 62;
 const VERSION_AND_VARIANT: u128 = 0x4 << 76 | 0b10 << 62;
+/// The types that cameras are known to name. A ticket has the place of one, from 1 on.
+const ACTIVITIES: [&str; 6] = [
+    "MOTION",
+    "MOTION_ALL",
+    "MOTION_SMART",
+    "AUDIO",
+    "AUDIO_ALL",
+    "SOUND",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ticket(u128);
 
 impl Ticket {
     /// One for the parts of a path.
-    pub(super) fn issue(key: &hmac::Key, parts: [&str; 3], now: Timestamp, chance: u32) -> Self {
-        let front = u128::from((now + LIFE).seconds()) << 96 | u128::from(chance) << 64;
+    pub(super) fn issue(
+        key: &hmac::Key,
+        parts: [&str; 3],
+        now: Timestamp,
+        chance: u32,
+        activity: Option<&str>,
+    ) -> Self {
+        let known = (1_u32..)
+            .zip(ACTIVITIES)
+            .find(|(_, one)| Some(*one) == activity);
+        let middle = (chance & !0b111) | known.map_or(0, |(place, _)| place);
+        let front = u128::from((now + LIFE).seconds()) << 96 | u128::from(middle) << 64;
         Self(front).signed(key, parts)
     }
 
@@ -35,6 +55,15 @@ impl Ticket {
 
     pub(super) fn ends_at(self) -> Timestamp {
         Timestamp::from_millis((self.0 >> 96) as u64 * 1000)
+    }
+
+    /// The type of activity that it was issued for.
+    pub(super) fn activity(self) -> Option<&'static str> {
+        let wanted = (self.0 >> 64) & 0b111;
+        let known = (1_u128..)
+            .zip(ACTIVITIES)
+            .find(|(place, _)| *place == wanted);
+        known.map(|(_, one)| one)
     }
 
     fn signed(self, key: &hmac::Key, parts: [&str; 3]) -> Self {
@@ -67,9 +96,10 @@ mod tests {
             ["A", "activity", "a.zip"],
             Timestamp::from_millis(1_790_000_000_000),
         );
-        let ticket = Ticket::issue(&key, parts, now, u32::MAX);
+        let ticket = Ticket::issue(&key, parts, now, u32::MAX, Some("SOUND"));
+        assert_eq!(ticket.activity(), Some("SOUND"));
         assert!(
-            ticket.to_string().starts_with("6ab13f04-ffff-4fff-"),
+            ticket.to_string().starts_with("6ab13f04-ffff-4ffe-"),
             "{ticket}"
         );
         assert_eq!(Ticket::parse(&ticket.to_string()), Some(ticket));

@@ -117,6 +117,7 @@ async fn address(port: &Port, headers: &HeaderMap, body: Body) -> Result<String,
         [&camera, category, name],
         now,
         u32::from_be_bytes(chance.expose()),
+        said(ACTIVITY),
     );
     let (address, name) = (port.address(headers)?, edge::segment(name));
     Ok(format!(
@@ -155,8 +156,9 @@ async fn put_once(
     let forbidden = |detail| Problem::new(Kind::Forbidden).with_detail(detail);
     let (key, used) = (format!("upload/{ticket}"), port.secrets.used()?);
     let claim = Claim::of(port, &key);
+    // Not 409, which senders take for a refusal for good: the first try may hang, and end with nothing.
     let _claim = claim.ok_or_else(|| {
-        Problem::new(Kind::Conflict).with_detail("a file is on its way to this address")
+        Problem::new(Kind::Overloaded).with_detail("a file is on its way to this address")
     })?;
     if used.get(&key).await?.is_some() {
         return Err(forbidden("this address was used: ask for another"));
@@ -168,7 +170,8 @@ async fn put_once(
         ));
     }
     let camera = port.admit(&camera).await?;
-    let about = About::new(camera, event, text(headers, ACTIVITY), name, &ticket)?;
+    let activity = text(headers, ACTIVITY).or_else(|| ticket.activity().map(str::to_owned));
+    let about = About::new(camera, event, activity, name, &ticket)?;
     let _slot = port.slot(headers)?;
     let file = port.receive(chunks(body)).await?;
     port.store(&about, file).await?;

@@ -57,7 +57,9 @@
           <tbody>
             {#each items as camera (camera.id)}
               <tr>
-                <th scope="row"><a class="truncate" href={link.device(camera.id)}><bdi>{camera.name}</bdi></a></th>
+                <th scope="row">
+                  <a class="truncate" title={camera.name} href={link.device(camera.id)}><bdi>{camera.name}</bdi></a>
+                </th>
                 <td>
                   <Status
                     tone={camera.connection_status === 'connected' ? 'ok' : camera.last_seen ? 'bad' : 'idle'}
@@ -87,7 +89,9 @@
                 </td>
                 <td class="wide-only nowrap"><Time at={camera.last_seen && camera.last_seen * 1000} /></td>
                 <td class="wide-only mono">{camera.ip ?? '–'}</td>
-                <td class="wide-only"><span class="truncate">{camera.firmware_version ?? '–'}</span></td>
+                <td class="wide-only">
+                  <span class="truncate" title={camera.firmware_version}>{camera.firmware_version ?? '–'}</span>
+                </td>
                 <td>
                   {#if mayOrder}
                     <div class="buttons">
@@ -125,6 +129,17 @@
     display: flex;
     gap: 4px;
     white-space: nowrap;
+  }
+
+  /* Ids and versions are long, and would push the buttons out of sight. */
+  @media (min-width: 761px) and (max-width: 1500px) {
+    th .truncate {
+      max-width: 11vw;
+    }
+
+    td .truncate {
+      max-width: 7vw;
+    }
   }
 
   @media (max-width: 760px) {

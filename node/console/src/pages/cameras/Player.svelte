@@ -16,7 +16,11 @@
     // A worker from a blob would need a hole in the content security policy.
     const hls = new Hls({ enableWorker: false });
     hls.on(Hls.Events.ERROR, (_, { fatal, response, details }) => {
-      const cause = response?.code === 503 ? 'the node that has it is away' : details;
+      let cause: string = details;
+      if (response?.code === 503) cause = 'the node that has it is away';
+      if (details === Hls.ErrorDetails.FRAG_PARSING_ERROR || details === Hls.ErrorDetails.FRAG_DECRYPT_ERROR) {
+        cause = 'it is damaged, or its key is wrong or missing';
+      }
       if (fatal) error = new Error(`the recording cannot be played: ${cause}`);
     });
     hls.loadSource(source);
@@ -31,7 +35,7 @@
   }
 </script>
 
-<video {@attach play} {poster} aria-label="Recording" controls autoplay muted playsinline></video>
+<video {@attach play} {poster} class:failed={error} aria-label="Recording" controls autoplay muted playsinline></video>
 <Problem {error} />
 
 <style>
@@ -40,5 +44,10 @@
     aspect-ratio: 16 / 9;
     border-radius: var(--radius);
     background: black;
+  }
+
+  /* It would go on showing that it loads. */
+  .failed {
+    display: none;
   }
 </style>

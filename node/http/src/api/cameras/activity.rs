@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use umbel_actors::{Deleted, EventStore, Refused};
 use umbel_core::{
     camera::{self, THUMBNAIL},
     event::{Confidence, Event, EventId, Filter},
@@ -38,6 +39,8 @@ use crate::{
 const LIMIT_DEFAULT: usize = 50;
 /// Records that are asked for at once; some are on other nodes.
 const AT_ONCE: usize = 32;
+/// Events that a cleanup looks at in one go.
+const CLEANED_AT_ONCE: usize = 400;
 const DAYS_DEFAULT: u32 = 28;
 
 /// Something that a camera saw or heard. Whatever has not come yet is null.
@@ -292,13 +295,14 @@ pub(super) async fn cleanup(
         .now()
         .millis()
         .saturating_sub(u64::from(days) * 86_400_000);
+    let until = Timestamp::from_millis(until);
     let filter = Filter {
-        until: Some(Timestamp::from_millis(until)),
+        until: Some(until),
         devices: super::cameras(&scope).query,
         ..Filter::default()
     };
     let events = Events::of(context.backend.as_ref())?;
-    let deleted = events.store.delete(filter, dry_run).await?;
+    let deleted = Box::pin(delete_old(&events.store, &filter, until, dry_run)).await?;
     let answer = CleanedUp {
         success: true,
         days,
@@ -314,4 +318,43 @@ pub(super) async fn cleanup(
         Change::created(&body::members(&answer))
     };
     Ok((Extension(change), Json(answer)).into_response())
+}
+
+/// Spares what came at `until` or later: a camera whose clock is behind would lose today's recordings.
+async fn delete_old(
+    store: &EventStore,
+    filter: &Filter,
+    until: Timestamp,
+    is_dry_run: bool,
+) -> Result<Deleted, Refused> {
+    let (mut deleted, mut before) = (Deleted::default(), None);
+    loop {
+        let page = store.list(filter.clone(), before, CLEANED_AT_ONCE).await?;
+        let mut deletions = Vec::new();
+        for event in page.events {
+            if event.received_at >= until {
+                continue;
+            }
+            let attachments = event.known.attachments.values();
+            deleted.events += 1;
+            deleted.files += attachments.len() as u64;
+            deleted.bytes += attachments.map(|one| one.size).sum::<u64>();
+            if !is_dry_run {
+                let only = Filter {
+                    device: Some(event.device),
+                    id: Some(event.known.id),
+                    ..Filter::default()
+                };
+                deletions.push(store.delete(only, false));
+            }
+        }
+        let _each: Vec<_> = stream::iter(deletions)
+            .buffered(AT_ONCE)
+            .try_collect()
+            .await?;
+        before = page.next;
+        if before.is_none() {
+            return Ok(deleted);
+        }
+    }
 }

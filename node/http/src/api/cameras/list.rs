@@ -127,11 +127,15 @@ impl Camera {
             Presence::Stale | Presence::Offline => ("disconnected", "Disconnected"),
             Presence::Never => ("disconnected", "Never connected"),
         };
+        let session = record.session.as_ref();
+        let came_or_went = session.map_or(record.since, |session| session.connected_at);
         Self {
             id: device.id.as_str().to_owned(),
             name: camera::name(device.id.as_str(), attributes).to_owned(),
             ip: fact("network.ip_address"),
-            status: mode(shadow).unwrap_or("unknown").to_lowercase(),
+            status: mode(shadow, came_or_went)
+                .unwrap_or("unknown")
+                .to_lowercase(),
             connection_status,
             connection_status_str,
             last_seen: device.last_seen.map(Timestamp::seconds),
@@ -142,8 +146,9 @@ impl Camera {
     }
 }
 
-/// The mode that was ordered or reported last. A shadow knows only seconds: within one, the camera has the last word.
-fn mode(shadow: &Value) -> Option<&str> {
+/// The mode that was ordered or reported last. A shadow knows only seconds: within one, the camera has the last word. An order
+/// counts anew with each connection, which restores it.
+fn mode(shadow: &Value, came_or_went: Timestamp) -> Option<&str> {
     let said = |section: &str| {
         let at = shadow.pointer(&format!("/metadata/{section}/mode/timestamp"));
         let mode = shadow
@@ -151,6 +156,29 @@ fn mode(shadow: &Value) -> Option<&str> {
             .as_str()?;
         Some((at.and_then(Value::as_u64), mode))
     };
-    let both = ["desired", "reported"].into_iter().filter_map(said);
+    let ordered = said("desired").map(|(at, mode)| (at.max(Some(came_or_went.seconds())), mode));
+    let both = ordered.into_iter().chain(said("reported"));
     both.max_by_key(|(at, _)| *at).map(|(_, mode)| mode)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_reported_mode_counts_until_the_order_is_restored() {
+        let at = |seconds: u64| json!({"mode": {"timestamp": seconds}});
+        let shadow = json!({
+            "state": {"desired": {"mode": "ARMED"}, "reported": {"mode": "PRIVACY"}},
+            "metadata": {"desired": at(10), "reported": at(20)},
+        });
+        for (connected, meant) in [(5_000, "PRIVACY"), (20_500, "PRIVACY"), (21_000, "ARMED")] {
+            assert_eq!(
+                mode(&shadow, Timestamp::from_millis(connected)),
+                Some(meant)
+            );
+        }
+    }
 }
