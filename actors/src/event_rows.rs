@@ -8,7 +8,7 @@
 //! | `t` · `d` device · `i` id · `p` person · `k` kind, each with a position | lists, the latest first |
 //! | `l` · `s` · `o` device · `h` device, hour | the last number given · events of the shard · of a device · in an hour |
 //! | `x` device | it was deleted, and its events have to follow |
-//! | `z` hour, device, id | an event about a person was deleted in that hour |
+//! | `z` hour, device, id | when in that hour an event about a person was deleted |
 //! | media: `h` file · `g` place, file | the number of the event that holds it · garbage, until whoever has it deleted it |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -199,20 +199,22 @@ impl<'a> Batch<'a> {
     }
 
     /// Notes that an event is deleted, for an hour at least.
-    pub(crate) fn note_deleted(&mut self, event: &Event, now: Timestamp) {
+    pub(crate) fn note_deleted(&mut self, event: &Event, now: Timestamp) -> Result<(), Refused> {
         let key = deleted(now.millis() / HOUR_MILLIS, &event.device, &event.known.id);
-        self.set(Table::Event, key, Some(Vec::new()));
+        self.put(Table::Event, key, &now)
     }
 
-    pub(crate) fn was_deleted(
+    /// When an event was deleted, if that is still noted.
+    pub(crate) fn deleted_at(
         &self,
         device: &DeviceId,
         id: &EventId,
         now: Timestamp,
-    ) -> Result<bool, Refused> {
+    ) -> Result<Option<Timestamp>, Refused> {
         let hour = now.millis() / HOUR_MILLIS;
-        let within = |hour| self.has(Table::Event, deleted(hour, device, id));
-        Ok(within(hour)? || within(hour.saturating_sub(1))?)
+        let lately: Option<Timestamp> = self.get(deleted(hour, device, id))?;
+        let earlier = self.get(deleted(hour.saturating_sub(1), device, id))?;
+        Ok(lately.or(earlier))
     }
 
     fn set(&mut self, table: Table, key: Vec<u8>, value: Option<Vec<u8>>) {

@@ -47,6 +47,21 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     }
 }
 
+/// The text of a file as Excel saves it in western countries. That is a guess, of which people have to be told. `None` for what
+/// is no text, or says that it is UTF-8.
+pub(crate) fn windows_1252(bytes: &[u8]) -> Option<String> {
+    /// From 0x80. All other bytes are those of Latin-1.
+    const OWN: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
+    let character = |byte: u8| {
+        let own = byte
+            .checked_sub(0x80)
+            .and_then(|at| OWN.chars().nth(at.into()));
+        own.unwrap_or_else(|| char::from(byte))
+    };
+    let is_other = bytes.contains(&0) || bytes.starts_with(b"\xEF\xBB\xBF");
+    (!is_other).then(|| bytes.iter().copied().map(character).collect())
+}
+
 /// Splits a text into its number and the factor of its unit, and multiplies.
 pub fn quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let text = text.trim();
@@ -82,6 +97,12 @@ mod tests {
             assert_eq!(decode(&saved).as_deref(), Ok(TEXT), "{saved:x?}");
         }
         assert_eq!(decode(b"").as_deref(), Ok(""));
+    }
+
+    #[test]
+    fn the_code_page_of_excel_is_latin_1_with_more() {
+        assert_eq!(windows_1252(b"a\x80\x96\x9F\xB0").as_deref(), Some("a€–Ÿ°"));
+        assert_eq!(windows_1252(b"PK\x03\x04\0\xB0"), None);
     }
 
     #[test]

@@ -144,6 +144,11 @@ fn registers_and_follows_its_configuration(site: &Site) {
     for path in ["/api/v1/devices/register", "/data/devices"] {
         assert_eq!(site.ask(bootstrap, path, Some(&wish)).0, 409);
     }
+    let (status, lacking) = site.ask(OWN, "/api/v1/devices/cam-007/config", None);
+    assert_eq!(
+        (status, &lacking["code"]),
+        (404, &json!("CONFIG_NOT_FOUND"))
+    );
     site.shell("$UMBEL ctl apply -f fleet.yaml");
     let beat = |path: &str, is_waiting: bool| {
         eventually(path, || {
@@ -231,17 +236,19 @@ fn syncs_enrolments(site: &Site) {
         (gist, &full["checksum"]),
         ((2, 0, true), &json!(format!("sha256:{}", &own[..64])))
     );
-    let publish = |id: &str| {
+    let publish = |id: &Value| {
         let body = json!({"employee_id": id}).to_string();
         site.0
             .http("POST", "/data/enrollment/publish", &[JSON], body.as_bytes())
             .json()
     };
     assert_eq!(
-        publish("EMP-1")["data"],
+        publish(&json!("EMP-1"))["data"],
         json!({"employee_id": "EMP-1", "devices_notified": 1})
     );
-    assert_eq!(publish("EMP-0")["code"], "ENROLLMENT_NOT_FOUND");
+    for id in [json!("EMP-0"), json!(17)] {
+        assert_eq!(publish(&id)["code"], "ENROLLMENT_NOT_FOUND");
+    }
 }
 
 fn speaks_as_later_generations(site: &Site) {
@@ -422,6 +429,8 @@ fn a_box_lives_its_life_and_a_person_is_deleted() {
     assert_eq!(deleted, "deleted: events 2, attachments 3, enrolments 1\n");
     let jpeg = format!("{OWN} -H 'Content-Type: image/jpeg' -d late");
     assert_eq!(site.ask(&jpeg, "/v1/images?event_id=EV1-1", None).0, 201);
+    let clip = json!({"event_id": "EV1-2", "event_type": "facial_id", "person_id": "EMP-1", "video_clip": "AAAA"});
+    assert_eq!(site.ask(OWN, "/data/events/video", Some(&clip)).0, 200);
     assert_eq!(site.items("device-events"), [] as [Value; 0]);
     eventually("no file is left", || {
         files(&site.0.folder().join("data/media"))

@@ -258,6 +258,29 @@ async fn an_event_outlives_its_files_and_then_leaves_no_row() {
 }
 
 #[tokio::test]
+async fn a_deleted_event_of_a_person_does_not_come_back_unless_its_device_is_new() {
+    let world = World::with_devices(quick(), &["a"]).await;
+    world.write("a", vec![part("e", 1)]).await;
+    let store = world.store();
+    store.delete(Filter::default(), false).await.unwrap();
+    let late = vec![part("e", 1), picture("e", world.clock.shared(), 1)];
+    let written = world.write("a", late).await;
+    assert_eq!(written.outcomes, [Outcome::Unchanged; 2]);
+    assert!(written.held.is_empty());
+    world.clock.advance(Duration::from_secs(1));
+    world
+        .router
+        .delete_device(&device("a"), None)
+        .await
+        .unwrap();
+    world.add("a").await;
+    assert_eq!(
+        world.write("a", vec![part("e", 1)]).await.outcomes,
+        [Outcome::Created]
+    );
+}
+
+#[tokio::test]
 async fn events_go_with_their_device_also_across_a_crash() {
     let world = World::with_devices(quick(), &["a"]).await;
     world

@@ -1,6 +1,7 @@
 //! Reading the tables from files, as databases and spreadsheets export them.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     fmt,
 };
@@ -75,7 +76,7 @@ impl Import {
     /// Adds a file: JSON with a list for each table, or one table as CSV or as a JSON list. Which table that is follows from
     /// the name, or else from the columns.
     pub fn add_file(&mut self, name: &str, bytes: &[u8]) {
-        let read = text::decode(bytes).map_err(|why| why.to_string());
+        let read = self.decoded(name, bytes);
         let read = read.and_then(|text| match text.trim_start().chars().next() {
             None => Err("it is empty".to_owned()),
             Some('{' | '[') => self.add_json(name, &text),
@@ -124,6 +125,24 @@ impl Import {
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
+    }
+
+    fn decoded<'a>(&mut self, name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, String> {
+        let why = match text::decode(bytes) {
+            Ok(read) => return Ok(read),
+            Err(why) => why,
+        };
+        // JSON has no code pages.
+        let guessed = text::windows_1252(bytes)
+            .filter(|read| {
+                why != text::NotText::Broken && !read.trim_start().starts_with(['{', '['])
+            })
+            .ok_or_else(|| why.to_string())?;
+        self.warn(format!(
+            "{}: it is not UTF-8, and is read as Windows-1252",
+            shown(name)
+        ));
+        Ok(Cow::Owned(guessed))
     }
 
     fn add_json(&mut self, name: &str, text: &str) -> Result<(), String> {
@@ -209,11 +228,10 @@ impl Import {
                 continue;
             }
             let Some((table, positions)) = &known else {
-                let table = table_of(name, &fields)?;
-                let Some(positions) = self.positions(table, number, &fields) else {
+                known = self.header(name, number, &fields, delimiter)?;
+                if known.is_none() {
                     return Ok(());
-                };
-                known = Some((table, positions));
+                }
                 continue;
             };
             if fields.len() != positions.len() {
@@ -226,6 +244,28 @@ impl Import {
             self.add(*table, number, positions, fields);
         }
         Ok(())
+    }
+
+    /// What is wrong with it quotes it: it may be a title, or the first row of a file that has no header.
+    fn header(
+        &mut self,
+        name: &str,
+        number: usize,
+        fields: &[&str],
+        delimiter: u8,
+    ) -> Result<Option<(Table, Positions)>, String> {
+        let between = char::from(delimiter).to_string();
+        let quoted = format!(
+            " (the header is `{}`)",
+            shown(&fields.join(between.as_str()))
+        );
+        let table = table_of(name, fields).map_err(|why| format!("{why}{quoted}"))?;
+        let earlier = self.faults.len();
+        let positions = self.positions(table, number, fields);
+        if let Some(fault) = self.faults.get_mut(earlier) {
+            fault.detail.push_str(&quoted);
+        }
+        Ok(positions.map(|positions| (table, positions)))
     }
 
     /// `None` if the names are at fault.

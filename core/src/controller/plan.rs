@@ -100,6 +100,8 @@ pub struct Plan {
     pub counts: BTreeMap<Table, Counts>,
     /// Of every device that the edit speaks of, changed or not.
     pub registrations: Vec<Registration>,
+    /// Of the first rows that lose values.
+    pub warnings: Vec<String>,
 }
 
 /// What looking at a snapshot came to.
@@ -181,7 +183,12 @@ impl Draft<'_> {
         match taken.first() {
             None => counts.created += 1,
             Some(before) if before == row => counts.unchanged += 1,
-            Some(_) => counts.updated += 1,
+            Some(before) => {
+                counts.updated += 1;
+                if self.plan.warnings.len() < FAULTS_MAX {
+                    self.plan.warnings.extend(loss(before, row));
+                }
+            },
         }
         // A connector takes its pins along.
         let pins = taken.into_iter().filter(|one| one.table != table);
@@ -407,6 +414,23 @@ fn index_change(key: Key, before: &BTreeSet<Id>, after: &BTreeSet<Id>) -> Option
         key,
         before: record(before),
         after: record(after),
+    })
+}
+
+/// A file that has only some of the columns empties the others, which is seldom meant.
+fn loss(before: &Row, after: &Row) -> Option<String> {
+    let (had, has) = (before.members(), after.members());
+    let names = after.table.columns().iter().map(|column| column.name);
+    let lost: Vec<_> = names
+        .filter(|name| had.contains_key(*name) && !has.contains_key(*name))
+        .collect();
+    (!lost.is_empty()).then(|| {
+        format!(
+            "table {}: the row with the id {} loses its {}, since a row is replaced as a whole",
+            after.table,
+            after.id(),
+            lost.join(", ")
+        )
     })
 }
 

@@ -276,6 +276,28 @@ fn tables_read_the_same_however_they_were_exported() {
 }
 
 #[test]
+fn plain_csv_of_excel_is_read_with_a_warning() {
+    let read = file(
+        "body",
+        b"datapointid;devicetemplateid;label;append\r\n1;2;Heat;\xB0C\r\n",
+    );
+    let row = read.row(Table::Datapoints, 1).unwrap();
+    assert_eq!(row.text("append"), Some("°C"));
+    assert!(read.warnings.first().unwrap().contains("Windows-1252"));
+    let refused = file("body", b"{\"devices\": \"\xB0\"}");
+    assert!(refused.faults[0].detail.contains("not UTF-8"));
+}
+
+#[test]
+fn a_row_that_loses_values_is_warned_of() {
+    let store = Store::default().with(&hall());
+    let names = file("body", "deviceid,devicename\n1,Hall\n9,New\n");
+    let warnings = store.plan(Edit::Import(&names)).unwrap().warnings;
+    assert_eq!(warnings.len(), 1, "{warnings:?}");
+    assert!(warnings[0].contains("id 1 loses its devicetemplateid, macaddress"));
+}
+
+#[test]
 fn a_fault_names_table_row_and_column() {
     for (text, told) in [
         (
@@ -284,7 +306,7 @@ fn a_fault_names_table_row_and_column() {
         ),
         (
             "pinid,connectorid\n1,1\n",
-            "table pins, row 1, column position: is missing",
+            "table pins, row 1, column position: is missing (the header is `pinid,connectorid`)",
         ),
         (
             "pinid,connectorid,position\n1,1,1\n1,1,2\n",

@@ -13,7 +13,7 @@ use super::{Batch, Command, Execution, RequestId, Status, batch::Read, commands,
 use crate::{
     catalog::members,
     configuration::Held,
-    device::{DeviceRecord, Presence},
+    device::{DeviceRecord, Presence, Reason},
     ids::ClientId,
     json::{Json, Members},
     message::Message,
@@ -103,8 +103,9 @@ impl Batch<'_> {
         &mut self,
         profile: &Profile,
         execution: &mut Execution,
-        is_online: bool,
+        record: Option<&DeviceRecord>,
     ) -> Read {
+        let is_online = is_online(record);
         let key = execution.key.clone();
         let is_due =
             execution.status == Status::Queued && !self.tracker.applying.contains_key(&key);
@@ -124,6 +125,16 @@ impl Batch<'_> {
                 self.changes.effects.push((key, effect));
             },
             Ok(order) if order.rule.is_queued && !is_online => {},
+            // What the device says unasked when it is back would pass for the answer.
+            Ok(Order {
+                rule, published, ..
+            }) if published.answer.is_some() && rule.desired.is_none() && has_left(record) => {
+                self.end_with(
+                    execution,
+                    Status::Failed,
+                    "the device is offline: nothing was published",
+                );
+            },
             Ok(order) => self.publish(execution, order, is_online),
         }
         Ok(())
@@ -203,8 +214,17 @@ impl Batch<'_> {
 }
 
 /// Whether a command has somebody to hear it.
-pub(super) fn is_online(record: Option<&DeviceRecord>) -> bool {
+fn is_online(record: Option<&DeviceRecord>) -> bool {
     record.is_some_and(|record| record.presence == Presence::Online || record.is_connected())
+}
+
+/// Whether it is known to be gone. One that speaks through a bridge may listen although it was not heard of lately, or ever.
+fn has_left(record: Option<&DeviceRecord>) -> bool {
+    record.is_some_and(|record| {
+        record.presence == Presence::Offline
+            && record.reason != Reason::HeartbeatLate
+            && !record.is_connected()
+    })
 }
 
 /// The payload of a command is its parameters. One that was given none has `{"command": NAME}`.

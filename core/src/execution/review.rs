@@ -6,7 +6,7 @@ use super::{
     Activity, Batch, Execution, Key, Status, Task, Unreadable,
     batch::Read,
     commands::{self, NO_RESPONSE},
-    profile::{AWAITS, is_online},
+    profile::AWAITS,
 };
 use crate::{
     ids::ClientId,
@@ -271,7 +271,7 @@ impl Batch<'_> {
             }
         }
         if let Some(profile) = self.profile_for(execution, record.as_deref()) {
-            return self.send_through(&profile, execution, is_online(record.as_deref()));
+            return self.send_through(&profile, execution, record.as_deref());
         }
         if execution.is_sent_once() || record.is_some_and(|record| record.is_connected()) {
             self.send(execution, is_reminded);

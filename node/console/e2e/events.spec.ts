@@ -9,7 +9,7 @@ test('the events of a person are found with their pictures, and deleted', async 
   await api.post('devices/gate-box/events', {
     events: [
       { id: 'a/1', kind: 'facial_id', person: 'EMP-<b>1', attachments },
-      { id: 'a/2', kind: 'liveness_fail', person: 'EMP-2' },
+      { id: 'a/2', kind: 'liveness_fail', person: 'EMP-2', data: { gate: '<i>J2' } },
     ],
   });
   await page.goto('/events');
@@ -28,5 +28,7 @@ test('the events of a person are found with their pictures, and deleted', async 
   await expect(page.getByText('No such events')).toBeVisible();
   await page.goto('/devices/gate-box?tab=events');
   await expect(events).toHaveText([/EMP-2/]);
+  await expect(events).toContainText('gate: <i>J2');
+  await expect(events).not.toContainText('no picture');
   await api.delete('devices/gate-box');
 });

@@ -1,6 +1,9 @@
 //! `umbel ctl controllers`: the metadata of F2 controllers.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use clap::Subcommand;
 use serde_json::{Map, Value, json};
@@ -21,6 +24,8 @@ use crate::output;
 const METADATA: [&str; 3] = ["api", "v1", "controller-metadata"];
 /// Of one request: a node that has much else to do is through with them in seconds.
 const BATCH_ROWS: usize = 2_000;
+/// With so many, those of further batches tell nothing new.
+const WARNINGS_ENOUGH: usize = 100;
 const COUNTS: [&str; 3] = ["created", "updated", "unchanged"];
 
 /// What to do with the metadata.
@@ -196,12 +201,15 @@ async fn import(
             import.faults.iter().map(ToString::to_string),
         ));
     }
+    let mut warnings = import.warnings.clone();
     // All of it is tried first, so that a fault in the last batch changes nothing.
-    let mut counts = send(client, &import, true).await?;
+    let mut counts = send(client, &import, true, &mut warnings).await?;
     if !is_dry_run {
-        counts = send(client, &import, false).await.inspect_err(|_| {
-            output::complain("a part may be imported: the same command again finishes it");
-        })?;
+        counts = send(client, &import, false, &mut warnings)
+            .await
+            .inspect_err(|_| {
+                output::complain("a part may be imported: the same command again finishes it");
+            })?;
     }
     let named = |counts: &[u64; 3]| {
         COUNTS
@@ -214,7 +222,7 @@ async fn import(
         .iter()
         .map(|(table, counts)| (table.to_string(), Value::Object(named(counts))))
         .collect();
-    let body = json!({ "dry_run": is_dry_run, "tables": tables, "warnings": import.warnings });
+    let body = json!({ "dry_run": is_dry_run, "tables": tables, "warnings": warnings });
     let out = style.value(&body, |_, style| {
         let row = |(table, counts): (&Table, &[u64; 3])| {
             let numbers = counts.iter().map(|count| Cell::new(&count.to_string()));
@@ -229,7 +237,7 @@ async fn import(
             style.is_colored,
         )
     });
-    let notes = import.warnings.iter().map(String::as_str);
+    let notes = warnings.iter().map(String::as_str);
     let notes = notes.chain(is_dry_run.then_some("a dry run: nothing was changed"));
     let note = notes.flat_map(|note| [note, "\n"]).collect();
     Ok(Printed { out, note })
@@ -239,6 +247,7 @@ async fn send(
     client: &Client,
     import: &Import,
     is_dry_run: bool,
+    warnings: &mut BTreeSet<String>,
 ) -> Result<BTreeMap<Table, [u64; 3]>, Failure> {
     let batches = import
         .batches(BATCH_ROWS)
@@ -264,6 +273,10 @@ async fn send(
                 ));
             },
             status => return Err(Failure::of_answer(status, &reply.body)),
+        }
+        if warnings.len() < WARNINGS_ENOUGH {
+            let said = items(&reply.body, "warnings").filter_map(Value::as_str);
+            warnings.extend(said.map(str::to_owned));
         }
         for table in Table::ALL {
             let Some(counts) = reply

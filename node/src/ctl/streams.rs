@@ -5,6 +5,7 @@ use std::io::{IsTerminal, Read, stdin};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use clap::Subcommand;
 use serde_json::{Value, json};
+use umbel_core::stream::F2_SENSORS;
 
 use super::{
     Printed,
@@ -114,6 +115,14 @@ pub(super) async fn status(
         None => style.value(&all, table),
         Some(name) => {
             let found = items(&all, "items").find(|one| one["name"] == name.as_str());
+            // It is always there, and listed only once it has had a frame.
+            let idle = (prefix.is_empty() && name == F2_SENSORS).then(|| {
+                json!({
+                    "name": F2_SENSORS, "built_in": true, "disabled": false, "messages": 0, "reports": 0, "failures": 0,
+                    "dropped": 0, "last_message_at": null, "last_failure": null,
+                })
+            });
+            let found = found.or(idle.as_ref());
             let missing = || {
                 Failure::of_answer(
                     404,

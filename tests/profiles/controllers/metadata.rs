@@ -113,6 +113,28 @@ fn tables_come_in_as_people_export_them_and_go_out_as_they_came() {
     many_rows_go_in_batches_and_come_in_order(&dev);
 }
 
+#[test]
+fn a_dry_run_warns_of_what_a_file_with_few_columns_would_empty() {
+    let dev = Dev::start(&[]);
+    let api = dev.api();
+    let idle = api.ctl(&["--output", "json", "stream", "status", "f2-sensors"]);
+    assert_eq!(idle.parse::<Value>().unwrap()["messages"], 0);
+    api.send("POST", "controller-metadata", &tables());
+    let names = dev.file("devices.csv", "deviceid,devicename\n1,Lobby\n");
+    let tried = api.ctl(&[
+        "--output",
+        "json",
+        "controllers",
+        "import",
+        "--dry-run",
+        names.to_str().unwrap(),
+    ]);
+    assert!(
+        tried.contains("loses its devicetemplateid, macaddress"),
+        "{tried}"
+    );
+}
+
 fn rights_hold(dev: &Dev) {
     let admin =
         std::fs::read_to_string(dev.folder.path().join("data/state/local-admin-token")).unwrap();

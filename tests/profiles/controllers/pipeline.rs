@@ -277,10 +277,11 @@ fn a_strike_is_switched_and_asked_while_a_script_uses_the_same_certificate() {
     assert_eq!(before["state"], "online");
 
     let network = json!({"interface": "eth0", "status": "UP", "ip": "192.0.2.60", "speed": "N/A"});
-    assert_eq!(
-        mosquitto_pub(&dev, &format!("stat/f2-{MAC}/network"), &network),
-        Some(0)
-    );
+    let down = json!({"interface": "wlan0", "status": "DOWN", "ip": "N/A"});
+    let topic = format!("stat/f2-{MAC}/network");
+    for interface in [network, down] {
+        assert_eq!(mosquitto_pub(&dev, &topic, &interface), Some(0));
+    }
     let after = api.get(&device);
     assert_eq!(after["network"]["ip_address"], "192.0.2.60");
     assert_eq!(

@@ -6,6 +6,7 @@ use umbel_core::{
     device::Kind,
     event::{self, Event, FileId, MediaFile, Outcome, Part},
     ids::{DeviceId, Term},
+    time::Timestamp,
 };
 use umbel_storage::{
     ledger::Refusal,
@@ -96,9 +97,10 @@ impl<'a> Writer<'a> {
         parts: Vec<Part>,
     ) -> Result<Option<Written>, Refused> {
         let record = self.batch.rows.device(&device.clone().into())?;
-        if record.is_none_or(|record| record.kind != Kind::Device) {
+        let record = record.filter(|record| record.kind == Kind::Device);
+        let Some(made_at) = record.map(|record| record.created_at) else {
             return self.shard.still(self.term).map(|()| None);
-        }
+        };
         // A new device does not inherit the events of one that had its name.
         if self.batch.is_purged(device)? && self.purge(device).await? {
             return Err(Refused::Overloaded);
@@ -107,7 +109,7 @@ impl<'a> Writer<'a> {
         let files = files.map(|file| file.id).collect();
         let mut outcomes = Vec::with_capacity(parts.len());
         for part in parts {
-            outcomes.push(self.merge(device, part)?);
+            outcomes.push(self.merge(device, made_at, part)?);
             self.commit_if_full().await?;
         }
         self.commit().await?;
@@ -118,13 +120,19 @@ impl<'a> Writer<'a> {
         Ok(Some(Written { outcomes, held }))
     }
 
-    fn merge(&mut self, device: &DeviceId, part: Part) -> Result<Outcome, Refused> {
+    fn merge(
+        &mut self,
+        device: &DeviceId,
+        made_at: Timestamp,
+        part: Part,
+    ) -> Result<Outcome, Refused> {
         let (common, batch) = (&self.shard.common, &mut self.batch);
         let before = batch.named(device, &part.id)?;
         let now = common.clock.shared();
         if before.is_none() {
-            // A picture that comes after its person was deleted would be nobody's, and out of the reach of any deletion.
-            if part.kind.is_none() && batch.was_deleted(device, &part.id, now)? {
+            // A late clip or a repetition would bring back who was deleted. The ids of a new device are its own.
+            let deleted_at = batch.deleted_at(device, &part.id, now)?;
+            if deleted_at.is_some_and(|at| at >= made_at) {
                 return Ok(Outcome::Unchanged);
             }
             let of_device = batch.count(key(OF_DEVICE, device, &[]))?;
@@ -154,7 +162,7 @@ impl<'a> Writer<'a> {
             if let Some(event) = self.batch.event(*number)?
                 && event.known.person.is_some()
             {
-                self.batch.note_deleted(&event, now);
+                self.batch.note_deleted(&event, now)?;
             }
         }
         self.delete(numbers).await

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    device::Presence,
+    device::{Presence, Reason},
     profile::{Answer, Profile},
 };
 
@@ -97,6 +97,19 @@ fn only_a_command_that_says_so_waits_for_a_device_that_is_offline() {
             .contains("there are beep")
     );
     assert_eq!(world.statuses().len(), 3);
+}
+
+#[test]
+fn an_answer_is_not_awaited_from_a_device_that_has_left_but_from_one_that_is_silent() {
+    let mut world = World::with_profile();
+    world.set_presence(Presence::Offline);
+    assert_eq!(world.order("a", "open", &json!({})), Ok(Status::Failed));
+    assert_eq!(world.topics(), "");
+    world.rows.record.as_mut().unwrap().reason = Reason::HeartbeatLate;
+    assert_eq!(world.order("b", "open", &json!({})), Ok(Status::Sent));
+    assert_eq!(world.topics(), "open");
+    world.answer("door");
+    assert_eq!(world.statuses(), [Status::Failed, Status::Succeeded]);
 }
 
 #[test]

@@ -81,13 +81,18 @@ spec:
       metrics: [{ pointer: /status, name: status }]
       answers: ["{connector}/{component} {/status | boolean}", "{connector}/{component}"]
 
+    # An interface that is down has "N/A" for its address, which is not that of the device.
     - topics: ["stat/f2-{device}/network"]
-      shadow:
+      when: { value: "{/status or 'UP'}", is: [UP] }
+      shadow: &interface
         network:
           "{/interface or 'eth0'}": { status: "{/status}", ip: "{/ip}", speed: "{/speed}" }
       registration:
         network:
           ip_address: "{/ip}"
+
+    - topics: ["stat/f2-{device}/network"]
+      shadow: *interface
 
   commands:
     strike:

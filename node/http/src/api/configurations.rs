@@ -22,6 +22,7 @@ use utoipa::ToSchema;
 use super::{
     Context, body,
     docs::{Always, OnDevice},
+    faces::errors::NO_CONFIGURATION,
     input::{DevicePath, Parameters, Segments},
 };
 use crate::{
@@ -231,7 +232,7 @@ async fn settled(
         };
         let Some(wanted) = wanted else {
             if held.desired.is_empty() {
-                let detail = format!("no configuration is for the device `{id}`");
+                let detail = format!("{NO_CONFIGURATION} the device `{id}`");
                 return Err(Problem::new(Kind::NotFound).with_detail(detail));
             }
             return Ok((held, None));

@@ -28,6 +28,12 @@
 
   const picture = (event: Schemas['DeviceEvent']) =>
     event.attachments.find(({ content_type, url }) => content_type.startsWith('image/') && !broken.includes(url));
+  /** The plain members of its data, in one line. */
+  const summary = (event: Schemas['DeviceEvent']) =>
+    Object.entries(event.data)
+      .filter(([, value]) => typeof value !== 'object')
+      .map(([name, value]) => `${name}: ${String(value)}`)
+      .join(' · ');
 </script>
 
 <Card flush title={device ? 'Events' : 'Latest first'}>
@@ -43,14 +49,16 @@
         <ul>
           {#each items as event (`${event.device}/${event.id}`)}
             {const shown = $derived(picture(event))}
+            {const said = $derived(summary(event))}
             <li>
               {#if shown}
                 <img src={shown.url} alt="" loading="lazy" onerror={() => (broken = [...broken, shown.url])} />
-              {:else}
+              {:else if event.attachments.length > 0}
                 <span class="blank muted">no picture</span>
               {/if}
               <div class="grow">
                 <strong class="truncate"><bdi>{event.kind ?? 'incomplete'}</bdi></strong>
+                {#if said}<span class="truncate" title={said}><bdi>{said}</bdi></span>{/if}
                 {#if event.person}
                   <a class="truncate" href={link.person(event.person)}><bdi>{event.person}</bdi></a>
                 {/if}

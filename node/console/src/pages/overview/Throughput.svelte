@@ -11,7 +11,10 @@
     async (signal) => {
       const { items, missing_nodes } = await ok(api.GET('/api/v1/stream-status', { signal }));
       const before = last;
-      const now = { messages: items.reduce((sum, stream) => sum + stream.messages, 0), at: performance.now() };
+      // The profile of controllers counts their frames, too.
+      const hasProfile = items.some(({ name }) => name === 'profile:f2');
+      const counted = items.filter(({ name }) => !hasProfile || name !== 'f2-sensors');
+      const now = { messages: counted.reduce((sum, stream) => sum + stream.messages, 0), at: performance.now() };
       // Counters of a node that is missing, or began again, would look like a drop and then like a flood.
       last = missing_nodes.length === 0 ? now : undefined;
       if (!before || !last || now.messages < before.messages || now.messages === 0) return undefined;

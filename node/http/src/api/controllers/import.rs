@@ -104,9 +104,11 @@ pub(super) async fn import(
     let files = files(&headers, name, whole(body).await?).await?;
     let read = spawn_blocking(move || read(&files)).await;
     let import = read.map_err(|_panic| Problem::new(Kind::Internal))??;
-    let warnings = import.warnings.iter().cloned().collect();
+    let mut warnings: Vec<String> = import.warnings.iter().cloned().collect();
     let plan = Box::pin(tables.store.import(import, dry_run)).await?;
-    let counts = plan.map_err(|faults| invalid(&faults))?.counts;
+    let plan = plan.map_err(|faults| invalid(&faults))?;
+    warnings.extend(plan.warnings);
+    let counts = plan.counts;
     let is_change = !dry_run && counts.values().any(|one| one.created + one.updated > 0);
     let counted = |Counts {
                        created,

@@ -18,6 +18,9 @@ use crate::{
     problem::{self, Kind, Problem, ProblemBody},
 };
 
+/// How the detail begins if a device is known and has no configuration. It must not be told to register again.
+pub(in crate::api) const NO_CONFIGURATION: &str = "no configuration is for";
+
 /// What a request of a box is about. In its extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dialect {
@@ -55,7 +58,11 @@ struct Both {
 
 impl Dialect {
     pub(crate) fn render(self, problem: Problem, request_id: &str) -> Response {
+        let detail = problem.detail.as_deref().unwrap_or_default();
         let code = match (problem.kind, self) {
+            (Kind::NotFound, Self::Device) if detail.starts_with(NO_CONFIGURATION) => {
+                "CONFIG_NOT_FOUND"
+            },
             (Kind::NotFound, Self::Enrollment) => "ENROLLMENT_NOT_FOUND",
             (Kind::NotFound | Kind::Unauthorized, Self::Events | Self::Device) => {
                 "DEVICE_NOT_REGISTERED"

@@ -106,8 +106,7 @@ impl Reader<'_> {
         if kind.is_none() && !self.is_media {
             return Err("`event_type` is missing".to_owned());
         }
-        let person = event.text(&["user_id", "person_id"])?;
-        let person = person.as_deref().map(PersonId::parse).transpose();
+        let person = event.person()?;
         let at = event.take(&["timestamp"]).or(sent_at).unwrap_or_default();
         let measured = event
             .0
@@ -116,25 +115,31 @@ impl Reader<'_> {
         // It stays in the data, whatever it is.
         let measured = measured.and_then(|value| ingest::confidence(value).ok()?);
         let confidence = event.take(&["confidence"]).unwrap_or_default();
-        let image = event.file(&["image"], ("image", "image/jpeg"), IMAGE_BYTES_MAX)?;
+        let image = event.file(&["image"], ("image", "image/jpeg"), IMAGE_BYTES_MAX);
         let clip = event.file(
             &["video_clip", "video"],
             ("video", "video/mp4"),
             VIDEO_BYTES_MAX,
-        )?;
-        let files: Vec<_> = image.into_iter().chain(clip).collect();
-        if self.is_media && files.is_empty() {
+        );
+        if self.is_media && !matches!(image, Ok(Some(_))) && !matches!(clip, Ok(Some(_))) {
+            clip.and(image)?;
             return Err("it has neither `video_clip` nor `image`".to_owned());
         }
+        let files = [
+            event.or_note("image", image),
+            event.or_note("video_clip", clip),
+        ];
+        let at = event.or_note("timestamp", ingest::time("timestamp", &at));
+        let confidence = event.or_note("confidence", ingest::confidence(&confidence));
         let part = Part {
             kind: kind.filter(|kind| !self.is_media || !is_carrier(kind)),
-            at: ingest::time("timestamp", &at)?,
-            person: person.map_err(|why| why.to_string())?,
-            confidence: ingest::confidence(&confidence)?.or(measured),
+            at,
+            person,
+            confidence: confidence.or(measured),
             data: self.data(event.0)?,
             ..Part::new(EventId::parse(&id).map_err(|why| why.to_string())?)
         };
-        Ok((part, files))
+        Ok((part, files.into_iter().flatten().collect()))
     }
 
     fn data(&self, mut rest: Map<String, Value>) -> Result<Data, String> {
@@ -207,6 +212,32 @@ impl Members {
         }
     }
 
+    /// An id that is overlooked, or kept with its blanks, would be out of the reach of the person's deletion.
+    fn person(&mut self) -> Result<Option<PersonId>, String> {
+        let mut said = Vec::new();
+        for name in ["user_id", "person_id", "employee_id"] {
+            said.extend(self.text(&[name])?);
+        }
+        let ids = said
+            .iter()
+            .map(String::as_str)
+            .map(str::trim)
+            .filter(|id| !id.is_empty());
+        // The first that names somebody, if one does.
+        let best = ids.min_by_key(|id| id.eq_ignore_ascii_case("unknown"));
+        let person = best.map(PersonId::parse).transpose();
+        person.map_err(|why| why.to_string())
+    }
+
+    /// A box sends no rejected event again, so a member that cannot be read gives way to a note, and the event stays.
+    fn or_note<T>(&mut self, member: &str, read: Result<Option<T>, String>) -> Option<T> {
+        read.unwrap_or_else(|why| {
+            let note = format!("(left out: {why})");
+            self.0.insert(member.to_owned(), note.into());
+            None
+        })
+    }
+
     fn file(
         &mut self,
         members: &[&str],
@@ -268,21 +299,42 @@ mod tests {
             ("event_id", json!(""), "`event_id` is missing"),
             ("event_id", json!("x".repeat(129)), "longer than 128"),
             ("event_type", json!(null), "`event_type` is missing"),
-            (
-                "user_id",
-                json!({}),
-                "`user_id` or `person_id` must be text",
-            ),
-            ("timestamp", json!("-24h"), "`timestamp` must be a time"),
-            ("confidence", json!(1.5), "from 0 to 1"),
-            ("image", json!("no base64!"), "`image` is not base64"),
-            ("image", json!("A".repeat(400_000)), "exceeds 262144 bytes"),
+            ("user_id", json!({}), "`user_id` must be text"),
             ("device_id", json!("other"), "not of the device `box`"),
         ] {
             let mut event = json!({"event_id": "e", "event_type": "liveness_fail"});
             event[member] = value;
             let why = read(event, false).unwrap_err();
             assert!(why.contains(said), "{why}");
+        }
+    }
+
+    #[test]
+    fn a_person_is_found_in_whichever_member_names_one() {
+        for mut event in [
+            json!({"employee_id": 17}),
+            json!({"user_id": "Unknown", "person_id": "17"}),
+            json!({"user_id": " 17\n", "person_id": "18"}),
+        ] {
+            event["event_id"] = json!("e");
+            event["event_type"] = json!("facial_id");
+            let part = read(event, false).unwrap();
+            assert_eq!(part.person.unwrap().as_str(), "17");
+        }
+    }
+
+    #[test]
+    fn a_member_that_cannot_be_read_leaves_a_note_and_the_event_stays() {
+        for (member, value, said) in [
+            ("timestamp", json!("-24h"), "`timestamp` must be a time"),
+            ("confidence", json!(-0.02), "from 0 to 1"),
+            ("image", json!("no base64!"), "`image` is not base64"),
+            ("image", json!("A".repeat(400_000)), "exceeds 262144 bytes"),
+        ] {
+            let mut event = json!({"event_id": "e", "event_type": "liveness_fail"});
+            event[member] = value;
+            let kept = read(event, false).unwrap().data.members();
+            assert!(kept[member].as_str().unwrap().contains(said), "{kept:?}");
         }
     }
 }

@@ -6,7 +6,8 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use futures_util::{StreamExt as _, stream};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
+use serde_json::Value;
 use umbel_core::list_sync::ListId;
 use utoipa::ToSchema;
 
@@ -31,7 +32,18 @@ const DEVICES_MAX: usize = 10_000;
 #[derive(Deserialize, ToSchema)]
 pub(super) struct EnrollmentToPublish {
     /// Its `user_id`.
+    #[serde(deserialize_with = "text_or_number")]
     employee_id: String,
+}
+
+fn text_or_number<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    match Value::deserialize(from)? {
+        Value::String(text) => Ok(text),
+        Value::Number(number) => Ok(number.to_string()),
+        Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_) => {
+            Err(de::Error::custom("must be a text or a number"))
+        },
+    }
 }
 
 /// An entry is published.
