@@ -3,7 +3,9 @@
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
     io::{self, ErrorKind, Write as _},
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, lchown},
+    os::unix::fs::{
+        DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, lchown,
+    },
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -162,20 +164,22 @@ fn inherit_owner(path: &Path) -> io::Result<()> {
     lchown(path, Some(folder.uid()), Some(folder.gid()))
 }
 
-/// A file that only takes room, and gives it up when the disk is full: to delete from the queue needs room, and so does the
+/// A file that only takes room, and lends it to whoever delivers when the disk is full: to delete from the queue needs room, and so does the
 /// note of the command that cleans up.
 #[derive(Clone, Debug)]
 pub(crate) struct Reserve(PathBuf);
 
 impl Reserve {
     const BYTES: u64 = 512 << 10;
+    /// What is lent at once. Whatever has filled the disk may take it first.
+    const SLICE: u64 = 128 << 10;
 
     /// That of the queue in this file.
     pub(crate) fn of(queue: &Path) -> Self {
         Self(beside(queue, ".reserve"))
     }
 
-    /// Whether so many bytes can be written beside the reserve, which is made if it is not there.
+    /// Whether so many bytes can be written beside the reserve, which is made whole if it is not.
     pub(crate) fn leaves(&self, bytes: u64) -> bool {
         let Ok(disk) = rustix::fs::statvfs(parent(&self.0)) else {
             return true;
@@ -183,27 +187,54 @@ impl Reserve {
         // Some file systems do not say how large they are.
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         let free = if disk.f_blocks == 0 { u64::MAX } else { free };
-        if self.0.exists() {
-            return free >= bytes;
-        }
-        free >= bytes.saturating_add(Self::BYTES) && self.make().is_ok()
+        let held = fs::metadata(&self.0).map_or(0, |file| file.len());
+        let missing = Self::BYTES.saturating_sub(held);
+        free >= bytes.saturating_add(missing) && (missing == 0 || self.fill().is_some())
     }
 
-    /// Does something again without the reserve, if it fails for want of room.
+    /// Does something again with more and more of the reserve while it fails for want of room, and takes back what is left.
     pub(crate) fn spend<T>(&self, mut work: impl FnMut() -> Result<T>) -> Result<T> {
-        match work() {
-            Err(Error::DiskFull { .. }) => {
-                drop(remove(&self.0));
-                work()
-            },
-            done => done,
+        let is_full = |done: &Result<T>| matches!(done, Err(Error::DiskFull { .. }));
+        let mut done = work();
+        if !is_full(&done) {
+            return done;
         }
+        for _ in 0..Self::BYTES / Self::SLICE {
+            if self.lend().is_none() {
+                // Some file systems need room to shorten a file.
+                drop(remove(&self.0));
+            }
+            done = work();
+            if !is_full(&done) {
+                break;
+            }
+        }
+        self.fill();
+        done
     }
 
-    fn make(&self) -> Result<()> {
+    fn lend(&self) -> Option<()> {
+        let (file, held) = self.hold()?;
+        file.set_len(held.saturating_sub(Self::SLICE)).ok()?;
+        file.sync_all().ok()
+    }
+
+    /// Takes what is missing. Nothing if that fails, and then it keeps what it got.
+    fn fill(&self) -> Option<()> {
+        let (file, held) = self.hold()?;
+        let missing = usize::try_from(Self::BYTES.saturating_sub(held)).ok()?;
         // Noise, because zeros take no room where files are compressed.
-        let mut noise = vec![0_u8; usize::try_from(Self::BYTES).unwrap_or_default()];
+        let mut noise = vec![0_u8; missing];
         rand::fill(noise.as_mut_slice());
-        write(&self.0, &noise, PRIVATE)
+        let written = file.write_all_at(&noise, held);
+        file.sync_all().and(written).ok()
+    }
+
+    /// The file, locked, and its length.
+    fn hold(&self) -> Option<(File, u64)> {
+        let file = open(&self.0).ok()?;
+        file.lock().ok()?;
+        let held = file.metadata().ok()?.len();
+        Some((file, held))
     }
 }

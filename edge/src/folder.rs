@@ -167,6 +167,13 @@ impl Folder {
         files::write_json(&path, home)
     }
 
+    /// Whether the configuration file says this, whatever it says of the device's home.
+    pub(crate) fn holds(&self, desired: &Object) -> bool {
+        let mut body = desired.clone();
+        body.retain(|name, _| !RESERVED.contains(&name.as_str()));
+        self.desired().is_ok_and(|file| file == body)
+    }
+
     /// The configuration in the file, as `desired` of the shadow had it.
     pub(crate) fn desired(&self) -> Result<Object> {
         let mut file: Object = files::read_json(&self.file(CONFIGURATION))?.unwrap_or_default();

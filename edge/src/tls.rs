@@ -218,7 +218,7 @@ impl Failure {
         };
         Self::Untrusted(match wrong {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "its certificate is not of an authority that this device knows; name the right one (--ca)".to_owned()
+                "its certificate is not of an authority that this device knows; name the right one (--ca, with `provision --again` if it is provisioned)".to_owned()
             },
             CertificateError::ExpiredContext { not_after, .. } => {
                 let end = i64::try_from(not_after.as_secs()).unwrap_or_default() * 1000;

@@ -63,3 +63,13 @@ def test_wrong_settings_are_refused_and_secrets_are_not_shown():
     config = IoTClientConfig(**NEEDED, api_key="secret\n")
     assert config.api_key == "secret"
     assert "secret" not in repr(config)
+
+
+def test_key_settings_count_at_the_top_too_unless_their_section_has_them(caplog):
+    flat = {"confirmation_frames": "3", "cooldownSeconds": 7, "sync_interval_minutes": 2, "image_quality": 40}
+    settings = load_config(NEEDED | flat | {"image_compression": {"quality": 50}})
+    rules = settings["event_validation"]
+    assert (rules["confirmation_frames"], rules["cooldown_seconds"], settings["sync"]["interval_minutes"]) == (3, 7, 2)
+    assert settings["image_compression"]["quality"] == 50
+    assert "image_quality is passed over" in caplog.text
+    assert load_config(settings) == settings

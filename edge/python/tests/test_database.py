@@ -117,3 +117,20 @@ def test_a_file_that_is_no_database_is_named_and_left_alone():
     with pytest.raises(sqlite3.DatabaseError, match=r"faces\.db: file is not a database"):
         DatabaseManager("faces.db").initialize()
     assert Path("faces.db").read_text() == "user_id,name\n" * 100
+
+
+@pytest.mark.parametrize("dev_mode", [True, False])
+@pytest.mark.parametrize("page", [0, 1])
+def test_a_damaged_file_begins_anew_and_is_kept_only_in_development(page, dev_mode):
+    DatabaseManager("faces.db", dev_mode=True).bulk_upsert_enrollments(
+        (f"EMP-{n}", VECTOR, "M", None, "Secret Name", n) for n in range(1, 9)
+    )
+    with Path("faces.db").open("r+b") as file:
+        file.seek(page * 4096)
+        file.write(b"\xff" * 4096)
+    db = DatabaseManager("faces.db", dev_mode=dev_mode)
+    assert (db.get_enrollment_count(), db.get_current_sync_version()) == (0, 0)
+    assert Path("faces.db.damaged").exists() == dev_mode
+    assert {file.stat().st_mode & 0o777 for file in Path().glob("faces.db*")} == {0o600}
+    DatabaseManager("faces.db").initialize()
+    assert names_on_disk() == 0

@@ -20,7 +20,7 @@ def addition(user, vector=FACES[0], dim=512):
     return {"user_id": user, "embedding": encode_embedding_b64(vector), "dim": dim, "model": "ArcFace"}
 
 
-def test_the_device_follows_its_site_and_knows_its_version_after_removals(node, device):
+def test_the_device_follows_its_site_and_knows_its_version_after_removals(node, device, caplog):
     manager, db, _ = SyncManagerFactory.create("faces.db", device, node.url)
     told = []
     manager.on_sync_complete = lambda *counts: told.append(counts)
@@ -42,6 +42,8 @@ def test_the_device_follows_its_site_and_knows_its_version_after_removals(node, 
     db.upsert_enrollment("local", FACES[3], "ArcFace")
     assert manager.sync_now()
     assert set(held(db)) == {"Ä-2", "local"}
+    assert manager.get_sync_status()["local_enrollment_count"] == 1
+    assert "1 enrolled on this device only" in caplog.text
     assert manager.sync_now(force_full=True)
     assert set(held(db)) == {"Ä-2"}
 

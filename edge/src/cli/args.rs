@@ -86,7 +86,7 @@ pub(super) struct ProvisionArgs {
     /// A JSON object with more that the device says of itself
     #[arg(long, value_name = "FILE", conflicts_with = "door")]
     pub(super) facts: Option<PathBuf>,
-    /// Ask for a certificate although there is one: after it was revoked, or has ended
+    /// Ask for a certificate although there is one: after it was revoked or has ended, for a damaged key, or to change --server, --mqtt or --ca
     #[arg(long)]
     pub(super) again: bool,
     #[command(flatten)]

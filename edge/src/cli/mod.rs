@@ -109,8 +109,15 @@ fn provision(dir: &Path, asked: &ProvisionArgs) -> Result<()> {
     if let Some(secret) = asked.passphrase.secret() {
         provisioning = provisioning.secret(secret);
     }
-    let identity = provisioning.facts(facts(asked)?).run()?;
+    let (identity, is_new) = provisioning.facts(facts(asked)?).complete()?;
     let (device, end) = (identity.device_id, clock::shown(identity.not_after));
+    if !is_new {
+        return say(format_args!(
+            "{device} was provisioned already in {}, with a certificate until {end}; nothing changed of its certificate, server \
+             or authorities: `--again` takes those that are given",
+            dir.display()
+        ));
+    }
     say(format_args!(
         "{device} is provisioned in {}, with a certificate until {end}",
         dir.display()

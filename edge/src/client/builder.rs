@@ -200,8 +200,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Makes the application run a configuration: a new one, or the last good one to go back. The file has it by then. An
-    /// error makes the device go back at once, and is what operators see as the reason.
+    /// Makes the application run a configuration: a new one, or the last good one, to go back or because its file was lost
+    /// or changed. The file has it by then. An error makes the device go back at once, and is what operators see as the
+    /// reason.
     ///
     /// It is not called at each start: [`Client::configuration`] says what to start with. A call that outlasts
     /// [`confirm_within`](Self::confirm_within) has failed, and the next one does not wait for it.
@@ -282,7 +283,7 @@ impl ClientBuilder {
         let access = Access::new(&folder, self.wishes, settings.timeout)?;
         folder.create()?;
         let lock = folder.lock_client()?;
-        Trials::restore(&folder)?;
+        Trials::restore(&folder, &access.home)?;
         let queue = Queue::open(folder.file(folder::QUEUE))?;
         if let Some(limits) = &self.limits {
             queue.set_limits(limits)?;

@@ -21,7 +21,7 @@ use crate::{
     ConfigurationStatus, Error, Result,
     error::line,
     files,
-    folder::{self, Folder, Object},
+    folder::{self, Folder, Home, Object},
 };
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -59,6 +59,8 @@ pub(crate) struct Trials {
     confirmed: Option<Object>,
     /// The one that was tried last, unless it was confirmed.
     candidate: Option<Candidate>,
+    /// The file was written anew from `confirmed`, and the application has not been told.
+    is_rewritten: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -78,19 +80,52 @@ impl Trials {
         read.ok().flatten().unwrap_or_default()
     }
 
-    /// Brings the last good file back if a trial was cut off, before the application can start with the other.
-    pub(super) fn restore(folder: &Folder) -> Result<()> {
-        let candidate = Self::read(folder).candidate;
-        if candidate.is_some_and(|one| one.is_on_trial) {
+    fn write(&self, folder: &Folder) -> Result<()> {
+        let write = || files::write_json(&folder.file(folder::TRIALS), self);
+        folder.reserve().spend(write)
+    }
+
+    fn is_on_trial(&self) -> bool {
+        self.candidate.as_ref().is_some_and(|one| one.is_on_trial)
+    }
+
+    /// Brings the last good file back if a trial was cut off or the file is another, before the application can start with it.
+    pub(super) fn restore(folder: &Folder, home: &Home) -> Result<()> {
+        let trials = Self::read(folder);
+        if trials.is_on_trial() {
             restore_file(folder)?;
         }
+        // The queue is delivered all the same.
+        if let Err(error) = trials.rewrite(folder, home) {
+            tracing::error!(%error, "the confirmed configuration cannot be written again");
+        }
         Ok(())
+    }
+
+    /// Makes the file say what is reported. Until a version is confirmed, it is its owner's.
+    fn rewrite(mut self, folder: &Folder, home: &Home) -> Result<()> {
+        let Some(confirmed) = self.confirmed.clone().filter(|one| !folder.holds(one)) else {
+            return Ok(());
+        };
+        tracing::warn!(
+            version = version(&confirmed),
+            "the configuration file is lost or changed: the confirmed one comes back"
+        );
+        // Going back from a trial tells the application anyway.
+        self.is_rewritten = !self.is_on_trial();
+        self.write(folder)?;
+        let (path, file) = (
+            folder.file(folder::CONFIGURATION),
+            home.file_with(&confirmed),
+        );
+        folder.reserve().spend(|| files::write_json(&path, &file))
     }
 
     pub(crate) fn status(folder: &Folder) -> ConfigurationStatus {
         let Self {
             confirmed,
             candidate,
+            ..
         } = Self::read(folder);
         let named = |desired: &Object| version(desired).map(str::to_owned);
         let version_if =
@@ -159,14 +194,10 @@ impl Keeper<'_> {
     /// Brings file and report in line with the shadow.
     fn step(&mut self) -> Result<()> {
         // Before anything that needs the network: the trial may be what has taken it away.
-        if self
-            .trials
-            .candidate
-            .as_ref()
-            .is_some_and(|one| one.is_on_trial)
-        {
+        if self.trials.is_on_trial() {
             self.go_back(Setback::Interrupted)?;
         }
+        self.apply_rewritten();
         let (shared, name) = (self.shared, Some(self.shared.settings.shadow.as_str()));
         loop {
             let Some(document) = shared.persist(|link| shadow::get(shared, link, name)) else {
@@ -203,6 +234,18 @@ impl Keeper<'_> {
         }
     }
 
+    fn apply_rewritten(&mut self) {
+        if !std::mem::take(&mut self.trials.is_rewritten) {
+            return;
+        }
+        // First, if there is room: the handler may end this process.
+        drop(self.save());
+        let confirmed = self.trials.confirmed.clone().unwrap_or_default();
+        if let Err(why) = self.apply(&confirmed, self.shared.settings.confirm_within) {
+            tracing::error!(why, "the confirmed configuration cannot be applied again");
+        }
+    }
+
     fn attempt(&mut self, desired: Object) -> Result<()> {
         let folder = &self.shared.folder;
         let good = self.trials.confirmed.clone();
@@ -235,7 +278,7 @@ impl Keeper<'_> {
         );
         self.adopt(Trials {
             confirmed: Some(desired),
-            candidate: None,
+            ..Trials::default()
         })?;
         files::remove(&folder.file(folder::LAST_GOOD))
     }
@@ -337,9 +380,7 @@ impl Keeper<'_> {
     }
 
     fn save(&self) -> Result<()> {
-        let (folder, trials) = (&self.shared.folder, &self.trials);
-        let write = || files::write_json(&folder.file(folder::TRIALS), trials);
-        folder.reserve().spend(write)
+        self.trials.write(&self.shared.folder)
     }
 }
 

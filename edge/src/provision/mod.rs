@@ -170,14 +170,21 @@ impl Provisioning {
         self
     }
 
-    /// Asks for a certificate although there is one: after it was revoked, or has ended.
+    /// Asks for a certificate although there is one: after it was revoked or has ended, for a damaged key, or to change server
+    /// or authorities.
     pub fn again(mut self, is_again: bool) -> Self {
         self.is_again = is_again;
         self
     }
 
-    /// Does what is still to do.
+    /// Does what is still to do. A folder that is complete keeps its certificate, server and authorities, unless
+    /// [`again`](Self::again) is set.
     pub fn run(&self) -> Result<Identity> {
+        self.complete().map(|(identity, _)| identity)
+    }
+
+    /// The same, and whether there was anything to do.
+    pub(crate) fn complete(&self) -> Result<(Identity, bool)> {
         if let Some(device) = &self.device {
             check_name("the device id", device)?;
         }
@@ -185,14 +192,25 @@ impl Provisioning {
         self.folder.create()?;
         let _alone = self.folder.lock(folder::PROVISIONING_LOCK)?;
         if let Some(identity) = self.done()?.filter(|_| !self.is_again) {
-            return Ok(identity);
+            return Ok((identity, false));
         }
         let _no_client = self.folder.lock_client()?;
+        if self.replaces_key() {
+            let key = self.folder.file(folder::KEY);
+            tracing::warn!(path = %key.display(), "the key is damaged, and is set aside");
+            files::rename(&key, &files::beside(&key, ".damaged"))?;
+        }
         let grant = self.ask(&route)?;
         check_name("the device id", &grant.device)?;
         let identity = grant.chain.identity(&grant.device);
         self.store(&route, grant)?;
-        Ok(identity)
+        Ok((identity, true))
+    }
+
+    /// Whether the folder's key is damaged, and may go. Without the secret, so that a wrong one is never taken for damage.
+    fn replaces_key(&self) -> bool {
+        let key = self.folder.file(folder::KEY);
+        self.is_again && matches!(Key::read(&key, None), Err(Error::Invalid { .. }))
     }
 
     fn route(&self) -> Result<Route> {
@@ -232,6 +250,7 @@ impl Provisioning {
             return Err(Error::invalid(self.folder.path().display(), reason));
         }
         let is_whole = files::exists(&file(folder::KEY))?
+            && !self.replaces_key()
             && Key::own(&file(folder::KEY), self.secret.as_ref())?.fits(&chain);
         Ok(is_whole.then(|| chain.identity(&device)))
     }

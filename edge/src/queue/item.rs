@@ -98,8 +98,14 @@ impl Item {
         let mut event = Object::new();
         for (name, value) in members {
             if !EVENT_MEMBERS.contains(&name.as_str()) {
-                data.entry(name).or_insert(value);
+                if data.get(&name).is_some_and(|inside| *inside != value) {
+                    return Err(wrong(&format!("`{name}` is both in `data` and beside it")));
+                }
+                data.insert(name, value);
             } else if !value.is_null() {
+                if let Some(rule) = broken_rule(&name, &value) {
+                    return Err(wrong(&format!("`{name}` has to be {rule}")));
+                }
                 event.insert(name, value);
             }
         }
@@ -209,6 +215,26 @@ fn object(what: &str, value: Value) -> Result<Object> {
         return Err(Error::invalid(what, "it has to be a JSON object"));
     };
     Ok(members)
+}
+
+/// What a member of an event has to be, if it plainly is not. The server judges the rest.
+fn broken_rule(name: &str, value: &Value) -> Option<&'static str> {
+    let (fits, rule) = match name {
+        "kind" | "person" => (value.is_string(), "a text, in quotes"),
+        "confidence" => {
+            // As the server has it: one less a distance may be a little outside.
+            let is_near = |number: f64| (-0.01..=1.01).contains(&number);
+            (value.as_f64().is_some_and(is_near), "a number from 0 to 1")
+        },
+        "at" | "ended_at" => {
+            let is_dated = |text: &str| text.trim().starts_with(|c: char| c.is_ascii_digit());
+            let is_time = value.is_number() || value.as_str().is_some_and(is_dated);
+            (is_time, "a time like 2026-12-05T08:00:00Z")
+        },
+        "attachments" => (value.is_array(), "a list"),
+        _ => return None,
+    };
+    (!fits).then_some(rule)
 }
 
 fn is_id(id: &str) -> bool {

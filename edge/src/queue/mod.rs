@@ -1,6 +1,7 @@
 //! The queue on disk: store and forward.
 
 mod item;
+mod lifetime;
 mod repair;
 mod row;
 mod store;
@@ -47,7 +48,7 @@ pub struct Limits {
     pub max_bytes: u64,
     /// Number of items. No limit by default.
     pub max_items: Option<u64>,
-    /// Age at which an item is dropped. 180 days by default.
+    /// Age at which an item is dropped, counted while the machine runs and never by its wall clock. 180 days by default.
     pub max_age: Option<Duration>,
     /// Who gives way when the queue is full.
     pub overflow: Overflow,
@@ -132,7 +133,11 @@ impl Queue {
     /// Opens the queue in a file, which is made if it is not there. Files whose names begin like it lie beside it.
     pub fn open(file: impl AsRef<Path>) -> Result<Self> {
         let queue = Self(Arc::new(Mutex::new(Store::open(file.as_ref())?)));
-        queue.limits()?;
+        match queue.limits() {
+            // Who delivers may still get on, with the reserve.
+            Ok(_) | Err(Error::DiskFull { .. }) => {},
+            Err(error) => return Err(error),
+        }
         queue.has_room(0);
         Ok(queue)
     }
@@ -155,7 +160,7 @@ impl Queue {
 
     /// Takes out items that were delivered. Those that are gone already are passed over.
     pub fn remove(&self, entries: &[Entry]) -> Result<()> {
-        let removed = self.transact(|db, ledger| {
+        let removed = self.deliver(|db, ledger| {
             for entry in entries {
                 if let Some(row) = Row::of(db, entry)? {
                     ledger.delete(db, &row)?;
@@ -175,7 +180,7 @@ impl Queue {
     /// Makes a dead letter of an item, so that those behind it go on. The last 1,000 are kept, within an eighth of
     /// [`Limits::max_bytes`].
     pub fn reject(&self, entry: &Entry, reason: &str) -> Result<()> {
-        self.transact(|db, ledger| {
+        self.deliver(|db, ledger| {
             let Some(mut row) = Row::of(db, entry)? else {
                 return Ok(());
             };
@@ -229,16 +234,15 @@ impl Queue {
                 "0 leaves room for nothing",
             ));
         }
-        self.transact(|_, ledger| {
+        self.deliver(|_, ledger| {
             ledger.limits = limits.clone();
             Ok(())
         })
     }
 
-    /// Its counts.
+    /// Its counts. Looking drops nothing.
     pub fn stats(&self) -> Result<QueueStats> {
         let now = Moment::now(clock::system());
-        self.expire(now)?;
         let is_disk_full = !self.has_room(0);
         self.transact(|db, ledger| {
             let oldest = Row::first(db, OLDEST)?;
@@ -320,7 +324,7 @@ impl Queue {
     fn peek_at(&self, of: Option<Lane>, most: (usize, usize), now: Moment) -> Result<Vec<Entry>> {
         // What is too old may as well be sent, if the disk is too full to drop it.
         drop(self.expire(now));
-        let rows = self.transact(|db, ledger| {
+        let rows = self.deliver(|db, ledger| {
             let rows = lane(db, of.map(|lane| lane as u8), most)?;
             if rows.is_empty() && ledger.items > 0 {
                 // A damaged index can hide rows without any error.
@@ -334,6 +338,9 @@ impl Queue {
     fn expire(&self, now: Moment) -> Result<()> {
         loop {
             let dropped = self.transact(|db, ledger| {
+                if let Some(first) = Row::first(db, OLDEST)? {
+                    ledger.count_time(&first, now);
+                }
                 let mut dropped = 0;
                 while dropped < EXPIRED_AT_ONCE
                     && let Some(row) = Row::first(db, OLDEST)?.filter(|row| ledger.is_old(row, now))
@@ -344,6 +351,9 @@ impl Queue {
                 ledger.dropped_old += dropped;
                 Ok(dropped)
             })?;
+            if dropped > 0 {
+                tracing::warn!(dropped, "the queue drops items for their age");
+            }
             if dropped < EXPIRED_AT_ONCE {
                 return Ok(());
             }
@@ -374,7 +384,15 @@ impl Queue {
         &self,
         work: impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
     ) -> Result<T> {
-        self.0.lock().transact(work)
+        self.0.lock().transact(false, work)
+    }
+
+    /// A transaction without which nothing is delivered: only these may use the reserve.
+    fn deliver<T>(
+        &self,
+        work: impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
+    ) -> Result<T> {
+        self.0.lock().transact(true, work)
     }
 }
 

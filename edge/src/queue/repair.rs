@@ -34,6 +34,10 @@ pub(super) fn begin(path: &Path) -> Result<()> {
     files::rename(path, &salvage)
 }
 
+pub(super) fn has_begun(path: &Path) -> Result<bool> {
+    files::exists(&beside(path, SALVAGE))
+}
+
 /// Completes a repair, if one has begun.
 pub(super) fn finish(path: &Path) -> Result<(), Fault> {
     let salvage = beside(path, SALVAGE);

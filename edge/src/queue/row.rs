@@ -3,7 +3,7 @@
 use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 
-use super::{Entry, Item, Kind, Limits};
+use super::{Entry, Item, Kind, Limits, lifetime::Lifetime};
 use crate::clock::{self, DAY, SET_FROM, TOLERANCE};
 
 pub(super) const SCHEMA: &str = "
@@ -61,8 +61,8 @@ impl Moment {
         if was_wrong { counted } else { self.at }
     }
 
-    /// How long ago this was, at least. A clock that jumps must not empty the queue: one that claims more than `credible` is
-    /// not believed.
+    /// How long ago this seems to be, for people to read: nothing is dropped by it. A clock that claims more than `credible`
+    /// is not believed.
     pub(super) fn age(self, now: Self, credible: i64) -> i64 {
         if self.boot == now.boot {
             return now.uptime - self.uptime;
@@ -90,6 +90,8 @@ pub(super) struct Ledger {
     pub(super) dropped_damaged: u64,
     pub(super) refused: u64,
     pub(super) repairs: u64,
+    #[serde(default)]
+    pub(super) lifetime: Lifetime,
 }
 
 impl Ledger {
@@ -111,8 +113,16 @@ impl Ledger {
         most.saturating_add(365 * DAY)
     }
 
+    /// Lets the rows grow older, of which this is the first.
+    pub(super) fn count_time(&mut self, first: &Row, now: Moment) {
+        if let Some(most) = self.limits.max_age {
+            let waiting = (first.position, self.last_position);
+            self.lifetime.count(now, waiting, clock::millis(most));
+        }
+    }
+
     pub(super) fn is_old(&self, row: &Row, now: Moment) -> bool {
-        let age = row.queued.age(now, self.credible_age());
+        let age = self.lifetime.waited(row.position, row.queued, now);
         let most = self.limits.max_age;
         most.is_some_and(|most| age > clock::millis(most))
     }

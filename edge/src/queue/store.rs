@@ -78,10 +78,15 @@ impl Store {
     /// Does something in one transaction, together with what it changes in the ledger. `work` may be called again.
     pub(super) fn transact<T>(
         &mut self,
+        may_spend: bool,
         mut work: impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
     ) -> Result<T> {
         self.lock.lock().map_err(|e| Error::file(&self.path, e))?;
-        let done = self.reserve.clone().spend(|| self.mending(&mut work));
+        let done = if may_spend {
+            self.reserve.clone().spend(|| self.mending(&mut work))
+        } else {
+            self.mending(&mut work)
+        };
         self.lock.unlock().map_err(|e| Error::file(&self.path, e))?;
         done
     }
@@ -99,10 +104,49 @@ impl Store {
             repair::begin(&self.path)?;
             done = self.once(work);
         }
-        done.map_err(|fault| match fault {
+        let done = done.map_err(|fault| match fault {
             Fault::Other(error) => error,
             Fault::Sqlite(error) => self.failed(&error),
-        })
+        });
+        if matches!(done, Err(Error::DiskFull { .. }))
+            && self.connection.is_none()
+            && !repair::has_begun(&self.path)?
+            && let Ok(result) = self.alone(work)
+        {
+            return Ok(result);
+        }
+        done
+    }
+
+    /// To share a file SQLite needs room on the disk. One that it has to itself for a moment it can read without.
+    fn alone<T>(
+        &self,
+        work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+        let mut db = Connection::open_with_flags(&self.path, flags)?;
+        db.execute_batch("PRAGMA locking_mode = EXCLUSIVE")?;
+        db.execute_batch(SETTINGS)?;
+        commit(&mut db, &self.path, work)
+    }
+
+    /// Connects, after a repair if one is due.
+    fn reconnect(&self) -> Result<Connection, Fault> {
+        // The lock has a length once the queue has been whole: a power cut while it is first made is no damage.
+        let was_whole = self.lock.metadata().is_ok_and(|lock| lock.len() > 0);
+        let is_empty = fs::metadata(&self.path).is_ok_and(|file| file.len() == 0);
+        let is_lost = is_empty || !files::exists(&self.path)?;
+        if was_whole && is_lost && !repair::has_begun(&self.path)? {
+            tracing::error!(path = %self.path.display(), "the queue is empty or gone: what waited in it is lost");
+            files::open(&self.path)?;
+            repair::begin(&self.path)?;
+        }
+        repair::finish(&self.path)?;
+        let db = connect(&self.path)?;
+        if !was_whole {
+            drop(self.lock.set_len(1));
+        }
+        Ok(db)
     }
 
     fn once<T>(
@@ -115,27 +159,14 @@ impl Store {
         let open = if let Some(open) = open {
             open
         } else {
-            repair::finish(&self.path)?;
-            let db = connect(&self.path)?;
+            let db = self.reconnect()?;
             (
                 db,
                 inode(&self.path).map_err(|e| Error::file(&self.path, e))?,
             )
         };
         let (db, _) = self.connection.insert(open);
-        let transaction = db.transaction()?;
-        let mut ledger = Ledger::read(&transaction)?;
-        if ledger.format > FORMAT {
-            let reason = "a later version of umbel-edge has written it";
-            return Err(Error::invalid(self.path.display(), reason).into());
-        }
-        let before = ledger.clone();
-        let result = work(&transaction, &mut ledger)?;
-        if ledger != before {
-            ledger.write(&transaction)?;
-        }
-        transaction.commit()?;
-        Ok(result)
+        commit(db, &self.path, work)
     }
 
     fn failed(&mut self, error: &rusqlite::Error) -> Error {
@@ -152,6 +183,26 @@ impl Store {
         let reason = error.to_string();
         Error::Database { path, reason }
     }
+}
+
+fn commit<T>(
+    db: &mut Connection,
+    path: &Path,
+    work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
+) -> Result<T, Fault> {
+    let transaction = db.transaction()?;
+    let mut ledger = Ledger::read(&transaction)?;
+    if ledger.format > FORMAT {
+        let reason = "a later version of umbel-edge has written it";
+        return Err(Error::invalid(path.display(), reason).into());
+    }
+    let before = ledger.clone();
+    let result = work(&transaction, &mut ledger)?;
+    if ledger != before {
+        ledger.write(&transaction)?;
+    }
+    transaction.commit()?;
+    Ok(result)
 }
 
 /// Opens a queue's file, or makes an empty one.

@@ -93,11 +93,70 @@ fn old_items_go_but_not_for_a_clock_that_jumps() {
         left
     };
     assert_eq!(waiting(at(NOON, 1, 0), at(NOON, 1, 181 * DAY)), 0);
-    assert_eq!(waiting(at(NOON, 1, 0), at(NOON + 181 * DAY, 2, 5)), 0);
-    assert_eq!(waiting(at(NOON, 1, 0), at(NOON + 179 * DAY, 2, 5)), 2);
+    assert_eq!(waiting(at(NOON, 1, 0), at(NOON, 1, 179 * DAY)), 2);
+    assert_eq!(waiting(at(NOON, 1, 0), at(NOON + 365 * DAY, 2, 5)), 2);
+    assert_eq!(waiting(at(NOON - 200 * DAY, 1, 0), at(NOON, 2, 5)), 2);
     assert_eq!(waiting(at(NOON, 1, 0), at(NOON + 181 * DAY, 1, 5)), 2);
     assert_eq!(waiting(at(NOON, 1, 0), at(NOON + 9000 * DAY, 2, 5)), 2);
     assert_eq!(waiting(at(5000, 1, 0), at(NOON, 2, 5)), 2);
+}
+
+#[test]
+fn a_device_that_starts_each_day_drops_items_by_the_time_that_it_has_run() {
+    let (_folder, _, queue) = queue();
+    let limits = Limits {
+        max_age: Some(clock::duration(10 * DAY)),
+        ..Limits::default()
+    };
+    queue.set_limits(&limits).unwrap();
+    for day in 0..20 {
+        let boot = i64::from(day) + 1;
+        let today = events(day..day + 1);
+        queue.push_at(&today, at(NOON, boot, 0)).unwrap();
+        queue.peek_at(None, ALL, at(NOON, boot, 0)).unwrap();
+        queue.peek_at(None, ALL, at(NOON, boot, DAY)).unwrap();
+    }
+    assert_eq!(numbers(&queue), (9..20).collect::<Vec<u32>>());
+}
+
+#[test]
+fn looking_at_the_counts_drops_nothing() {
+    let (_folder, _, queue) = queue();
+    let long_ago = at(NOON, clock::boot(), -200 * DAY);
+    queue.push_at(&events(0..2), long_ago).unwrap();
+    assert_eq!(queue.stats().unwrap().items, 2);
+    assert_eq!(numbers(&queue).len(), 0);
+    assert_eq!(queue.stats().unwrap().dropped_old, 2);
+}
+
+#[test]
+fn an_event_that_would_lose_a_member_or_never_be_taken_is_refused() {
+    for event in [
+        json!({"data": {"a": 1}, "a": 2}),
+        json!({"person": 17}),
+        json!({"confidence": 92}),
+        json!({"at": "yesterday"}),
+    ] {
+        assert!(Item::event(event.clone()).is_err(), "{event}");
+    }
+    let good = json!({"person": "17", "confidence": 1, "at": 17, "ended_at": "2026-01-02 3:04"});
+    Item::event(good).unwrap();
+}
+
+#[test]
+fn the_reserve_is_lent_in_slices_and_taken_back() {
+    let (_folder, path, _queue) = queue();
+    let held = || fs::metadata(beside(&path, ".reserve")).unwrap().len() >> 10;
+    let mut seen = Vec::new();
+    let done = crate::files::Reserve::of(&path).spend(|| {
+        seen.push(held());
+        if seen.len() < 3 {
+            return Err(Error::DiskFull { path: path.clone() });
+        }
+        Ok(())
+    });
+    done.unwrap();
+    assert_eq!((seen, held()), (vec![512, 384, 256], 512));
 }
 
 #[test]
@@ -196,6 +255,17 @@ fn a_damaged_file_loses_only_what_was_damaged() {
         after(|path, _| fs::write(path, vec![9; 50_000]).unwrap()),
         (0, 0)
     );
+}
+
+#[test]
+fn a_file_that_is_empty_or_gone_counts_as_damaged_unless_it_was_never_whole() {
+    assert_eq!(after(|_, file| file.set_len(0).unwrap()), (0, 0));
+    assert_eq!(after(|path, _| fs::remove_file(path).unwrap()), (0, 0));
+
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("queue.db");
+    fs::write(&path, "").unwrap();
+    assert_eq!(Queue::open(&path).unwrap().stats().unwrap().repairs, 0);
 }
 
 #[test]

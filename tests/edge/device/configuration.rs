@@ -163,3 +163,37 @@ fn a_device_confirms_a_good_configuration_and_goes_back_from_each_kind_of_bad_on
     );
     fleet.run("umbel-edge --dir cam status");
 }
+
+#[test]
+fn a_file_that_is_lost_or_changed_comes_back_and_keeps_the_address_that_it_was_given() {
+    const FILE: &str = "cam/config/device_config.json";
+    let fleet = Fleet::start();
+    fleet.provision("cam");
+    fleet.write("apply", APPLY);
+    fleet.apply(&format!(
+        "kind: configuration\nname: cams\nspec:\n  active: v1.0\n  versions:{VERSIONS}"
+    ));
+    let agent = fleet.agent("cam", "--healthy-for 0s");
+    fleet.knows("devices/cam", "/configuration", "v1.0");
+    drop(agent);
+
+    let file = || serde_json::from_str::<Value>(&fleet.read(FILE)).unwrap();
+    let mut good = file();
+    good["broker_endpoints"]["mqtt"] = json!(fleet.nowhere.to_string());
+    let mut edited = good.clone();
+    edited["interval"] = json!(1);
+    for (before, text) in [Some(edited.to_string()), Some(String::new()), None]
+        .into_iter()
+        .enumerate()
+    {
+        match text {
+            Some(text) => fleet.write(FILE, &text),
+            None => std::fs::remove_file(fleet.path(FILE)).unwrap(),
+        }
+        let _offline = fleet.agent("cam", "--mqtt $NOWHERE --on-config 'sh apply'");
+        eventually("the application is told", || {
+            (fleet.read("applied").lines().count() > before).then_some(())
+        });
+        assert_eq!(file(), good);
+    }
+}

@@ -101,7 +101,7 @@ fn every_door_gives_an_identity_that_connects_and_renews() {
         let said = fleet.run(&format!("rmdir {obstacle}; {provision}"));
         assert!(said.starts_with(&format!("{device} is provisioned")));
         let certificate = fleet.read(&format!("{device}/certs/device.pem"));
-        fleet.run(&provision);
+        assert!(fleet.run(&provision).contains("was provisioned already"));
         assert_eq!(fleet.read(&format!("{device}/certs/device.key")), key);
         assert_eq!(
             fleet.read(&format!("{device}/certs/device.pem")),
@@ -158,6 +158,20 @@ fn every_door_gives_an_identity_that_connects_and_renews() {
         let told = fleet.attempt("umbel-edge --dir by-token status");
         (told.code == Some(1) && told.out.contains("revoked")).then_some(())
     });
+}
+
+#[test]
+fn provisioning_again_mends_a_damaged_key_and_wrong_authorities() {
+    let fleet = Fleet::start();
+    fleet.provision("box");
+    fleet.write("box/certs/device.key", "");
+    fleet.write("box/certs/ca_chain.pem", "");
+    let provision =
+        "umbel-edge --dir box provision --own --cert issued/box.pem --key issued/box.key $TO";
+    fleet.fails(provision, 2, "no private key");
+    fleet.run(&format!("{provision} --again"));
+    let _agent = fleet.agent("box", "");
+    fleet.shows("box", "/is_connected", true);
 }
 
 #[test]

@@ -24,7 +24,7 @@ fn what_was_queued_offline_arrives_in_order_and_what_is_refused_blocks_nothing()
     let offline = fleet.agent("box", "--server $NOWHERE --mqtt $NOWHERE");
     fleet.write(
         "windows.json",
-        "\u{feff}[\r\n  {\"id\": \"b\", \"confidence\": 7},\r\n  {\"id\": \"c\"}\r\n]\r\n",
+        "\u{feff}[\r\n  {\"id\": \"b\", \"at\": \"2026-13-45\"},\r\n  {\"id\": \"c\"}\r\n]\r\n",
     );
     fleet.run(
         r#"set -e; export UMBEL_EDGE_DIR=box
@@ -89,7 +89,7 @@ fn what_was_queued_offline_arrives_in_order_and_what_is_refused_blocks_nothing()
     });
 
     let letters = fleet.run("umbel-edge --dir box dead-letters");
-    for words in ["`confidence`", "answers 403", "answers 413"] {
+    for words in ["`at` must be", "answers 403", "answers 413"] {
         assert!(letters.contains(words), "{words}");
     }
     fleet.fails("umbel-edge --dir box status", 1, "dead letters: 3");
@@ -107,12 +107,12 @@ fn a_full_disk_takes_nothing_new_and_loses_nothing_old() {
     disk.fill().unwrap();
 
     fleet.fails("umbel-edge --dir box send event {}", 1, "the disk is full");
+    assert_eq!(fleet.status("box")["queue"]["items"], 500);
+    let reserve = std::fs::metadata(fleet.path("box/data/pending_events.db.reserve"));
+    assert_eq!(reserve.unwrap().len(), 512 << 10);
     let agent = fleet.agent("box", "--on-command 'rm disk/ballast'");
     let status = fleet.shows("box", "/queue/items", 0);
-    assert_eq!(
-        (&status["queue"]["delivered"], &status["queue"]["refused"]),
-        (&500.into(), &1.into())
-    );
+    assert_eq!(status["queue"]["delivered"], 500);
     assert_eq!(arrivals(&fleet, "box").len(), 500);
 
     fleet.run("umbel ctl command box clean-up --wait");

@@ -60,6 +60,16 @@ _KEYS: dict[str, Any] = {
         "key_file": (_FILE, None),
     },
 }
+# Keys that may also stand at the top, with the names that `DeviceConfig` has for them.
+_AT_TOP = {
+    "sync.interval_minutes": "sync_interval_minutes",
+    "event_validation.confirmation_frames": "confirmation_frames",
+    "event_validation.consistency_threshold": "consistency_threshold",
+    "event_validation.cooldown_seconds": "cooldown_seconds",
+    "event_validation.distance_threshold": "distance_threshold",
+    "image_compression.quality": "image_quality",
+    "image_compression.max_size_kb": "image_max_size_kb",
+}
 
 
 class ConfigError(ValueError):
@@ -74,9 +84,9 @@ def load_config(config_path: ConfigSource) -> dict[str, Any]:
     is_file = not isinstance(config_path, Mapping)
     try:
         if isinstance(config_path, Mapping):
-            return _section(config_path, _KEYS, "", Path())
+            return _section(config_path, _KEYS, "", Path(), {})
         path = Path(config_path).expanduser()
-        return _section(_parse(path.read_bytes()), _KEYS, "", path.absolute().parent)
+        return _section(_parse(path.read_bytes()), _KEYS, "", path.absolute().parent, {})
     except ValueError as error:
         raise ConfigError(f"{config_path}: {error}" if is_file else str(error)) from None
 
@@ -103,20 +113,30 @@ def _once_each(pairs: list[tuple[str, object]]) -> dict[str, object]:
     return members
 
 
-def _section(given: object, keys: Mapping[str, Any], prefix: str, folder: Path) -> dict[str, Any]:
+def _section(
+    given: object, keys: Mapping[str, Any], prefix: str, folder: Path, top: Mapping[str, Any]
+) -> dict[str, Any]:
     if not isinstance(given, Mapping):
         raise ValueError(f"{prefix.rstrip('.') or 'the configuration'} has to be an object")
-    spelt = {re.sub(r"[-_ ]", "", key): key for key in keys}
+    known = [*keys] if prefix else [*keys, *_AT_TOP.values()]
+    spelt = {re.sub(r"[-_ ]", "", key): key for key in known}
     settings = _once_each([(spelt.get(re.sub(r"[-_ ]", "", str(k).lower()), str(k)), v) for k, v in given.items()])
-    for unknown in settings.keys() - keys.keys():
-        for meant in difflib.get_close_matches(str(unknown), keys, n=1, cutoff=0.8):
+    for unknown in settings.keys() - set(known):
+        for meant in difflib.get_close_matches(str(unknown), known, n=1, cutoff=0.8):
             logger.warning("the setting %s%s is not known: is %s meant?", prefix, unknown, meant)
     for key, rule in keys.items():
         value = settings.get(key)
         if isinstance(rule, dict):
-            settings[key] = _section({} if value is None else value, rule, f"{prefix}{key}.", folder)
-        else:
-            settings[key] = _value(prefix + key, value, rule, folder)
+            settings[key] = _section({} if value is None else value, rule, f"{prefix}{key}.", folder, settings)
+            continue
+        settings[key] = _value(prefix + key, value, rule, folder)
+        alias = _AT_TOP.get(prefix + key)
+        if alias and top.get(alias) is not None:
+            outer = _value(alias, top[alias], rule, folder)
+            if value is None:
+                settings[key] = outer
+            elif outer != settings[key]:
+                logger.warning("the setting %s is passed over: %s%s counts", alias, prefix, key)
     return settings
 
 

@@ -1,5 +1,6 @@
 """The device's copy of the enrolments, its settings and its own history of events, in SQLite."""
 
+import fcntl
 import logging
 import os
 import sqlite3
@@ -24,6 +25,10 @@ logger = logging.getLogger(__name__)
 _BUSY_TIMEOUT_SECONDS = 30
 # `PRAGMA user_version` of a file that was rewritten without names, and has been given none since.
 _SCRUBBED = 1
+# What SQLite says of a damaged file, and never of one that is locked, full or out of reach. Python 3.10 has no codes.
+_DAMAGE = ("malformed", "is not a database")
+_HEADER = b"SQLite format 3\0"
+_PAGE_BYTES_MIN = 512
 
 _UPSERT = """
 INSERT INTO enrolled_users
@@ -60,21 +65,20 @@ class DatabaseManager:
         self._initialized = False
 
     def initialize(self) -> None:
-        """Creates what is missing of file and tables. The first use does so, too."""
+        """Creates what is missing of file and tables, and replaces a damaged file. The first use does so, too."""
         with self._initializing:
             if self._initialized:
                 return
             self.db_path.parent.mkdir(parents=True, exist_ok=True)
-            # Embeddings are biometric data. A file that is there is not opened: closing it would drop SQLite's locks.
-            with suppress(FileExistsError):
-                self.db_path.touch(mode=0o600, exist_ok=False)
             try:
-                with closing(self._connect()) as connection:
-                    connection.executescript(f"BEGIN IMMEDIATE; {';'.join(SCHEMA)}; COMMIT")
-                    if not self.dev_mode:
-                        self._erase_names(connection)
+                if self._prepare():
+                    self._replace_damaged()
             except sqlite3.Error as error:
                 raise type(error)(f"{self.db_path}: {error}") from None
+            if not self.dev_mode:
+                # Names cannot be erased from what development mode has set aside.
+                with suppress(FileNotFoundError):
+                    self._beside(".damaged").unlink()
             self._initialized = True
 
     def upsert_enrollment(
@@ -119,6 +123,10 @@ class DatabaseManager:
     def get_enrollment_count(self) -> int:
         """How many people are enrolled."""
         return int(self._query("SELECT count(*) FROM enrolled_users")[0][0])
+
+    def get_local_enrollment_count(self) -> int:
+        """How many of them were enrolled on this device, with version 0: the broker does not know them."""
+        return int(self._query("SELECT count(*) FROM enrolled_users WHERE coalesce(sync_version, 0) <= 0")[0][0])
 
     def delete_enrollment(self, user_id: str) -> bool:
         """Removes a person; False if there was none."""
@@ -227,6 +235,50 @@ class DatabaseManager:
         rows = self._query(select, user_id or None, event_type or None, int(limit))
         return [LocalEventRecord.model_validate(dict(row)) for row in rows]
 
+    def _prepare(self) -> str | None:
+        """Makes the file ready, or says how it is damaged."""
+        # Embeddings are biometric data. A file that is there is not opened: closing it would drop SQLite's locks.
+        with suppress(FileExistsError):
+            self._beside("").touch(mode=0o600, exist_ok=False)
+        try:
+            with closing(self._connect()) as connection:
+                verdict = str(connection.execute("PRAGMA quick_check(1)").fetchall()[0][0])
+                if verdict != "ok":
+                    return verdict
+                connection.executescript(f"BEGIN IMMEDIATE; {';'.join(SCHEMA)}; COMMIT")
+                if not self.dev_mode:
+                    self._erase_names(connection)
+        except sqlite3.DatabaseError as error:
+            if not any(words in str(error) for words in _DAMAGE):
+                raise
+            return str(error)
+        return None
+
+    def _replace_damaged(self) -> None:
+        file = self._beside("")
+        folder = os.open(file.parent, os.O_RDONLY)
+        try:
+            # Another process may have been first, and its new file must stay.
+            fcntl.flock(folder, fcntl.LOCK_EX)
+            damage = self._prepare()
+            if damage and _was_database(file):
+                logger.error("%s is damaged, and begins anew with the next sync: %s", self.db_path, damage)
+                for ending in ("-journal", "-wal", "-shm"):
+                    self._beside(ending).unlink(missing_ok=True)
+                if self.dev_mode:
+                    file.chmod(0o600)
+                    file.replace(self._beside(".damaged"))
+                else:
+                    file.unlink()
+                damage = self._prepare()
+        finally:
+            os.close(folder)
+        if damage:
+            raise sqlite3.DatabaseError(damage)
+
+    def _beside(self, ending: str) -> Path:
+        return Path(f"{self.db_path.resolve()}{ending}")
+
     def _connect(self) -> sqlite3.Connection:
         # One for each call: a connection belongs to one thread, and does not survive a fork.
         connection = sqlite3.connect(self.db_path, timeout=_BUSY_TIMEOUT_SECONDS, isolation_level=None)
@@ -270,6 +322,12 @@ class DatabaseManager:
             connection.execute(f"PRAGMA user_version = {_SCRUBBED}")
         except sqlite3.OperationalError as error:
             logger.error("free space of %s may hold names until the next start: %s", self.db_path, error)
+
+
+def _was_database(file: Path) -> bool:
+    """Whether it has the header or the size of one. A wrong `db_path` must not cost somebody's file."""
+    with file.open("rb") as content:
+        return content.read(len(_HEADER)) == _HEADER or file.stat().st_size % _PAGE_BYTES_MIN == 0
 
 
 def _columns(record: Model) -> dict[str, Any]:

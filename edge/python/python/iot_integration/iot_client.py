@@ -108,7 +108,10 @@ class IoTClient:
         return self._enqueue(event, self.config.timeout_seconds if blocking else 0)
 
     def send_event_sync(self, event: EventPayload, image: Frame | None = None, face_bbox: Box | None = None) -> bool:
-        """Sends an event now, and says whether the broker has it. Unless the broker refused it, it is queued if not."""
+        """Sends an event now, ahead of those that wait, and says whether the broker has it.
+
+        Unless the broker refused it, it is queued if not.
+        """
         self._attach(event, image, face_bbox)
         payload = dumps(event.to_broker_json()).encode()
         try:

@@ -8,6 +8,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -56,6 +57,7 @@ class SyncManager:
         self._synced_at: float | None = None
         self._periodic: tuple[threading.Thread, threading.Event] | None = None
         self._is_triggered = False
+        self._local_count = 0
 
     def sync_now(self, force_full: bool = False) -> bool:
         """Syncs, after a sync that is under way. If it fails nothing has changed, and `last_error` says why."""
@@ -115,6 +117,7 @@ class SyncManager:
             "last_sync_version": self.db.get_current_sync_version(),
             "last_sync_at": self.db.get_config("last_sync_at") or None,
             "enrollment_count": self.db.get_enrollment_count(),
+            "local_enrollment_count": self.db.get_local_enrollment_count(),
             "last_error": self.last_error,
             "stats": dict(self.stats),
         }
@@ -135,7 +138,19 @@ class SyncManager:
         )
         if response is None:
             raise ConnectionError(getattr(self.client, "last_sync_error", None))
-        return *self.db.apply_sync(response), response.sync_version
+        additions, removals = self.db.apply_sync(response)
+        self._warn_of_local_enrollments()
+        return additions, removals, response.sync_version
+
+    def _warn_of_local_enrollments(self) -> None:
+        # The sync is stored, and has not failed if this does.
+        with suppress(sqlite3.Error):
+            before, self._local_count = self._local_count, self.db.get_local_enrollment_count()
+            if not self.db.dev_mode and self._local_count not in (0, before):
+                logger.warning(
+                    "%d enrolled on this device only, whom the broker cannot remove: sync_now(force_full=True) does",
+                    self._local_count,
+                )
 
     def _repeat(self, stopped: threading.Event) -> None:
         retry = _RETRY_SECONDS
