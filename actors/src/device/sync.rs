@@ -8,7 +8,7 @@ use umbel_core::{
     device::{DeviceRecord, Input, Kind, Mirror, RecordChange},
     ids::{ClientId, DeviceId},
     shadow::{Origin, Request, Shadow, ShadowKind, Verb},
-    site_sync::{Clash, Content, End, Item, Replica, Side, Why, content, retract},
+    site_sync::{Clash, Content, End, Item, Side, Why, content, retract},
     time::Timestamp,
 };
 use umbel_storage::table::{Operation, Table, Write};
@@ -70,6 +70,10 @@ impl Turn<'_> {
                         .await?;
                 }
                 Told::Done(true)
+            },
+            Job::IsLeaving(party) => {
+                let changes = Changes::new(self.shard.rows(), &party, self.now());
+                Told::Done(changes.is_leaving(&device)?)
             },
         };
         self.shard.still(self.term)?;
@@ -149,7 +153,8 @@ impl Turn<'_> {
         let mut changes = Changes::new(self.shard.rows(), party, self.now());
         for item in self.items(device, party, is_ours)? {
             match (&item, is_ours) {
-                (Item::Device(_) | Item::Shadow(..), false) => changes.observe(&item, None)?,
+                (Item::Device(_), false) => changes.take_away(&item)?,
+                (Item::Shadow(..), false) => changes.observe(&item, None)?,
                 (Item::Presence(_), false) => changes.forget(&item),
                 (_, false) => {},
                 (_, true) => {
@@ -243,43 +248,83 @@ impl Turn<'_> {
             Verdict::Unknown
         } else {
             if party.end == End::Cloud {
-                self.store(self.refusal(party, item, theirs, hot)?).await?;
+                if let Some(revoked) = self.late_revocation(device, party, &incoming)? {
+                    return Ok(Told::Received(Verdict::Settled, Some(revoked)));
+                }
+                self.store(self.refusal(device, party, &incoming, hot)?)
+                    .await?;
             }
             Verdict::Settled
         };
         Ok(Told::Received(verdict, None))
     }
 
+    /// A certificate that a site revoked before it knew of the move. Those that the device got since have no replica, and are
+    /// beyond its reach; a ban would hit them, too.
+    fn late_revocation(
+        &self,
+        device: &DeviceId,
+        party: &Party,
+        incoming: &Incoming,
+    ) -> Result<Option<Content>, Refused> {
+        if !matches!(incoming.item, Item::Certificate(..)) {
+            return Ok(None);
+        }
+        let changes = Changes::new(self.shard.rows(), party, self.now());
+        let may = changes.is_leaving(device)? && changes.load(&incoming.item)?.replica.exists();
+        let said = incoming.replica.content();
+        Ok(said.filter(|said| may && content::is_revoked(said)))
+    }
+
     /// What the cloud writes of an item whose device is not the site's.
     fn refusal(
         &self,
+        device: &DeviceId,
         party: &Party,
-        item: &Item,
-        theirs: &Replica,
+        incoming: &Incoming,
         hot: &Hot,
     ) -> Result<Vec<Write>, Refused> {
-        let now = self.now();
+        let (item, theirs, now) = (&incoming.item, &incoming.replica, self.now());
         let mut changes = Changes::new(self.shard.rows(), party, now);
-        let mut stored = changes.load(item)?;
+        let (mut stored, is_leaving) = (changes.load(item)?, changes.is_leaving(device)?);
         stored.replica.observe(None, party.end, now);
-        let was_moved = stored.queued > 0 && !theirs.has_seen(&stored.replica);
-        if was_moved && matches!(item, Item::Device(_) | Item::Shadow(..)) {
+        let is_unaware = !theirs.has_seen(&stored.replica) || theirs.has_outlived(&stored.replica);
+        let was_moved = (stored.queued > 0 || is_leaving) && is_unaware;
+        let is_record = matches!(item, Item::Device(_));
+        if was_moved && (is_record || matches!(item, Item::Shadow(..))) {
             let retracted = retract(&stored.replica, theirs, now);
             stored.replica = retracted.replica;
             changes.clashed(item, retracted.clashes)?;
-            changes.store(stored, true)?;
-        } else if let (Item::Device(_), Some(lost)) =
-            (item, theirs.side().filter(|_| theirs.exists()))
+            if is_record && is_leaving {
+                changes.store_moved(stored)?;
+            } else {
+                changes.store(stored, true)?;
+            }
+            return Ok(changes.writes);
+        }
+        let (why, at) = if is_record {
+            (
+                Why::NameTaken,
+                hot.record().map_or(now, |record| record.created_at),
+            )
+        } else if matches!(item, Item::Certificate(..) | Item::Ban(_))
+            && !stored.replica.has_seen(theirs)
+            && changes.load(&Item::Device(device.clone()))?.queued > 0
         {
-            // The site must not learn what the other device is.
+            (Why::Moved, now)
+        } else {
+            return Ok(Vec::new());
+        };
+        if let Some(lost) = theirs.side().filter(|_| theirs.exists()) {
+            // The site must not learn what the cloud has.
             let kept = Side {
                 end: End::Cloud,
-                at: hot.record().map_or(now, |record| record.created_at),
+                at,
                 value: Some("{}".to_owned()),
             };
             let clash = Clash {
                 member: String::new(),
-                why: Why::NameTaken,
+                why,
                 kept,
                 lost,
             };

@@ -152,7 +152,7 @@ async fn loose(shard: &Shard, site: &str, job: Job) -> Result<Told, Refused> {
             changes.store(stored, false)?;
             (changes.writes, content)
         },
-        Job::Receive(..) | Job::Review(_) | Job::Show(_) => (Vec::new(), None),
+        Job::Receive(..) | Job::Review(_) | Job::Show(_) | Job::IsLeaving(_) => (Vec::new(), None),
     };
     tasks::commit(shard, term, writes).await?;
     Ok(Told::Received(Verdict::Settled, content))

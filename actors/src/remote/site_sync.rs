@@ -120,6 +120,8 @@ pub enum Job {
     Show(Party),
     /// An item that lies elsewhere is so now.
     Observe(Item, Content),
+    /// In the cloud: say whether the device was the site's, and that has not acknowledged the move.
+    IsLeaving(Party),
 }
 
 /// An item of the other end.
@@ -131,7 +133,7 @@ pub struct Incoming {
     pub replica: Replica,
     /// Of a shadow.
     pub version: u64,
-    /// The members of records that give rights: a site adds none in the cloud.
+    /// The members of records that give rights: a site adds and removes none in the cloud.
     pub guarded: BTreeSet<String>,
 }
 

@@ -146,6 +146,12 @@ impl SiteStore {
         Ok(self.ask(review).await? == Told::Done(true))
     }
 
+    /// In the cloud, of a device that is not the site's: whether it was, and the site has not acknowledged the move.
+    pub async fn is_leaving(&self, party: &Party, device: &DeviceId) -> Result<bool, Refused> {
+        let question = Ask::Device(device.clone(), Job::IsLeaving(party.clone()));
+        Ok(self.ask(question).await? == Told::Done(true))
+    }
+
     /// Takes in an item that is no entry of a list. A certificate or a ban comes back as it is to be: the caller makes it so.
     pub async fn receive(
         &self,

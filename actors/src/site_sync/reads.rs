@@ -69,7 +69,7 @@ pub(crate) fn collect(
                         has_reviews = true;
                         all.reviews.push((ticket, item));
                     },
-                    unsent @ (Unsent::Item(_) | Unsent::Conflict(_))
+                    unsent @ (Unsent::Item(_) | Unsent::Conflict(_) | Unsent::Moved(_))
                         if !has_reviews && !is_full =>
                     {
                         match change(shard, party, unsent)? {
@@ -83,7 +83,10 @@ pub(crate) fn collect(
                             )),
                         }
                     },
-                    Unsent::Review(_) | Unsent::Item(_) | Unsent::Conflict(_) => {
+                    Unsent::Review(_)
+                    | Unsent::Item(_)
+                    | Unsent::Conflict(_)
+                    | Unsent::Moved(_) => {
                         all.has_more = true;
                         return Ok(false);
                     },
@@ -103,7 +106,7 @@ pub(crate) fn collect(
 fn change(shard: &Shard, party: &Party, unsent: Unsent) -> Result<Option<Change>, Refused> {
     let stored = shard.rows();
     let item = match unsent {
-        Unsent::Review(item) | Unsent::Item(item) => item,
+        Unsent::Review(item) | Unsent::Item(item) | Unsent::Moved(item) => item,
         Unsent::Conflict(position) => {
             let key = rows::of_site(&party.site) + &position;
             return Ok(rows::get(stored, Table::Conflict, &key)?.map(Change::Conflict));

@@ -48,6 +48,8 @@ pub(crate) enum Unsent {
     Item(Item),
     /// By position.
     Conflict(String),
+    /// The record of a device that was taken from the site, under the key that it has as an item. No site can cause this entry.
+    Moved(Item),
 }
 
 pub(crate) fn put(
@@ -152,7 +154,7 @@ impl Unsent {
     fn key(&self, site: &str, at: u64) -> Vec<u8> {
         let (rank, name) = match self {
             Self::Review(item) => (0, item_key(item)),
-            Self::Item(item @ Item::Device(_)) => (1, item_key(item)),
+            Self::Item(item @ Item::Device(_)) | Self::Moved(item) => (1, item_key(item)),
             Self::Item(item) => (2, item_key(item)),
             Self::Conflict(position) => (2, format!("x{position}")),
         };
@@ -220,15 +222,43 @@ impl<'a> Changes<'a> {
             .is_some())
     }
 
+    /// Of a device that is not the site's: whether it was, and the site has not acknowledged the move.
+    pub(crate) fn is_leaving(&self, device: &DeviceId) -> Result<bool, Refused> {
+        let stored = self.load(&Item::Device(device.clone()))?;
+        let entry = self.rows.get(Table::Outbox, &self.entry_key(&stored))?;
+        let entry: Option<Unsent> = entry.map(|one| decode(self.rows, &one)).transpose()?;
+        // The replica is there until the device is reviewed.
+        Ok(stored.replica.exists() || matches!(entry, Some(Unsent::Moved(_))))
+    }
+
+    /// The device of this record is not the site's, if it was.
+    pub(crate) fn take_away(&mut self, record: &Item) -> Result<(), Refused> {
+        let mut stored = self.load(record)?;
+        if stored.replica.observe(None, self.party.end, self.now) {
+            self.store_moved(stored)?;
+        }
+        Ok(())
+    }
+
+    /// Stores the replica of a record that the site is to delete because of a move.
+    pub(crate) fn store_moved(&mut self, stored: Stored) -> Result<(), Refused> {
+        let unsent = Unsent::Moved(stored.item.clone());
+        self.store_with(stored, Some(&unsent))
+    }
+
     /// Stores a replica; the other end is to get it, or has it.
-    pub(crate) fn store(&mut self, mut stored: Stored, is_news: bool) -> Result<(), Refused> {
+    pub(crate) fn store(&mut self, stored: Stored, is_news: bool) -> Result<(), Refused> {
+        let unsent = is_news.then(|| Unsent::Item(stored.item.clone()));
+        self.store_with(stored, unsent.as_ref())
+    }
+
+    fn store_with(&mut self, mut stored: Stored, unsent: Option<&Unsent>) -> Result<(), Refused> {
         if stored.queued > 0 {
             let before = self.entry_key(&stored);
             self.writes.push(Write::delete(Table::Outbox, before));
         }
         stored.queued = self.now.millis().max(stored.queued + 1);
-        if is_news {
-            let unsent = Unsent::Item(stored.item.clone());
+        if let Some(unsent) = unsent {
             self.writes
                 .push(unsent.queue(&self.party.site, stored.queued)?);
         }

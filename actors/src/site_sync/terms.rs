@@ -15,12 +15,12 @@ pub(crate) fn reconciled(
     shadow_bytes_max: usize,
 ) -> Reconciled {
     let (item, theirs) = (&incoming.item, &incoming.replica);
-    let admits = |path: &str, text: &str| match item {
+    let admits = |path: &str, text: Option<&str>| match item {
         Item::Device(_) => {
-            content::is_of_record(path, text)
+            text.is_none_or(|text| content::is_of_record(path, text))
                 && !(end == End::Cloud && incoming.guarded.contains(path))
         },
-        Item::Shadow(..) => content::is_of_shadow(path, text),
+        Item::Shadow(..) => text.is_none_or(|text| content::is_of_shadow(path, text)),
         Item::Presence(_)
         | Item::Certificate(..)
         | Item::Ban(_)

@@ -147,9 +147,14 @@ impl Conflict {
             Why::Refused => format!(
                 "the {winner} does not take this from the {loser}: it is not valid, a list is full, it is a group with policies, or these are events of a device that is not the site's"
             ),
+            Why::Moved if matches!(self.item, Item::Certificate(..) | Item::Ban(_)) => {
+                "the cloud had taken the device from this site, so this holds only at the site: if it is a revocation, \
+                 revoke in the cloud, too"
+                    .to_owned()
+            },
             Why::Moved => "the cloud had taken the device from this site, and the site did not know yet".to_owned(),
             Why::NameTaken => "the cloud has a device or shadows of this name that are not at this site, so the site keeps its own to itself; \
-                               set the `site` of the cloud's to merge the two"
+                               to merge the two, PUT the device in the cloud with this `site`; if only shadows are there, you can delete those"
                 .to_owned(),
             Why::Revoked => format!("the {winner} revoked the certificate, which is final"),
             Why::CloudOwns => "the resource comes from the cloud, and only changes there last".to_owned(),

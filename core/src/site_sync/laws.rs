@@ -113,7 +113,7 @@ impl Cluster {
         let terms = Terms {
             end: self.end,
             now,
-            admits: &content::is_of_shadow,
+            admits: &|path, text| text.is_none_or(|text| content::is_of_shadow(path, text)),
             fits: &|all: &Content| content::shadow_bytes(all).is_some_and(|size| size <= BYTES_MAX),
         };
         let reconciled = reconcile(&self.replica, theirs, &terms);

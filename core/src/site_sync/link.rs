@@ -194,6 +194,9 @@ pub struct Link {
 }
 
 impl Link {
+    /// Clocks that differ by more are wrong: less may be the time on the way.
+    pub const CLOCK_OFFSET_MS_MAX: u64 = 60_000;
+
     /// One over which nothing has gone yet.
     pub fn new(role: Role, now: Timestamp) -> Self {
         Self {

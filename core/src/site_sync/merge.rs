@@ -17,8 +17,8 @@ pub struct Terms<'a> {
     pub end: End,
     /// Its time.
     pub now: Timestamp,
-    /// Whether the other end may give a member this value.
-    pub admits: &'a dyn Fn(&str, &str) -> bool,
+    /// Whether the other end may give a member this value; without one, whether it may remove it.
+    pub admits: &'a dyn Fn(&str, Option<&str>) -> bool,
     /// Whether these members can stand together.
     pub fits: &'a dyn Fn(&Content) -> bool,
 }
@@ -43,9 +43,16 @@ pub fn reconcile(mine: &Replica, theirs: &Replica, terms: &Terms<'_>) -> Reconci
         let before = mine.content().unwrap_or_default();
         merged.untangle(&mut content);
         let refused = news(&before, &content).into_iter();
-        let refused = refused.filter(|(path, text)| !(terms.admits)(path, text));
+        let refused = refused.map(|(path, text)| (path, Some(text)));
+        let removed = before.keys().filter(|path| !content.contains_key(*path));
+        let refused: Vec<_> = refused
+            .chain(removed.map(|path| (path.clone(), None)))
+            .filter(|(path, text)| !(terms.admits)(path, text.as_deref()))
+            .map(|(path, _)| path)
+            .collect();
         merged.revert(&mut content, &before, refused, (terms, Why::Refused));
-        let excess = excess(&before, &content, terms.fits);
+        let excess = excess(&before, &content, terms.fits).into_iter();
+        let excess = excess.map(|(path, _)| path);
         merged.revert(&mut content, &before, excess, (terms, Why::TooLarge));
         let content = Some(&content).filter(|content| (terms.fits)(content));
         merged.replica.observe(content, terms.end, terms.now);
@@ -220,10 +227,10 @@ impl Reconciled {
         &mut self,
         content: &mut Content,
         before: &Content,
-        members: impl IntoIterator<Item = (String, String)>,
+        members: impl IntoIterator<Item = String>,
         (terms, why): (&Terms<'_>, Why),
     ) {
-        for (path, _) in members {
+        for path in members {
             put_back(content, before, &path);
             let kept = Side {
                 end: terms.end,
@@ -232,9 +239,17 @@ impl Reconciled {
             };
             // It was not lost after all.
             self.clashes.retain(|clash| clash.member != path);
-            let lost = self.replica.members.get(&path);
-            self.clashes
-                .extend(lost.map(|lost| clash(&path, why, kept, lost)));
+            // A removal behind the horizon has left no member.
+            let removal = Member {
+                value: None,
+                stamp: Stamp {
+                    at: self.replica.horizon,
+                    end: terms.end.other(),
+                    counter: 0,
+                },
+            };
+            let lost = self.replica.members.get(&path).unwrap_or(&removal);
+            self.clashes.push(clash(&path, why, kept, lost));
         }
     }
 }

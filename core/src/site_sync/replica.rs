@@ -106,6 +106,11 @@ impl Replica {
         other.head.is_some_and(|head| self.seen.has(head))
     }
 
+    /// Whether this is still there in spite of the other's deletion. One that was made anew after it has its horizon.
+    pub fn has_outlived(&self, other: &Self) -> bool {
+        self.exists && !other.exists && self.horizon < other.horizon
+    }
+
     /// The members that are there; `None` if the item is not.
     pub fn content(&self) -> Option<Content> {
         let fields = self.members.iter().filter_map(|(path, member)| {

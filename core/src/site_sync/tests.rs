@@ -116,6 +116,50 @@ fn members_that_come_and_go_leave_a_bounded_trace_and_do_not_come_back() {
 }
 
 #[test]
+fn a_removal_that_is_not_admitted_is_undone_and_stands_in_the_log() {
+    let terms = Terms {
+        end: End::Cloud,
+        now: at(5_000),
+        admits: &|_, text| text.is_some(),
+        fits: &|_| true,
+    };
+    for is_made_anew in [false, true] {
+        let cloud = written(&content::of_whole(&true, None), End::Cloud, 1_000);
+        let mut site = cloud.clone();
+        if is_made_anew {
+            site.observe(None, End::Site, at(2_000));
+        }
+        site.observe(Some(&Content::new()), End::Site, at(3_000));
+        let Reconciled { replica, clashes } = reconcile(&cloud, &site, &terms);
+        assert_eq!(
+            content::whole::<bool>(&replica.content().unwrap()),
+            Some(true)
+        );
+        let [clash] = clashes.as_slice() else {
+            panic!("{clashes:?}")
+        };
+        assert_eq!((clash.why, clash.lost.end), (Why::Refused, End::Site));
+        assert_eq!(merged(&site, &replica).replica, replica);
+    }
+}
+
+#[test]
+fn what_won_against_a_deletion_is_told_from_what_was_made_anew_after_it() {
+    let [old, new] = [1, 2].map(|value| content::of_whole(&value, None));
+    let before = written(&old, End::Site, 1_000);
+    let (mut deleted, mut changed) = (before.clone(), before.clone());
+    deleted.observe(None, End::Cloud, at(2_000));
+    changed.observe(Some(&new), End::Site, at(3_000));
+    let winner = merged(&changed, &deleted).replica;
+    assert!(winner.has_seen(&deleted) && winner.has_outlived(&deleted));
+    let retracted = retract(&deleted, &winner, at(2_500)).replica;
+    assert!(!merged(&winner, &retracted).replica.exists());
+    let mut remade = merged(&before, &deleted).replica;
+    remade.observe(Some(&new), End::Site, at(3_000));
+    assert!(!remade.has_outlived(&deleted));
+}
+
+#[test]
 fn a_record_comes_back_from_its_members() {
     let patch = r#"{"type":"cam","region":"eu","groups":["a","b"],"maintenance":true,"tags":{"x/y":"1"},"attributes":{"k":"\"v\""},
         "location":{"zone":"hall","floor":"G","description":"left","gps":{"lat":52.5200066,"lng":-13.404954}}}"#;

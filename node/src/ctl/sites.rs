@@ -4,7 +4,7 @@ use std::{path::Path, time::Duration};
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use umbel_core::text::decode;
+use umbel_core::{site_sync::Link, text::decode};
 
 use super::{
     Printed, args,
@@ -240,10 +240,31 @@ fn one(link: &Value, style: Style) -> String {
     table(&json!({ "items": [link] }), style)
 }
 
+/// The state of a link, and what is wrong with the clock of its other end.
+fn state(link: &Value) -> String {
+    let (word, offset) = (
+        text(&link["state"]),
+        link["clock_offset_ms"].as_i64().unwrap_or_default(),
+    );
+    let millis = offset.unsigned_abs();
+    if millis <= Link::CLOCK_OFFSET_MS_MAX {
+        return word;
+    }
+    let units = [(86_400_000_u64, "d"), (3_600_000, "h")];
+    let unit = units.into_iter().find(|(length, _)| millis >= *length * 2);
+    let (length, unit) = unit.unwrap_or((60_000, "m"));
+    let way = if offset < 0 { "behind" } else { "ahead" };
+    format!(
+        "{word}, other clock {}{unit} {way}",
+        (millis + length / 2) / length
+    )
+}
+
 fn table(body: &Value, style: Style) -> String {
     let row = |link: &Value| {
+        let said = state(link);
         let color = match link["state"].as_str() {
-            Some("connected") => Color::Good,
+            _ if said == "connected" => Color::Good,
             Some("failing" | "silent") => Color::Bad,
             _ => Color::Warning,
         };
@@ -254,7 +275,7 @@ fn table(body: &Value, style: Style) -> String {
         vec![
             cell(link, "site"),
             cell(link, "end"),
-            cell(link, "state").colored(color),
+            Cell::new(&said).colored(color),
             Cell::new(&format!(
                 "{}{}",
                 link["to_send"],
@@ -320,4 +341,21 @@ fn conflicts(body: &Value, style: Style) -> String {
         items(body, "items").map(row).collect(),
         style.is_colored,
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{json, state};
+
+    #[test]
+    fn a_clock_that_is_off_by_more_than_a_minute_is_named() {
+        for (offset, said) in [
+            (-17, "connected"),
+            (-300_000, "connected, other clock 5m behind"),
+            (259_199_983, "connected, other clock 3d ahead"),
+        ] {
+            let link = json!({"state": "connected", "clock_offset_ms": offset});
+            assert_eq!(state(&link), said);
+        }
+    }
 }

@@ -72,9 +72,9 @@ impl Sites {
                 // Files lie in this cluster.
                 part.attachments.clear();
                 // Without a time it is dated by its arrival in the cloud; with one, no later part can bring the right one.
-                part.at = part
-                    .at
-                    .or_else(|| (self.now().since(came) > COMPLETE_AFTER).then_some(came));
+                // The part that says the kind says the time, too, if any does.
+                let is_complete = part.kind.is_some() || self.now().since(came) > COMPLETE_AFTER;
+                part.at = part.at.or_else(|| is_complete.then_some(came));
                 (unsent.count, unsent.bytes) = (unsent.count + 1, unsent.bytes + part.weight());
                 unsent.events.entry(event.device).or_default().push(part);
                 *cursor = event.revision;
@@ -83,7 +83,7 @@ impl Sites {
         Ok(unsent)
     }
 
-    /// In the cloud: stores those of the site's devices; whether none has to come again.
+    /// In the cloud: stores those of the site's devices, and of those that it does not know to be moved; whether none has to come again.
     pub(super) async fn store_events(&self, site: &str, events: Events) -> bool {
         let mut work = Vec::new();
         for (device, parts) in events {
@@ -100,9 +100,19 @@ impl Sites {
         parts: Vec<Part>,
     ) -> Result<(), Refused> {
         let router = &self.desk.router;
+        let cloud = Party {
+            site: site.to_owned(),
+            end: End::Cloud,
+        };
         let view = router.device(&device).await?;
-        if view.is_none_or(|view| view.record.attributes.site.as_deref() != Some(site)) {
-            return self.log_dropped(site, device, &parts).await;
+        let is_there = view.map(|view| view.record.attributes.site.as_deref() == Some(site));
+        let is_taken = match is_there {
+            Some(true) => true,
+            Some(false) => self.rows()?.is_leaving(&cloud, &device).await?,
+            None => false,
+        };
+        if !is_taken {
+            return self.log_dropped(&cloud, device, &parts).await;
         }
         let parts = parts.into_iter().filter_map(checked).collect();
         let written = router.event_store()?.write(&device, parts).await?;
@@ -121,7 +131,7 @@ impl Sites {
     /// Names the events of a device that is not the site's in the conflict log, without whom they are about.
     async fn log_dropped(
         &self,
-        site: &str,
+        cloud: &Party,
         device: DeviceId,
         parts: &[Part],
     ) -> Result<(), Refused> {
@@ -139,12 +149,8 @@ impl Sites {
             kept: version(End::Cloud, None),
             lost: version(End::Site, Some(lost)),
         };
-        let cloud = Party {
-            site: site.to_owned(),
-            end: End::Cloud,
-        };
         let conflict = Conflict::new(&Item::Device(device), clash, now);
-        self.rows()?.log(&cloud, conflict, true).await
+        self.rows()?.log(cloud, conflict, true).await
     }
 }
 

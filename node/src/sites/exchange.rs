@@ -6,10 +6,11 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
-use umbel_actors::remote::site_sync::{Party, Task, Ticket, Verdict};
+use umbel_actors::remote::site_sync::{Change, Party, Task, Ticket, Verdict};
 use umbel_core::{
     device::LastError,
-    site_sync::{Cloud, End, Greeting, Link, Role},
+    site_sync::{Cloud, End, Greeting, Item, Link, Role},
+    time::Timestamp,
 };
 use umbel_http::sites::LinkError;
 
@@ -50,6 +51,7 @@ pub(super) async fn run(sites: Arc<Sites>, site: String, cloud: Cloud) {
         bytes: BATCH_BYTES,
         failures: 0,
         mirrored: None,
+        began: Timestamp::default(),
     };
     let mut dialer = None;
     loop {
@@ -78,6 +80,16 @@ struct Exchanges {
     failures: u32,
     /// The editions of the cloud's catalog and of this one when they were last made the same, and when that was.
     mirrored: Option<(u64, u64, Instant)>,
+    /// When the last exchange began.
+    began: Timestamp,
+}
+
+/// Whether it deletes a record or a shadow: a move does both.
+fn is_deletion(change: &Change) -> bool {
+    matches!(
+        change,
+        Change::Item { item: Item::Device(_) | Item::Shadow(..), replica, .. } if !replica.exists()
+    )
 }
 
 /// What came of a round.
@@ -126,6 +138,7 @@ impl Exchanges {
 
     async fn exchange(&mut self, dialer: &Dialer) -> Result<(), LinkError> {
         let (mut in_step, mut stuck) = (0, 0);
+        self.began = self.sites.now();
         loop {
             let is_last = in_step + 1 >= ROUNDS_IN_STEP;
             let round = Box::pin(self.round(dialer, is_last)).await?;
@@ -240,11 +253,18 @@ impl Exchanges {
                 "the cloud has not signed the authority of the site: {why}"
             ));
         }
-        let (tickets, changes): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut answer.changes).into_iter().unzip();
+        let changes = std::mem::take(&mut answer.changes);
+        let is_early = changes.iter().any(|(_, change)| is_deletion(change));
+        let is_early = is_early && Box::pin(self.has_old_events(events)).await?;
+        let (held, due): (Vec<_>, Vec<_>) = changes
+            .into_iter()
+            .partition(|(_, change)| is_early && is_deletion(change));
+        let (tickets, changes): (Vec<_>, Vec<_>) = due.into_iter().unzip();
         let verdicts = sites.incoming(&self.party, changes).await;
         let received = settled(verdicts.iter().copied());
         self.receipts = tickets.into_iter().zip(verdicts).collect();
+        self.receipts
+            .extend(held.into_iter().map(|(ticket, _)| (ticket, Verdict::Later)));
         let sent =
             settled(answer.verdicts.iter().copied()) + events.map_or(0, |events| events.count);
         self.change(|link| {
@@ -267,6 +287,15 @@ impl Exchanges {
             sleep(LOOK_EVERY).await;
         }
         Ok(received)
+    }
+
+    /// Whether events from before this exchange wait behind those that the cloud just took. A device takes its events with it, so
+    /// deletions wait for them; not for newer ones, which a busy site always has.
+    async fn has_old_events(&self, taken: Option<&Unsent>) -> Result<bool, LinkError> {
+        let (link, _) = self.link().await?;
+        let cursors = taken.map_or(&link.events, |taken| &taken.cursors);
+        let oldest = self.sites.oldest_event(cursors).await?;
+        Ok(oldest.is_some_and(|at| at <= self.began))
     }
 
     /// Makes the catalog as the cloud's, if either has changed. Gives back why a resource is not so.

@@ -1,5 +1,7 @@
 //! Metrics of links. The gauges are of the node that looks after them, and 0 on all others.
 
+use std::time::Duration;
+
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use umbel_core::{
     site_sync::{Backlog, Link},
@@ -11,6 +13,7 @@ const LAG: &str = "umbel_site_lag_seconds";
 const SILENCE: &str = "umbel_site_silence_seconds";
 const SILENT: &str = "umbel_site_silent";
 const INTERVAL: &str = "umbel_site_interval_seconds";
+const CLOCK_OFFSET: &str = "umbel_site_clock_offset_seconds";
 const CHANGES: &str = "umbel_site_changes_total";
 const BYTES: &str = "umbel_site_bytes_total";
 const EXCHANGES: &str = "umbel_site_exchanges_total";
@@ -32,6 +35,10 @@ pub(crate) fn describe() {
     describe_gauge!(
         INTERVAL,
         "Longest time between two exchanges of a site's link"
+    );
+    describe_gauge!(
+        CLOCK_OFFSET,
+        "How far the clock at the other end of a site's link was ahead at the last exchange; negative if behind"
     );
     describe_counter!(
         CHANGES,
@@ -67,6 +74,9 @@ pub(super) fn show(site: &str, link: Option<&Link>, backlog: Backlog, now: Times
         SILENT,
         u8::from(link.is_some_and(|link| link.is_silent(now))).into(),
     );
+    let offset = link.map_or(0, |link| link.clock_offset_ms);
+    let seconds = Duration::from_millis(offset.unsigned_abs()).as_secs_f64();
+    set(CLOCK_OFFSET, if offset < 0 { -seconds } else { seconds });
 }
 
 pub(super) fn count_changes(site: &str, sent: usize, received: usize) {

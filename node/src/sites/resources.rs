@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
-use serde_json::json;
+use serde_json::{Value, json};
 use umbel_actors::remote::site_sync::Party;
 use umbel_cluster::meta::CatalogError;
 use umbel_core::{
@@ -44,6 +44,20 @@ fn for_site(
         "only_site": true,
         "newcomers": if needs_record { "refuse" } else { "admit" },
     });
+    offer(certificate, &spec)
+}
+
+/// An authority for bootstrap: at a site, too, it opens nothing but enrolment.
+fn for_enrolment(certificate: &CertificateDer<'_>) -> (Key, (Kind, Arc<Resource>)) {
+    let spec = json!({
+        "description": "Opens enrolment in the cloud, and here",
+        "certificate": pem(certificate),
+        "bootstrap": true,
+    });
+    offer(certificate, &spec)
+}
+
+fn offer(certificate: &CertificateDer<'_>, spec: &Value) -> (Key, (Kind, Arc<Resource>)) {
     let resource = Resource {
         spec: mirror::said(&spec.to_string()),
         revision: 1,
@@ -96,11 +110,10 @@ impl Sites {
             let is_foreign = said.only_site && said.site.as_ref().map(Name::as_str) != Some(site);
             let is_trusted =
                 !said.signs_only || file.iter().flatten().any(|one| *one == known.certificate);
-            if is_trusted
-                && !is_foreign
-                && !said.is_bootstrap
-                && !known.name.as_str().starts_with(OF_LINK)
-            {
+            if said.is_bootstrap {
+                let (key, resource) = for_enrolment(&known.certificate);
+                all.entry(key).or_insert(resource);
+            } else if is_trusted && !is_foreign && !known.name.as_str().starts_with(OF_LINK) {
                 all.extend([for_site(
                     site,
                     &known.certificate,

@@ -24,6 +24,7 @@ impl Sites {
             sites: self,
             exchanges: None,
             measured: BTreeSet::new(),
+            wrong_clocks: BTreeSet::new(),
             measure_at: Instant::now(),
         };
         AbortOnDropHandle::new(tokio::spawn(async move {
@@ -104,6 +105,8 @@ struct Upkeep {
     exchanges: Option<(Cloud, AbortOnDropHandle<()>)>,
     /// The sites whose gauges are not 0.
     measured: BTreeSet<String>,
+    /// The sites of whose clocks the log has heard.
+    wrong_clocks: BTreeSet<String>,
     measure_at: Instant,
 }
 
@@ -131,7 +134,25 @@ impl Upkeep {
             }
         }
         links.retain(|_, link| link.is_joined());
+        self.check_clocks(&links);
         self.measure(&links).await
+    }
+
+    fn check_clocks(&mut self, links: &BTreeMap<String, Link>) {
+        let told = std::mem::take(&mut self.wrong_clocks);
+        for (site, link) in links {
+            if link.clock_offset_ms.unsigned_abs() <= Link::CLOCK_OFFSET_MS_MAX {
+                continue;
+            }
+            self.wrong_clocks.insert(site.clone());
+            if !told.contains(site) {
+                tracing::warn!(
+                    site,
+                    other_end_ahead_seconds = link.clock_offset_ms / 1_000,
+                    "the clocks of site and cloud differ: the wrong write may win, and certificates of one end may not be valid at the other"
+                );
+            }
+        }
     }
 
     fn dial(&mut self, links: &BTreeMap<String, Link>) {

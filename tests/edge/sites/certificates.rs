@@ -124,6 +124,53 @@ fn a_site_enrols_its_devices_without_the_cloud_and_speaks_for_no_others() {
 }
 
 #[test]
+fn a_revocation_at_a_site_that_has_not_seen_the_move_counts_and_a_ban_is_logged() {
+    let pair = Pair::start();
+    let (site, cloud) = (pair.site(), pair.cloud());
+    let stolen = enrol(cloud, "stolen");
+    write(cloud, "PATCH", "devices/stolen", &json!({"site": "hq"}));
+    pair.join("");
+    pair.sync();
+    comes_in(cloud, &stolen);
+    pair.line.cut();
+    write(cloud, "PATCH", "devices/stolen", &json!({"site": "other"}));
+    let ban = json!({"until": "2100-01-01T00:00:00Z"});
+    write(site, "POST", "devices/stolen/certificates/revoke", &ban);
+    pair.line.mend();
+    pair.sync();
+    assert!(!lets_in(cloud, &stolen));
+    let lost = pair.conflicts("device=stolen");
+    assert!(
+        lost.iter().any(|one| one[0] == "ban" && one[2] == "moved"),
+        "{lost:?}"
+    );
+}
+
+#[test]
+fn a_device_with_a_certificate_of_its_maker_enrols_at_a_site() {
+    let pair = Pair::start();
+    let (site, cloud) = (pair.site(), pair.cloud());
+    done(cloud, "umbel ca --dir factory init --name Factory");
+    done(cloud, "umbel ca --dir factory issue batch --out factory");
+    done(cloud, "umbel ca --dir factory import factory --bootstrap");
+    pair.join("");
+    pair.sync();
+    let batch = cloud.folder().join("factory/batch").display().to_string();
+    let call = format!(
+        "curl -fsS --cacert ../ca/ca.pem --cert {batch}.pem --key {batch}.key -H 'Content-Type: application/json' \
+         -d @wish.json https://localhost:{}/api/v1/devices/register",
+        site.at("api").port()
+    );
+    let request = "openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout cam.key -subj /CN=cam";
+    let wish = json!({"device_id": "cam", "csr": done(site, request)});
+    fs::write(site.folder().join("wish.json"), wish.to_string()).unwrap();
+    eventually("the site enrols it", || {
+        shell(site, &call).code.filter(|code| *code == 0)
+    });
+    assert!(!lets_in(site, &batch));
+}
+
+#[test]
 fn a_site_joins_only_the_cloud_that_made_its_token() {
     let (pair, other) = (Pair::start(), Cluster::with(plan(1)));
     let token = pair.token();

@@ -109,4 +109,10 @@ fn after_a_month_away_a_thousand_devices_are_equal_and_only_what_changed_travell
     });
     assert_eq!(get(cloud, "devices/count?q=site:hq")["count"], DEVICES);
     assert_eq!(pair.conflicts(""), Vec::<Value>::new());
+    umbel_tests::eventually("both ends say that their clocks differ", || {
+        let is_logged = [site, cloud]
+            .iter()
+            .all(|end| end.log().contains("clocks of site and cloud differ"));
+        (is_logged && cloud.metric("umbel_site_clock_offset_seconds", "hq") > 60.0).then_some(())
+    });
 }

@@ -143,6 +143,8 @@ fn deletions_travel_and_nothing_comes_back(pair: &Pair) {
     );
     write(pair.site(), "DELETE", &format!("{FACES}/ada"), &Value::Null);
     write(pair.cloud(), "DELETE", "devices/cam", &Value::Null);
+    let late = json!({"events": [{"id": "late", "kind": "seen"}]});
+    write(pair.site(), "POST", "devices/cam/events", &late);
     pair.cloud().updated("door", &json!({"volume": null}));
     pair.cloud().presence("door", "online");
     pair.site().presence("door", "offline");
@@ -156,6 +158,12 @@ fn deletions_travel_and_nothing_comes_back(pair: &Pair) {
     }
     assert_eq!(pair.shadow("door")["desired"], json!({"mode": "away"}));
     assert_eq!(get(pair.cloud(), "devices/door")["state"], "offline");
+    let lost = pair.conflicts("device=cam");
+    let events = &lost.iter().find(|one| one[1] == "/events").unwrap()[4];
+    assert!(
+        events[0]["id"] == "late" && events[0]["at"].is_string(),
+        "{events}"
+    );
     let counts = || [&link(pair.site())["sent"], &link(pair.site())["received"]].map(Value::clone);
     let before = counts();
     pair.sync();
@@ -176,11 +184,13 @@ fn only_the_cloud_says_whose_a_device_is(pair: &Pair) {
     assert_eq!(moved.status, 400, "{}", moved.text());
     write(cloud, "PATCH", "devices/door", &json!({"site": "other"}));
     site.updated("door", &json!({"mode": "late"}));
+    // More than go in one batch.
+    let knocks: Vec<_> = (0..200).map(|n| json!({"id": format!("k{n}")})).collect();
     write(
         site,
         "POST",
         "devices/door/events",
-        &json!({"events": [{"id": "knock"}]}),
+        &json!({ "events": knocks }),
     );
     write(
         cloud,
@@ -194,9 +204,8 @@ fn only_the_cloud_says_whose_a_device_is(pair: &Pair) {
         [Value::Null, Value::Null]
     );
     assert_eq!(cloud.shadow("door")["desired"]["mode"], "away");
-    let mut lost = pair.conflicts("device=door");
-    let events = lost.iter().position(|one| one[1] == "/events").unwrap();
-    assert_eq!(lost.remove(events)[4][0]["id"], "knock");
+    assert_eq!(get(cloud, "devices/door/event-count")["count"], 200);
+    let lost = pair.conflicts("device=door");
     assert_eq!(
         (&lost[0][2], &lost[0][4]["/desired/mode"]),
         (&json!("moved"), &json!("late"))

@@ -4,7 +4,7 @@ import { words } from './format';
 import type { Tone } from './ui/tone';
 
 export type State = Schemas['State'];
-export type Blame = 'cluster' | 'network' | 'device' | 'access' | 'operator';
+export type Blame = 'cluster' | 'network' | 'site' | 'device' | 'access' | 'operator';
 
 export const STATES: Record<State, { tone: Tone; label: string }> = {
   online: { tone: 'ok', label: 'online' },
@@ -22,7 +22,7 @@ const REASONS: Record<string, [text: string, blame?: Blame]> = {
   SERVER_INITIATED_DISCONNECT: ['closed by the node', 'cluster'],
   THROTTLED: ['sent too much', 'device'],
   HEARTBEAT_LATE: ['heartbeats stopped', 'network'],
-  SITE_AWAY: ['its site does not sync', 'network'],
+  SITE_AWAY: ['its site does not sync', 'site'],
   MQTT_KEEP_ALIVE_TIMEOUT: ['keep-alive timeout', 'network'],
   CONNECTION_LOST: ['connection lost', 'network'],
   CLIENT_INITIATED_DISCONNECT: ['said goodbye', 'device'],
@@ -38,6 +38,10 @@ const REASONS: Record<string, [text: string, blame?: Blame]> = {
 export const BLAME: Record<Blame, { short: string; advice: string }> = {
   cluster: { short: 'Our side', advice: 'Look at the nodes of the cluster first.' },
   network: { short: 'Their side', advice: 'They fell silent without a goodbye: check power and network there.' },
+  site: {
+    short: 'Site away',
+    advice: 'The devices may be fine: check the line to their site, and the Umbel that runs there.',
+  },
   device: { short: 'Their side', advice: 'The devices ended their connections, or caused their end.' },
   access: { short: 'Access', advice: 'Check their certificates and policies.' },
   operator: { short: 'On purpose', advice: 'The audit log says who did it.' },

@@ -96,7 +96,7 @@
                 <dl class="facts">{@render write('Kept', one.kept)}{@render write('Lost', one.lost)}</dl>
               </details>
             {:else}
-              <p class="muted none">None: the two ends have not changed the same thing.</p>
+              <p class="muted none">None as of the last exchange.</p>
             {/each}
             <Pager next={page?.next} />
           {/snippet}
