@@ -122,8 +122,9 @@ fn dashboard_and_alerts_fit_the_nodes_of_a_cluster() {
         "umbel_state_size",
         "umbel_link_busy",
         "umbel_link_downs",
-        // Only where there is a sink: compared in its tests.
+        // Only where there is a sink or a site: compared in their tests.
         "umbel_sink_",
+        "umbel_site_",
     ];
     for name in unseen.unwrap() {
         assert!(

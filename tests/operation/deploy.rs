@@ -69,8 +69,9 @@ fn dashboard_and_alerts_name_only_metrics_and_labels_that_exist() {
             "umbel_link_",
             "umbel_mqtt_messages_dropped",
             "umbel_http_panics",
-            // Only where there is a sink: compared in its tests.
+            // Only where there is a sink or a site: compared in their tests.
             "umbel_sink_",
+            "umbel_site_",
             // Measured at checkpoints.
             "umbel_state_size",
         ];

@@ -174,11 +174,21 @@ impl EventStore {
 
     /// Deletes the events that a filter wants, or only counts them. Their files become garbage in the same commits.
     pub async fn delete(&self, filter: Filter, is_dry_run: bool) -> Result<Deleted, Refused> {
+        self.delete_where(filter, |_| true, is_dry_run).await
+    }
+
+    /// As [`Self::delete`], of those for which `is_wanted` holds, too.
+    pub async fn delete_where(
+        &self,
+        filter: Filter,
+        is_wanted: impl Fn(&Event) -> bool + Send + Sync,
+        is_dry_run: bool,
+    ) -> Result<Deleted, Refused> {
         let (mut deleted, mut before) = (Deleted::default(), None);
         loop {
             let page = self.list(filter.clone(), before, DELETED_MAX).await?;
             let mut numbers: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
-            for event in page.events {
+            for event in page.events.into_iter().filter(&is_wanted) {
                 let attachments = event.known.attachments.values();
                 deleted.events += 1;
                 deleted.files += attachments.len() as u64;

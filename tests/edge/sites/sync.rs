@@ -1,7 +1,7 @@
 //! What travels, what is merged, and what people see of it.
 
 use serde_json::{Value, json};
-use umbel_tests::{PATIENCE, Session, eventually};
+use umbel_tests::{PATIENCE, Session, deploy::compare, eventually};
 
 use super::{Pair, done, get, link, refusal, shadow, write};
 
@@ -317,6 +317,11 @@ fn a_live_site_is_in_step_unasked_and_the_cloud_says_when_it_is_away() {
         (metrics.iter().all(|value| *value > 0.0) && alerts.contains("no exchange with site hq"))
             .then_some(())
     });
+    let (_, unseen) = compare(&cloud.http("GET", "/metrics", &[], b"").unwrap().text());
+    assert!(
+        !unseen.iter().any(|name| name.starts_with("umbel_site_")),
+        "{unseen:?}"
+    );
     assert_eq!(get(site, "devices/lamp")["state"], "online");
     pair.line.mend();
     cloud.presence("lamp", "online");

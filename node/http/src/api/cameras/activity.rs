@@ -12,7 +12,6 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use umbel_actors::{Deleted, EventStore, Refused};
 use umbel_core::{
     camera::{self, THUMBNAIL},
     event::{Confidence, Event, EventId, Filter},
@@ -39,8 +38,6 @@ use crate::{
 const LIMIT_DEFAULT: usize = 50;
 /// Records that are asked for at once; some are on other nodes.
 const AT_ONCE: usize = 32;
-/// Events that a cleanup looks at in one go.
-const CLEANED_AT_ONCE: usize = 400;
 const DAYS_DEFAULT: u32 = 28;
 
 /// Something that a camera saw or heard. Whatever has not come yet is null.
@@ -234,7 +231,7 @@ impl CameraEvent {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 struct Cleanup {
-    /// Those that began more than so many days ago.
+    /// Those that began and came more than so many days ago.
     #[schema(minimum = 1, maximum = 4_294_967_295_u32)]
     days: u32,
     /// Only count them.
@@ -302,7 +299,9 @@ pub(super) async fn cleanup(
         ..Filter::default()
     };
     let events = Events::of(context.backend.as_ref())?;
-    let deleted = Box::pin(delete_old(&events.store, &filter, until, dry_run)).await?;
+    // A camera whose clock is behind would lose today's recordings.
+    let is_old = move |event: &Event| event.received_at < until;
+    let deleted = events.store.delete_where(filter, is_old, dry_run).await?;
     let answer = CleanedUp {
         success: true,
         days,
@@ -318,43 +317,4 @@ pub(super) async fn cleanup(
         Change::created(&body::members(&answer))
     };
     Ok((Extension(change), Json(answer)).into_response())
-}
-
-/// Spares what came at `until` or later: a camera whose clock is behind would lose today's recordings.
-async fn delete_old(
-    store: &EventStore,
-    filter: &Filter,
-    until: Timestamp,
-    is_dry_run: bool,
-) -> Result<Deleted, Refused> {
-    let (mut deleted, mut before) = (Deleted::default(), None);
-    loop {
-        let page = store.list(filter.clone(), before, CLEANED_AT_ONCE).await?;
-        let mut deletions = Vec::new();
-        for event in page.events {
-            if event.received_at >= until {
-                continue;
-            }
-            let attachments = event.known.attachments.values();
-            deleted.events += 1;
-            deleted.files += attachments.len() as u64;
-            deleted.bytes += attachments.map(|one| one.size).sum::<u64>();
-            if !is_dry_run {
-                let only = Filter {
-                    device: Some(event.device),
-                    id: Some(event.known.id),
-                    ..Filter::default()
-                };
-                deletions.push(store.delete(only, false));
-            }
-        }
-        let _each: Vec<_> = stream::iter(deletions)
-            .buffered(AT_ONCE)
-            .try_collect()
-            .await?;
-        before = page.next;
-        if before.is_none() {
-            return Ok(deleted);
-        }
-    }
 }
