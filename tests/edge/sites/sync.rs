@@ -1,7 +1,7 @@
 //! What travels, what is merged, and what people see of it.
 
 use serde_json::{Value, json};
-use umbel_tests::{PATIENCE, Session, deploy::compare, eventually};
+use umbel_tests::{PATIENCE, Session, compare, eventually};
 
 use super::{Pair, done, get, link, refusal, shadow, write};
 

@@ -4273,7 +4273,7 @@ export interface components {
         Cleanup: {
             /**
              * Format: int32
-             * @description Those that began more than so many days ago.
+             * @description Those that began and came more than so many days ago.
              * @default 28
              */
             days?: number;

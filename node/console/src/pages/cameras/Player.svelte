@@ -35,7 +35,8 @@
   }
 </script>
 
-<video {@attach play} {poster} class:failed={error} aria-label="Recording" controls autoplay muted playsinline></video>
+<video {@attach play} {poster} class={{ failed: error }} aria-label="Recording" controls autoplay muted playsinline
+></video>
 <Problem {error} />
 
 <style>
