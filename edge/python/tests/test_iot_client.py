@@ -97,12 +97,12 @@ def test_an_event_that_the_node_refuses_holds_no_other_up(node, device):
     failed = []
     client.on_event_failed = lambda event_id, _: failed.append(event_id)
     client.on_event_sent = sys.exit
-    for queued in (event("a", device), event("large", device, image="A" * 400_000), event("b", device)):
+    for queued in (event("a", device), event("..", device), event("b", device)):
         assert client.send_event(queued)
     with client:
         assert client.flush(PATIENCE)
     assert [stored["id"] for stored in node.events(device)] == ["a", "b"]
-    assert failed == [json.loads(dead.entry.payload)["event_id"] for dead in client.queue.dead_letters()] == ["large"]
+    assert failed == [json.loads(dead.entry.payload)["event_id"] for dead in client.queue.dead_letters()] == [".."]
 
 
 def test_batches_leave_when_they_are_full_and_the_rest_at_the_end(broker):

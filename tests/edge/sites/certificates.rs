@@ -34,7 +34,9 @@ fn lets_in(node: &Member, pair: &str) -> bool {
         "mosquitto_pub -h localhost -p {port} --cafile ../ca/ca.pem --cert {pair}.pem --key {pair}.key -V 5 \
          -i {device} -q 1 -t umbel/devices/{device}/hello -m 1"
     );
-    shell(node, &line).code == Some(0)
+    // A publish that is refused is only a warning.
+    let done = shell(node, &line);
+    done.code == Some(0) && !done.error.contains("Not authorized")
 }
 
 fn comes_in(node: &Member, pair: &str) {
