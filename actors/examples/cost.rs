@@ -1,6 +1,6 @@
 //! What a sleeping device, a wake and a hot shadow update cost, over a ledger in memory.
 //!
-//! `cargo run --release -p umbel-actors --example measure -- 200000`
+//! `cargo run --release -p umbel-actors --example cost -- 200000`
 
 #![expect(clippy::print_stdout, reason = "it talks to a person")]
 
