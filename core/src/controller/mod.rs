@@ -1,6 +1,6 @@
 //! F2 controllers: which sensor is at which pin, and what its frames mean.
 //!
-//! People keep that in six [`Table`]s. Files become an [`Import`]; [`plan`] says which stored [`Record`]s it changes; [`decode`]
+//! People keep that in six [`Table`]s. Files become an [`Import`]; [`plan()`] says which stored [`Record`]s it changes; [`decode()`]
 //! follows a [`SensorTopic`] through them. Both look at a [`Snapshot`] and name the keys that it lacks, so whoever reads rows
 //! needs to know nothing of what they mean. MQTT rights, presence and commands are the profile's.
 
