@@ -57,7 +57,7 @@ impl Comparison {
     pub(super) fn text(&self, peers: &[Peer]) -> String {
         let mut text = format!("\n{:<34}", self.work);
         for peer in peers {
-            put(&mut text, format_args!("{:>28}", peer.name()));
+            put(&mut text, format_args!("{:>32}", peer.name()));
         }
         for row in &self.rows {
             put(&mut text, format_args!("\n{:<34}", row.measure));
@@ -67,7 +67,7 @@ impl Comparison {
                     || "–".to_owned(),
                     |own| cell(own, first.filter(|_| nth > 0)),
                 );
-                put(&mut text, format_args!("{cell:>28}"));
+                put(&mut text, format_args!("  {cell:>30}"));
             }
         }
         text + "\n"
