@@ -166,8 +166,8 @@ impl CertificateDesk {
         };
         let mut orders: Vec<_> = known.iter().map(refuse).collect();
         let of = device.clone();
+        let made_before = Order::all_made_until(self.clock.wall());
         if let Some(until) = until {
-            let made_before = self.clock.wall();
             let refused = ClientId::from(device.clone());
             if self.is_connected(&refused).await {
                 bearers.insert(refused.clone());
@@ -183,6 +183,13 @@ impl CertificateDesk {
         self.order(&orders).await?;
         if until.is_some() {
             self.share_ban(&of).await?;
+            // What the device gets after the answer has to be good.
+            sleep(
+                made_before
+                    .since(self.clock.wall())
+                    .min(Duration::from_secs(1)),
+            )
+            .await;
         }
         let mut certificates = Vec::with_capacity(known.len());
         for one in known {

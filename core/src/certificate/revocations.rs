@@ -52,6 +52,12 @@ pub enum Order {
 }
 
 impl Order {
+    /// The `made_before` that takes in all that was made until now. Certificates know whole seconds, so it is the next one; what
+    /// is made is good once that has begun.
+    pub fn all_made_until(now: Timestamp) -> Timestamp {
+        Timestamp::from_millis(now.seconds().saturating_add(1).saturating_mul(1000))
+    }
+
     /// Whether nobody has to know it any more.
     pub fn is_over(&self, now: Timestamp) -> bool {
         let (Self::Refuse { until, .. }
@@ -215,8 +221,7 @@ impl Revocations {
             return Some(Refusal::Certificate);
         }
         let ban = self.devices.get(shown.device)?;
-        // One that was dated back was made later than it says, and certificates know whole seconds: what is made right after
-        // the order is good.
+        // One that was dated back was made later than it says, and certificates know whole seconds.
         let made_at = shown.not_before + BACKDATED;
         let is_old = made_at.seconds() < ban.made_before.seconds();
         (is_old && now < ban.until).then_some(Refusal::Device(ban.made_before))

@@ -264,6 +264,29 @@ fn a_device_is_refused_with_all_it_had_and_let_in_with_what_it_gets() {
     assert_eq!(why(&device(2), NOW, NOW), None);
 }
 
+#[test]
+fn a_certificate_of_the_very_second_of_the_order_is_refused_too() {
+    let (stolen, ordered) = (device(1), NOW + Duration::from_millis(900));
+    let made_before = Order::all_made_until(ordered);
+    let mut refused = Revocations::default();
+    refused.obey(Order::RefuseDevice {
+        device: stolen.clone(),
+        made_before,
+        until: NOW + DAY,
+    });
+    let is_refused = |made: Timestamp| {
+        let shown = Shown {
+            id: id(3),
+            not_before: Timestamp::from_millis((made.seconds() - 3600) * 1000),
+            device: &stolen,
+        };
+        refused.refusal(shown, made_before).is_some()
+    };
+    assert!(is_refused(ordered));
+    assert!(!is_refused(made_before));
+    assert!(made_before.since(ordered) <= Duration::from_secs(1));
+}
+
 fn order() -> impl Strategy<Value = Order> {
     let days = |days: u64| NOW + Duration::from_hours(24 * days);
     prop_oneof![
