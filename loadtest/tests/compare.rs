@@ -27,6 +27,15 @@ fn compare(folder: &Path, arguments: &[&str]) -> (Output, Value) {
     (output, values)
 }
 
+/// What each broker had for a measure of the first work, if there is such a row.
+fn measured<'a>(values: &'a Value, measure: &str) -> Option<&'a Value> {
+    let rows = values.pointer("/0/rows").unwrap().as_array().unwrap();
+    let row = rows
+        .iter()
+        .find(|row| row.get("measure").unwrap() == measure);
+    row?.get("values")
+}
+
 /// Processes whose command line has this text.
 fn processes(text: &str) -> Vec<String> {
     let processes = fs::read_dir("/proc").unwrap().flatten();
@@ -100,11 +109,68 @@ fn shapes_cost_each_broker_something_an_operation() {
 }
 
 #[test]
+fn a_shape_with_tls_is_played_against_the_brokers_that_have_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let shape = folder.path().join("own.toml");
+    fs::write(
+        &shape,
+        "devices = 20\nduration = \"3s\"\n[tls]\nrequired = true\nresume = true\n\
+         [storm]\nafter = \"500ms\"",
+    )
+    .unwrap();
+    let arguments = [
+        shape.to_str().unwrap(),
+        "--only=umbel,mosquitto,rumqttd",
+        // It is never started, so it need not be installed.
+        "--rumqttd=/bin/false",
+        "--rounds=1",
+    ];
+    let (output, values) = compare(folder.path(), &arguments);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{said}");
+    assert!(!said.contains("could not do it"), "{said}");
+    assert!(said.contains("rumqttd has no TLS"), "{said}");
+    let resumed = measured(&values, "sessions resumed").unwrap();
+    for peer in ["umbel", "mosquitto"] {
+        assert!(resumed[peer][0].as_f64() > Some(0.0), "{values:#}");
+    }
+    let memory = measured(&values, "memory a device, bytes");
+    assert!(memory.is_none(), "too few devices for {memory:?}");
+    fs::remove_file(shape).unwrap();
+    let left: Vec<_> = fs::read_dir(folder.path()).unwrap().collect();
+    assert!(left.is_empty(), "{left:?}");
+}
+
+#[test]
+fn the_basics_are_measured_over_mutual_tls() {
+    let folder = tempfile::tempdir().unwrap();
+    let small = [
+        "--tls",
+        "--only=umbel,mosquitto",
+        "--rounds=1",
+        "--connections=50",
+        "--publishers=5",
+        "--publishes=50",
+        "--rest-seconds=0",
+    ];
+    let (output, values) = compare(folder.path(), &small);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{said}");
+    assert!(!said.contains("could not do it"), "{said}");
+    assert_eq!(values[0]["work"], "basics, mutual TLS");
+    let rate = measured(&values, "publishes a second").unwrap();
+    for peer in ["umbel", "mosquitto"] {
+        assert!(rate[peer][0].as_f64() > Some(1.0), "{values:#}");
+    }
+}
+
+#[test]
 fn what_cannot_be_compared_is_refused_by_name() {
     let folder = tempfile::tempdir().unwrap();
     for (arguments, named) in [
         (&["shadow-churn"][..], "shadows"),
-        (&["mtls"], "TLS"),
+        (&["telemetry-http"], "HTTP"),
+        (&["telemetry", "--tls"], "--tls"),
         (&["--mosquitto=/nowhere", "--only=mosquitto"], "/nowhere"),
         (&["--rounds=0"], "--rounds"),
     ] {

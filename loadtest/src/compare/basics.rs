@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use clap::Args;
 use tokio::{
     sync::Semaphore,
@@ -17,10 +17,11 @@ use tokio::{
 };
 use umbel_testbed::Usage;
 
-use super::{brokers::Peer, running::Broker, table::Measures};
+use super::{brokers::Peer, certificates::Certificates, running::Broker, table::Measures};
 use crate::{
     client::{Client, Target},
     limits,
+    tls::secure,
 };
 
 /// Connections of one source address. A port that was used stays taken for a minute after its connection ended, so
@@ -50,6 +51,9 @@ pub(super) struct Basics {
     /// Rest before memory is read, so that what connecting needed is given back.
     #[arg(long, default_value_t = 15)]
     rest_seconds: u64,
+    /// All of it over mutual TLS, each connection with a full handshake.
+    #[arg(long, conflicts_with = "shapes")]
+    pub(super) tls: bool,
 }
 
 /// A wave of connections: what its clients are called, and which source addresses are theirs.
@@ -84,18 +88,24 @@ impl Basics {
     }
 
     /// Starts a broker and measures it.
-    pub(super) async fn measure(&self, peer: Peer, program: &Path) -> Result<Measures> {
-        let broker = Broker::start(peer, program).await?;
-        let measured = self.measure_running(&broker).await;
+    pub(super) async fn measure(
+        &self,
+        peer: Peer,
+        program: &Path,
+        tls: Option<&Certificates>,
+    ) -> Result<Measures> {
+        let broker = Broker::start(peer, program, tls).await?;
+        let measured = self.measure_running(&broker, tls).await;
         broker.stop().await?;
         measured
     }
 
-    async fn measure_running(&self, broker: &Broker) -> Result<Measures> {
-        let target = Target {
-            address: broker.address,
-            tls: None,
-        };
+    async fn measure_running(
+        &self,
+        broker: &Broker,
+        tls: Option<&Certificates>,
+    ) -> Result<Measures> {
+        let target = target_of(broker, tls)?;
         // A first wave warms allocator and caches of all alike.
         drop(connect_all(&target, Wave::Warm, 200).await?);
         sleep(Duration::from_secs(2)).await;
@@ -171,6 +181,21 @@ impl Basics {
         }
         Ok((before, broker.usage()?, began.elapsed()))
     }
+}
+
+/// No session is resumed: the clients share a configuration, and would take each other's tickets.
+fn target_of(broker: &Broker, certificates: Option<&Certificates>) -> Result<Target> {
+    let tls = match certificates {
+        Some(certificates) => {
+            let (mut configs, name) = secure(&certificates.of_devices(), false, 1)?;
+            Some((configs.pop().context("a configuration of TLS")?, name))
+        },
+        None => None,
+    };
+    Ok(Target {
+        address: broker.address,
+        tls,
+    })
 }
 
 fn spent(before: Usage, after: Usage) -> Duration {

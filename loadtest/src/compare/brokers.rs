@@ -1,7 +1,7 @@
 //! The brokers that are compared: where they are, how they are configured, and how they start and end.
 //!
 //! Nothing is tuned: they run with their defaults, open to everybody on this machine, without a limit on connections that
-//! would be met.
+//! would be met. Over TLS they take only those who show a certificate of the comparison's authority.
 
 use std::{
     fs,
@@ -15,6 +15,7 @@ use serde::Serialize;
 use tokio::process::Command;
 use umbel_testbed::alone;
 
+use super::certificates::{Certificates, FLEET};
 use crate::programs;
 
 /// A broker that can be compared.
@@ -52,13 +53,21 @@ pub(crate) struct Programs {
 
 /// Where Debian has the program behind its wrapper.
 const RABBITMQ: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
+/// Umbel keeps a device to its own topics unless it is told otherwise; the others let it use all.
+const OPEN_POLICY: &str =
+    r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"iot:*","Resource":"*"}]}"#;
 
 impl Programs {
+    /// Ours, which also makes the certificates.
+    pub(super) fn umbel(&self) -> Result<PathBuf> {
+        programs::beside("umbel", self.umbel.as_deref())
+    }
+
     /// The program of a broker; `None` if it is not installed.
     pub(super) fn find(&self, peer: Peer) -> Result<Option<PathBuf>> {
         let named = |path: &Option<PathBuf>, name| programs::installed(name, path.as_deref());
         match peer {
-            Peer::Umbel => programs::beside("umbel", self.umbel.as_deref()).map(Some),
+            Peer::Umbel => self.umbel().map(Some),
             Peer::Mosquitto => named(&self.mosquitto, "mosquitto"),
             Peer::Nats => named(&self.nats, "nats-server"),
             Peer::Rumqttd => named(&self.rumqttd, "rumqttd"),
@@ -99,12 +108,18 @@ impl Peer {
         }
     }
 
+    /// Whether it can be compared over TLS: rumqttd is installed without the features that bring it.
+    pub(super) const fn has_tls(self) -> bool {
+        !matches!(self, Self::Rumqttd)
+    }
+
     /// Writes its configuration into the folder and says how to start it.
     pub(super) fn plan(
         self,
         program: &Path,
         folder: &Path,
         [address, other, third]: [SocketAddr; 3],
+        tls: Option<&Certificates>,
     ) -> Result<Plan> {
         let write = |name: &str, text: String| -> Result<PathBuf> {
             let path = folder.join(name);
@@ -116,26 +131,17 @@ impl Peer {
         let mut helper = None;
         match self {
             Self::Umbel => {
-                let config = alone(&data) + "[log]\nlevel = \"warn\"\n";
-                // The last listener of the file is the one for MQTT.
-                let (before, after) = config
-                    .rsplit_once("127.0.0.1:0")
-                    .context("a configuration with a port to choose")?;
-                let config = write("umbel.toml", format!("{before}{address}{after}"))?;
-                server.args(["node", "--config"]).arg(config);
+                let text = umbel(&data, address, tls, write)?;
+                server
+                    .args(["node", "--config"])
+                    .arg(write("umbel.toml", text)?);
             },
             Self::Mosquitto => {
-                let text = format!(
-                    "listener {port} 127.0.0.1\nallow_anonymous true\nmax_connections -1\n"
-                );
+                let text = mosquitto(port, tls);
                 server.arg("-c").arg(write("mosquitto.conf", text)?);
             },
             Self::Nats => {
-                let text = format!(
-                    "server_name: loadtest\nlisten: \"127.0.0.1:-1\"\njetstream {{ store_dir: \"{}\" }}\n\
-                     mqtt {{ host: \"127.0.0.1\", port: {port} }}\n",
-                    data.display()
-                );
+                let text = nats(&data, port, tls);
                 server.arg("-c").arg(write("nats.conf", text)?);
             },
             Self::Rumqttd => {
@@ -150,11 +156,63 @@ impl Peer {
             },
             Self::Rabbitmq => {
                 let ports = [other.port(), third.port()];
-                helper = Some(rabbitmq(&mut server, folder, address, ports, write)?);
+                helper = Some(rabbitmq(&mut server, folder, address, ports, tls, write)?);
             },
         }
         Ok(Plan { server, helper })
     }
+}
+
+fn umbel(
+    data: &Path,
+    address: SocketAddr,
+    tls: Option<&Certificates>,
+    write: impl Fn(&str, String) -> Result<PathBuf>,
+) -> Result<String> {
+    let quiet = "[log]\nlevel = \"warn\"\n";
+    let Some([ca, certificate, key]) = tls.map(Certificates::of_server) else {
+        let config = alone(data);
+        // The last listener of the file is the one for MQTT.
+        let (before, after) = config
+            .rsplit_once("127.0.0.1:0")
+            .context("a configuration with a port to choose")?;
+        return Ok(format!("{before}{address}{after}{quiet}"));
+    };
+    let policy = write("policy.json", OPEN_POLICY.to_owned())?;
+    Ok(format!(
+        "[node]\ndata_dir = \"{}\"\n[http]\nbind = \"127.0.0.1:0\"\n{quiet}\
+         [tls]\nca = \"{ca}\"\ncertificate = \"{certificate}\"\nkey = \"{key}\"\n\
+         [policy]\ndevice = \"{}\"\n\
+         [[listener]]\nname = \"mqtts\"\nkind = \"tls\"\nbind = \"{address}\"\n\
+         identity = \"shared-certificate\"\ncertificates = [\"{FLEET}\"]\n",
+        data.display(),
+        policy.display()
+    ))
+}
+
+fn mosquitto(port: u16, tls: Option<&Certificates>) -> String {
+    let secured = match tls.map(Certificates::of_server) {
+        // Started by root it would become another user, who may not read the key. For others `user` has no effect.
+        Some([ca, certificate, key]) => format!(
+            "cafile {ca}\ncertfile {certificate}\nkeyfile {key}\nrequire_certificate true\nuser root\n"
+        ),
+        None => String::new(),
+    };
+    format!("listener {port} 127.0.0.1\nallow_anonymous true\nmax_connections -1\n{secured}")
+}
+
+fn nats(data: &Path, port: u16, tls: Option<&Certificates>) -> String {
+    let secured = match tls.map(Certificates::of_server) {
+        Some([ca, certificate, key]) => format!(
+            ", tls {{ ca_file: \"{ca}\", cert_file: \"{certificate}\", key_file: \"{key}\", verify: true }}"
+        ),
+        None => String::new(),
+    };
+    format!(
+        "server_name: loadtest\nlisten: \"127.0.0.1:-1\"\njetstream {{ store_dir: \"{}\" }}\n\
+         mqtt {{ host: \"127.0.0.1\", port: {port}{secured} }}\n",
+        data.display()
+    )
 }
 
 /// This broker finds its own node by a daemon of Erlang's, which would outlive it: it gets one that ends with this program.
@@ -163,13 +221,20 @@ fn rabbitmq(
     folder: &Path,
     address: SocketAddr,
     [names, nodes]: [u16; 2],
+    tls: Option<&Certificates>,
     write: impl Fn(&str, String) -> Result<PathBuf>,
 ) -> Result<Command> {
+    let listener = match tls.map(Certificates::of_server) {
+        Some([ca, certificate, key]) => format!(
+            "mqtt.listeners.tcp = none\nmqtt.listeners.ssl.1 = {address}\n\
+             ssl_options.cacertfile = {ca}\nssl_options.certfile = {certificate}\nssl_options.keyfile = {key}\n\
+             ssl_options.verify = verify_peer\nssl_options.fail_if_no_peer_cert = true\n"
+        ),
+        None => format!("mqtt.listeners.tcp.1 = {address}\n"),
+    };
     let config = write(
         "rabbitmq.conf",
-        format!(
-            "listeners.tcp = none\nmqtt.allow_anonymous = true\nmqtt.listeners.tcp.1 = {address}\n"
-        ),
+        format!("listeners.tcp = none\nmqtt.allow_anonymous = true\n{listener}"),
     )?;
     let plugins = write("enabled_plugins", "[rabbitmq_mqtt].\n".to_owned())?;
     server

@@ -225,7 +225,7 @@ impl IngestArgs {
     async fn of_mosquitto(&self) -> Result<f64> {
         let program = programs::installed("mosquitto", self.mosquitto.as_deref())?;
         let program = program.context("mosquitto is not installed: it is the baseline")?;
-        let broker = Broker::start(Peer::Mosquitto, &program).await?;
+        let broker = Broker::start(Peer::Mosquitto, &program, None).await?;
         let mut clients = self.connect(broker.address).await?;
         let before = broker.usage()?.cpu;
         self.publish(&mut clients, TELEMETRY).await?;

@@ -5,6 +5,7 @@
 
 mod basics;
 mod brokers;
+mod certificates;
 pub(crate) mod ingest;
 mod running;
 mod shapes;
@@ -22,6 +23,7 @@ use clap::Args;
 use self::{
     basics::Basics,
     brokers::{Peer, Programs},
+    certificates::Certificates,
     table::{Comparison, Measures},
 };
 use crate::{run::Changes, shape::Shape};
@@ -58,10 +60,21 @@ enum Work<'a> {
 /// Measures and prints the tables.
 pub(crate) async fn run(args: CompareArgs) -> Result<ExitCode> {
     let brokers = args.brokers()?;
-    let peers: Vec<Peer> = brokers.iter().map(|(peer, _)| *peer).collect();
     ensure!(args.rounds > 0, "--rounds 0: nothing would be measured");
+    let all = args.work()?;
+    let certificates = if all.iter().any(Work::needs_tls) {
+        Some(Certificates::make(&args.programs.umbel()?)?)
+    } else {
+        None
+    };
     let mut comparisons = Vec::new();
-    for work in args.work()? {
+    for work in all {
+        let tls = certificates.as_ref().filter(|_| work.needs_tls());
+        let brokers = work.able(&brokers);
+        if brokers.is_empty() {
+            continue;
+        }
+        let peers: Vec<Peer> = brokers.iter().map(|(peer, _)| *peer).collect();
         let mut comparison = Comparison::new(work.name());
         for round in 0..args.rounds {
             let mut order = brokers.clone();
@@ -73,7 +86,7 @@ pub(crate) async fn run(args: CompareArgs) -> Result<ExitCode> {
                     round + 1,
                     args.rounds
                 );
-                match work.give(*peer, program).await {
+                match work.give(*peer, program, tls).await {
                     Ok(measures) => comparison.add(*peer, measures),
                     // The others can be compared all the same.
                     Err(error) => eprintln!("{name} could not do it: {error:#}"),
@@ -125,15 +138,45 @@ impl CompareArgs {
 impl Work<'_> {
     fn name(&self) -> &str {
         match self {
+            Self::Basics(basics) if basics.tls => "basics, mutual TLS",
             Self::Basics(_) => "basics",
             Self::Shape(name, _) => name,
         }
     }
 
-    async fn give(&self, peer: Peer, program: &Path) -> Result<Measures> {
+    fn needs_tls(&self) -> bool {
         match self {
-            Self::Basics(basics) => basics.measure(peer, program).await,
-            Self::Shape(_, shape) => shapes::play(shape, peer, program).await,
+            Self::Basics(basics) => basics.tls,
+            Self::Shape(_, shape) => shape.tls.required,
+        }
+    }
+
+    /// The brokers that can do it; names those that cannot.
+    fn able(&self, brokers: &[(Peer, PathBuf)]) -> Vec<(Peer, PathBuf)> {
+        let mut able = Vec::new();
+        for (peer, program) in brokers {
+            if self.needs_tls() && !peer.has_tls() {
+                eprintln!(
+                    "{}: {} has no TLS here and is left out",
+                    self.name(),
+                    peer.name()
+                );
+            } else {
+                able.push((*peer, program.clone()));
+            }
+        }
+        able
+    }
+
+    async fn give(
+        &self,
+        peer: Peer,
+        program: &Path,
+        tls: Option<&Certificates>,
+    ) -> Result<Measures> {
+        match self {
+            Self::Basics(basics) => basics.measure(peer, program, tls).await,
+            Self::Shape(_, shape) => shapes::play(shape, peer, program, tls).await,
         }
     }
 }

@@ -19,7 +19,7 @@ use tokio::{
 };
 use umbel_testbed::{Usage, free_addresses, usage};
 
-use super::brokers::Peer;
+use super::{brokers::Peer, certificates::Certificates};
 
 /// How long a broker may take to open its port, on a machine that does other things too, and to end.
 const START_PATIENCE: Duration = Duration::from_mins(2);
@@ -37,14 +37,18 @@ pub(super) struct Broker {
 }
 
 impl Broker {
-    /// Starts a broker and waits until it takes connections.
-    pub(super) async fn start(peer: Peer, program: &Path) -> Result<Self> {
+    /// Starts a broker and waits until it takes connections: with certificates, only those over mutual TLS.
+    pub(super) async fn start(
+        peer: Peer,
+        program: &Path,
+        tls: Option<&Certificates>,
+    ) -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let addresses = free_addresses::<3>()?;
         let [address, ..] = addresses;
         // It runs in its folder, where it may leave what it likes.
         let program = &std::path::absolute(program)?;
-        let plan = peer.plan(program, folder.path(), addresses)?;
+        let plan = peer.plan(program, folder.path(), addresses, tls)?;
         let helper = plan.helper.map(|mut helper| {
             let program = helper.as_std().get_program().to_owned();
             let started = silent(&mut helper).kill_on_drop(true).spawn();

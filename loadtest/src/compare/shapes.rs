@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 
-use super::{brokers::Peer, running::Broker, table::Measures};
+use super::{brokers::Peer, certificates::Certificates, running::Broker, table::Measures};
 use crate::{
     assignment::Server,
     measure::{Count, Latency},
@@ -12,11 +12,14 @@ use crate::{
     shape::{Shape, Via},
 };
 
+/// With fewer devices, what allocators and collectors take and give back by themselves is as much as the connections need.
+const MEMORY_DEVICES_MIN: u32 = 5000;
+
 /// Turns a shape into one that every broker can be given, or says why there is none.
 pub(super) fn for_all(mut shape: Shape) -> Result<Shape> {
     ensure!(
-        shape.shadow.is_none() && shape.http.is_none() && !shape.tls.required,
-        "shadows, HTTP and TLS are not compared: not every broker has them, or they are set up differently"
+        shape.shadow.is_none() && shape.http.is_none(),
+        "shadows and HTTP are not compared: not every broker has them, or they are set up differently"
     );
     if let Some(desired) = &mut shape.desired {
         desired.via = Via::Topics;
@@ -26,14 +29,19 @@ pub(super) fn for_all(mut shape: Shape) -> Result<Shape> {
 }
 
 /// Plays a shape against a broker of its own.
-pub(super) async fn play(shape: &Shape, peer: Peer, program: &Path) -> Result<Measures> {
-    let broker = Broker::start(peer, program).await?;
+pub(super) async fn play(
+    shape: &Shape,
+    peer: Peer,
+    program: &Path,
+    tls: Option<&Certificates>,
+) -> Result<Measures> {
+    let broker = Broker::start(peer, program, tls).await?;
     let play = Play {
         shape: shape.clone(),
         server: Server {
             addresses: vec![broker.address],
             http: None,
-            tls: None,
+            tls: tls.map(Certificates::of_devices),
             username: None,
             password: None,
         },
@@ -59,10 +67,12 @@ fn measures(report: &Report) -> Measures {
             "CPU a connect, µs".to_owned(),
             micros(connecting.cpu_seconds, devices),
         ));
-        measures.push((
-            "memory a device, bytes".to_owned(),
-            all.resident_bytes as f64 / devices,
-        ));
+        if report.devices >= MEMORY_DEVICES_MIN {
+            measures.push((
+                "memory a device, bytes".to_owned(),
+                all.resident_bytes as f64 / devices,
+            ));
+        }
         // What most of the measurement was spent on.
         let operations = [
             ("message delivered", count(Count::Received)),
@@ -75,6 +85,10 @@ fn measures(report: &Report) -> Measures {
             let spent = all.cpu_seconds - connecting.cpu_seconds;
             measures.push((format!("CPU a {operation}, µs"), micros(spent, *operations)));
         }
+    }
+    // A broker that resumes nothing pays for full handshakes, and its cost alone would not say so.
+    if report.shape.tls.required && report.shape.tls.resume {
+        measures.push(("sessions resumed".to_owned(), count(Count::Resumed)));
     }
     for (latency, spread) in &report.latencies {
         if *latency != Latency::Send {
