@@ -61,6 +61,8 @@ pub struct Owners {
     task: Mutex<Option<JoinHandle<()>>>,
     /// The meta group starts after this does: until then every member may be of the first release.
     map: OnceLock<watch::Receiver<Arc<ClusterMap>>>,
+    /// The oldest release in the map that was asked last. Each message asks, and the answer reads the version of every member.
+    oldest: Mutex<Option<(Arc<ClusterMap>, Release)>>,
 }
 
 impl Owners {
@@ -77,6 +79,7 @@ impl Owners {
             changes: watch::Sender::new(0),
             task: Mutex::default(),
             map: OnceLock::new(),
+            oldest: Mutex::default(),
         });
         let ear = Ear(Arc::downgrade(&owners));
         control.register(Kind::Ownership, Arc::new(ear));
@@ -319,8 +322,14 @@ impl Nodes for Owners {
     }
 
     fn oldest_release(&self) -> Release {
-        let map = self.map.get().map(|map| Arc::clone(&map.borrow()));
-        map.map_or(Release::FIRST, |map| map.oldest_release())
+        let Some(map) = self.map.get().map(watch::Receiver::borrow) else {
+            return Release::FIRST;
+        };
+        let mut oldest = self.oldest.lock();
+        match &*oldest {
+            Some((asked, release)) if Arc::ptr_eq(asked, &map) => *release,
+            Some(_) | None => oldest.insert((Arc::clone(&map), map.oldest_release())).1,
+        }
     }
 
     fn changes(&self) -> watch::Receiver<u64> {

@@ -12,20 +12,15 @@ use rustix::process::{Pid, setpriority_process};
 /// Processes for each processor from which on they are a crowd.
 const EACH: usize = 8;
 
-/// Huge pages: each packet meets memory that was last used seconds ago, and finding its page costs as much as reading it.
-const ALLOCATOR: (&str, &str) = ("_RJEM_MALLOC_CONF", "narenas:1,thp:always");
+/// Huge pages, for nodes that are full of devices: each packet meets memory that was last used seconds ago, and finding its page
+/// costs as much as reading it.
+pub(crate) const HUGE_PAGES: (&str, &str) = ("_RJEM_MALLOC_CONF", "narenas:1,thp:always");
 /// What a gateway finds in its environment.
-pub(crate) const GATEWAY: &[(&str, &str)] = &[
-    ("TOKIO_WORKER_THREADS", "1"),
-    ("UMBEL_COLLECT_MS", "100"),
-    ALLOCATOR,
-];
+pub(crate) const GATEWAY: &[(&str, &str)] =
+    &[("TOKIO_WORKER_THREADS", "1"), ("UMBEL_COLLECT_MS", "100")];
 /// The same for a node with shards.
-pub(crate) const OWNER: &[(&str, &str)] = &[
-    ("TOKIO_WORKER_THREADS", "1"),
-    ("UMBEL_COLLECT_MS", "15"),
-    ALLOCATOR,
-];
+pub(crate) const OWNER: &[(&str, &str)] =
+    &[("TOKIO_WORKER_THREADS", "1"), ("UMBEL_COLLECT_MS", "15")];
 /// How long a worker lets answers collect.
 pub(crate) const WORKER: Duration = Duration::from_millis(100);
 /// Niceness of gateways. Else each of three owners, whom all wait for, would get the share of one in a hundred.

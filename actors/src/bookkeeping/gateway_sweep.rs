@@ -2,12 +2,13 @@
 //!
 //! A call is open from the moment its gateway's word is due. Who connects through that gateway meanwhile has answered,
 //! so a list that was made before cannot harm it. When the word is complete, late, or not to be had, the call closes:
-//! the table is walked, and each client of the gateway that has not answered is doubted: its actor looks once more and,
+//! unless all have answered, the table is walked, and each client of the gateway that has not answered is doubted: its actor looks once more and,
 //! if it is so, tells the machine that the gateway is lost. The walk has a rate, so that a gateway of ten thousand
 //! clients does not stop everybody else.
 
 use std::{
     collections::{BTreeMap, HashSet},
+    ops::RangeInclusive,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -46,6 +47,13 @@ struct State {
 impl GatewaySweep {
     pub(crate) fn has_answered(&self, client: &ClientId) -> bool {
         self.state.lock().answered.contains(client)
+    }
+
+    /// Those who have answered, if they are at least so many and not too many to be looked at in one turn.
+    pub(crate) fn answered(&self, expected: RangeInclusive<usize>) -> Option<Vec<ClientId>> {
+        let answered = &self.state.lock().answered;
+        let is_expected = expected.contains(&answered.len());
+        is_expected.then(|| answered.iter().cloned().collect())
     }
 
     pub(crate) fn answer(&self, client: ClientId) {

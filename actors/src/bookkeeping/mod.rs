@@ -10,6 +10,7 @@ pub(crate) mod deduplication;
 pub(crate) mod departures;
 pub(crate) mod event_gate;
 pub(crate) mod gateway_sweep;
+pub(crate) mod headcount;
 pub(crate) mod incarnations;
 pub(crate) mod last_words;
 pub(crate) mod latest;

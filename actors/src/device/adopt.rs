@@ -85,7 +85,8 @@ pub(crate) fn record(
 /// Shows a committed record in the table and the index, and counts it.
 pub(crate) fn settle(shard: &Shard, slot: &Slot, record: &DeviceRecord, is_flapping: bool) {
     let life = Life::of_record(record).map_or(NO_LIFE, |life| shard.common.lives.number(life));
-    let before = slot.adopt(record, life);
+    let adopt = || slot.adopt(record, life);
+    let before = shard.headcount.follow(|| slot.life(), adopt);
     shard.common.census.moved(before, slot.standing());
     let longest = shard.common.config.rules.silence_max(record);
     let of_profile = || shard.common.profiles.load().silence_max(&record.attributes);

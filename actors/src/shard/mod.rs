@@ -42,6 +42,7 @@ use crate::{
         departures::Served,
         event_gate::EventGate,
         gateway_sweep::Rolls,
+        headcount::Headcount,
         last_words::AllLastWords,
         latest::LatestTable,
         manifests::Manifests,
@@ -72,6 +73,8 @@ pub(crate) struct Shard {
     pub(crate) executions: Inbox,
     /// Gateways whose clients are called.
     pub(crate) rolls: Rolls,
+    /// How many clients each gateway has here.
+    pub(crate) headcount: Headcount,
     /// Devices that wait to learn what became of a change.
     pub(crate) unsettled: Unsettled,
     /// What its devices can be asked for.
@@ -124,6 +127,7 @@ impl Shard {
             applied: Arc::default(),
             executions: Inbox::default(),
             rolls: Rolls::default(),
+            headcount: Headcount::default(),
             unsettled: Unsettled::default(),
             index: RwLock::default(),
             configured: Tally::default(),
@@ -240,7 +244,7 @@ impl Shard {
     }
 
     /// The clients of one life of a gateway among the next `limit` after an id, and the last id looked at if there may be more.
-    /// Each gateway has this done, so the clients of the others must cost next to nothing.
+    /// The clients of other gateways must cost next to nothing.
     pub(crate) fn clients_of(
         &self,
         life: u32,
@@ -292,7 +296,8 @@ impl Shard {
 
     /// The record of a client is gone, or is not known here any more.
     pub(crate) fn uncount(&self, slot: &Slot) {
-        self.common.census.moved(slot.clear(), None);
+        let before = self.headcount.follow(|| slot.life(), || slot.clear());
+        self.common.census.moved(before, None);
         self.index.write().remove(slot.id().as_str());
         self.configured.note(slot.configured(), Standing::None);
     }

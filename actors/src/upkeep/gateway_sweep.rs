@@ -6,7 +6,10 @@ use tracing::debug;
 use umbel_core::{ids::ClientId, time::Tick};
 
 use crate::{
-    bookkeeping::gateway_sweep::GatewaySweep, device::Work, metrics::CommandKind, model::Refused,
+    bookkeeping::{gateway_sweep::GatewaySweep, incarnations::NO_LIFE},
+    device::Work,
+    metrics::CommandKind,
+    model::Refused,
     shard::Shard,
 };
 
@@ -43,6 +46,9 @@ fn walk(shard: &Arc<Shard>, roll: &Arc<GatewaySweep>, budget: &mut usize) {
     }
     let number = shard.common.lives.number(roll.life);
     let mut cursor = roll.cursor();
+    if cursor.is_none() && have_all_answered(shard, roll, number) {
+        return roll.came_to(None, true);
+    }
     let (clients, next) = shard.clients_of(number, cursor.as_ref(), LOOKS_MAX);
     for client in clients {
         if !roll.has_answered(&client) {
@@ -56,6 +62,18 @@ fn walk(shard: &Arc<Shard>, roll: &Arc<GatewaySweep>, budget: &mut usize) {
     }
     let is_last = next.is_none();
     roll.came_to(next, is_last);
+}
+
+/// Whether nobody is missing, as far as that can be told without a walk.
+fn have_all_answered(shard: &Shard, roll: &GatewaySweep, life: u32) -> bool {
+    let heads = shard.headcount.of(life);
+    // Clients of nobody are not counted.
+    let answered = roll.answered(heads.present..=LOOKS_MAX);
+    let Some(answered) = answered.filter(|_| life != NO_LIFE) else {
+        return false;
+    };
+    let is_here = |client: &&ClientId| shard.find(client).is_some_and(|slot| slot.life() == life);
+    answered.iter().filter(is_here).count() == heads.present && shard.headcount.of(life) == heads
 }
 
 /// Asks a client's actor to look; false when it has to be asked later.

@@ -99,6 +99,7 @@ pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
         nodes: NODES,
         gateways,
         shards: args.shards,
+        huge_pages: false,
     };
     let settings = format!(
         "[configurations]\ndevices_per_second = {}\n",

@@ -77,6 +77,7 @@ pub(super) async fn run(args: CrossArgs) -> Result<()> {
         nodes: args.nodes,
         gateways: 0,
         shards: args.shards,
+        huge_pages: false,
     })
     .await?;
     let mut sides = Vec::new();

@@ -6,6 +6,7 @@ use anyhow::Result;
 use clap::Args;
 use serde::Serialize;
 use tokio::time::sleep;
+use umbel_testbed::proportional_bytes;
 
 use super::{
     Common, Folder, conclude, load,
@@ -40,6 +41,8 @@ pub(crate) struct IdleArgs {
 struct Idle {
     shards: u16,
     seconds: f64,
+    /// Of all nodes, with what they share counted once (PSS).
+    proportional_mib: f64,
     nodes: Vec<Node>,
 }
 
@@ -60,6 +63,7 @@ pub(super) async fn run(args: IdleArgs) -> Result<()> {
             nodes: args.nodes,
             gateways: args.gateways,
             shards,
+            huge_pages: false,
         })
         .await?;
         sleep(Duration::from_secs(args.rest_seconds)).await;
@@ -79,9 +83,11 @@ async fn measure(nodes: &Nodes, shards: u16, span: Duration) -> Result<Idle> {
         cpu_percent_of_a_core: after.cpu.saturating_sub(before.cpu).as_secs_f64() / seconds * 100.0,
         resident_mib: after.resident as f64 / MIB,
     });
+    let proportional: Result<u64> = nodes.pids().into_iter().map(proportional_bytes).sum();
     Ok(Idle {
         shards,
         seconds,
+        proportional_mib: proportional? as f64 / MIB,
         nodes: each.collect(),
     })
 }
@@ -90,12 +96,12 @@ fn print(idle: &Idle) {
     let cpu = || idle.nodes.iter().map(|node| node.cpu_percent_of_a_core);
     let resident = || idle.nodes.iter().map(|node| node.resident_mib);
     println!(
-        "{:>4} shards, {} nodes, {:.0} s: together {:.1} % of a core and {:.0} MiB; one node at most {:.1} % and {:.0} MiB",
+        "{:>4} shards, {} nodes, {:.0} s: together {:.1} % of a core and {:.0} MiB (PSS); one node at most {:.1} % and {:.0} MiB resident",
         idle.shards,
         idle.nodes.len(),
         idle.seconds,
         cpu().sum::<f64>(),
-        resident().sum::<f64>(),
+        idle.proportional_mib,
         cpu().fold(0.0, f64::max),
         resident().fold(0.0, f64::max),
     );

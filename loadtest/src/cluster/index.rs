@@ -65,6 +65,7 @@ pub(super) async fn run(args: IndexArgs) -> Result<()> {
         nodes: NODES,
         gateways: 0,
         shards: args.shards,
+        huge_pages: false,
     };
     let mut nodes = Nodes::start(&plan).await?;
     register(&nodes, devices).await?;

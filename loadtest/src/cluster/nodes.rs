@@ -30,6 +30,8 @@ pub(crate) struct Plan<'a> {
     /// Further nodes, which take connections and keep no shards. If there are some, no other takes connections.
     pub(crate) gateways: usize,
     pub(crate) shards: u16,
+    /// Whether a crowd of nodes takes [`crowd::HUGE_PAGES`].
+    pub(crate) huge_pages: bool,
 }
 
 impl Plan<'_> {
@@ -63,6 +65,7 @@ impl Plan<'_> {
         };
         let variables = variables
             .iter()
+            .chain(self.huge_pages.then_some(&crowd::HUGE_PAGES))
             .map(|&(name, value)| (name.to_owned(), value.to_owned()));
         Ok(launcher.environment(variables.collect()))
     }

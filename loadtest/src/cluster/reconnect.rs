@@ -121,6 +121,7 @@ pub(super) async fn run(args: ReconnectArgs) -> Result<()> {
         nodes: NODES,
         gateways: 0,
         shards: args.shards,
+        huge_pages: false,
     })
     .await?;
     let found = measure(&mut nodes, &args).await?;

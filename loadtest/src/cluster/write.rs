@@ -97,6 +97,7 @@ pub(super) async fn run(args: WriteArgs) -> Result<()> {
             nodes: count,
             gateways: 0,
             shards: args.shards,
+            huge_pages: false,
         })
         .await?;
         let mut devices = connect(&nodes, args.devices).await?;

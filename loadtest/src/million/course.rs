@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 
 use super::{
     PHASE_MAX,
+    bystanders::Bystanders,
     plan::{BEATS_PER_KEEP_ALIVE, ONE_IN, OWNERS, Plan},
     presence::Presence,
 };
@@ -46,6 +47,8 @@ pub(super) struct Seen {
     /// Memory that everything together had taken from the machine: before devices, and when all were held.
     pub(super) idle_bytes: u64,
     pub(super) held_bytes: u64,
+    /// Cores that other processes of the machine took while devices were held.
+    pub(super) others_cores: f64,
     /// Whether all devices of the gateway that was killed were back in time.
     pub(super) are_back: bool,
     /// Until no shard belonged to the owner that was killed.
@@ -83,12 +86,14 @@ impl Course {
         let mut presence = Presence::listen(&listening).await?;
 
         director.phase(HOLD).await?;
+        let others = Bystanders::now()?;
         let ends = |second: &Second| second.stage != Stage::Measuring;
         ensure!(
             !director.until(self.hold, ends).await?,
             "the measurement ended while devices were held"
         );
         seen.held_bytes = self.taken()?;
+        seen.others_cores = others.cores_since()?;
 
         self.lose_gateway(&mut director, seen).await?;
         self.settle(&mut director).await?;

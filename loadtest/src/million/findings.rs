@@ -217,6 +217,10 @@ impl Figures<'_> {
                     server.cpu_seconds / seconds.max(1.0)
                 ),
             ),
+            Finding::figure(
+                "other processes of the machine meanwhile",
+                format!("{:.2} of a core", self.seen.others_cores),
+            ),
         ]
     }
 }

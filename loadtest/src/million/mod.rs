@@ -3,6 +3,7 @@
 //! Three nodes keep the shards; gateways, as many as the limit on open files demands, take the connections. Everything is
 //! seen from outside, each phase ends by itself, and nothing stays behind: processes, files, settings of the kernel.
 
+mod bystanders;
 mod course;
 mod findings;
 mod kernel;
@@ -78,6 +79,7 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
         nodes: plan::OWNERS,
         gateways: plan.gateways,
         shards: args.shards,
+        huge_pages: true,
     })
     .await?;
     let gateways = plan::OWNERS..nodes.count();

@@ -27,11 +27,21 @@ pub(super) fn record() {
     if let Some(kib) = field("/proc/self/status", "VmRSS:") {
         gauge!(RESIDENT).set(kib * 1024.0);
     }
-    if let Ok(files) = fs::read_dir("/proc/self/fd") {
-        gauge!(OPEN_FILES).set(f64::from(u32::try_from(files.count()).unwrap_or(u32::MAX)));
+    if let Some(files) = open_files() {
+        gauge!(OPEN_FILES).set(f64::from(u32::try_from(files).unwrap_or(u32::MAX)));
     }
     if let Some(most) = field("/proc/self/limits", "Max open files") {
         gauge!(OPEN_FILES_MAX).set(most);
+    }
+}
+
+/// Since Linux 6.2 the size of the folder says how many there are. Listing it takes a microsecond for each connection, and leaves
+/// an inode for each in the kernel's cache.
+fn open_files() -> Option<u64> {
+    const FOLDER: &str = "/proc/self/fd";
+    match fs::metadata(FOLDER).ok()?.len() {
+        0 => Some(fs::read_dir(FOLDER).ok()?.count() as u64),
+        files => Some(files),
     }
 }
 

@@ -107,7 +107,7 @@ impl Operations {
         Report {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             started_at: self.0.started_at,
-            connections: self.0.broker.totals().connected as u64,
+            connections: self.0.broker.connected() as u64,
             copies: copies.collect(),
             ailments,
         }

@@ -26,5 +26,5 @@ pub use network::{Namespace, Network};
 pub use ports::free_addresses;
 pub use process::{Endpoints, Process, log, tail};
 pub use slow_disk::SlowDisk;
-pub use usage::{Usage, usage};
+pub use usage::{Usage, cpu_and_parent, proportional_bytes, usage};
 pub use wait::until;

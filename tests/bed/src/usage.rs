@@ -19,22 +19,38 @@ pub struct Usage {
 /// Reads the usage of a process.
 pub fn usage(pid: u32) -> Result<Usage> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).context("server process")?;
-    let kib: u64 = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))
-        .and_then(|rest| rest.trim().strip_suffix(" kB")?.trim().parse().ok())
-        .context("VmRSS in /proc/PID/status")?;
+    let resident = bytes(&status, "VmRSS:").context("VmRSS in /proc/PID/status")?;
+    let (cpu, _parent) = cpu_and_parent(pid)?;
+    Ok(Usage { resident, cpu })
+}
+
+/// CPU time of any process, the kernel's included, and who started it.
+pub fn cpu_and_parent(pid: u32) -> Result<(Duration, u32)> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // The command name may hold spaces; the fields count from behind its closing bracket.
     let fields = stat
         .rsplit_once(')')
         .map(|(_, rest)| rest)
         .context("/proc/PID/stat")?;
-    let mut times = fields.split_ascii_whitespace().skip(11);
-    let mut ticks = || -> Result<u64> { Ok(times.next().context("/proc/PID/stat")?.parse()?) };
-    let total = ticks()? + ticks()?;
-    Ok(Usage {
-        resident: kib * 1024,
-        cpu: Duration::from_millis(total * 1000 / TICKS_PER_SECOND),
-    })
+    let field = |nth: usize| {
+        fields
+            .split_ascii_whitespace()
+            .nth(nth)
+            .context("/proc/PID/stat")
+    };
+    let ticks = field(11)?.parse::<u64>()? + field(12)?.parse::<u64>()?;
+    let cpu = Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND);
+    Ok((cpu, field(1)?.parse()?))
+}
+
+/// The proportional set size (PSS): what processes share, such as their program, counts once in the sum of them all.
+pub fn proportional_bytes(pid: u32) -> Result<u64> {
+    let rollup = fs::read_to_string(format!("/proc/{pid}/smaps_rollup"))?;
+    bytes(&rollup, "Pss:").context("Pss in /proc/PID/smaps_rollup")
+}
+
+fn bytes(text: &str, name: &str) -> Option<u64> {
+    let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
+    let kib: u64 = rest.trim().strip_suffix(" kB")?.trim().parse().ok()?;
+    Some(kib * 1024)
 }

@@ -205,6 +205,11 @@ impl Broker {
         }
     }
 
+    /// How many clients are connected.
+    pub fn connected(&self) -> usize {
+        self.connections.connected.len()
+    }
+
     /// Sums over all sessions. Looks at each: for a scrape, not for a request.
     pub fn totals(&self) -> Totals {
         let (retained, retained_bytes) = self.routing.retained.totals();

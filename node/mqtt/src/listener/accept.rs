@@ -11,16 +11,19 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use rustls::pki_types::CertificateDer;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::OwnedSemaphorePermit,
-    time::{sleep, timeout},
+    task::coop::{consume_budget, unconstrained},
+    time::{Instant, sleep, timeout},
 };
 use tokio_rustls::server::TlsStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
+    coalescing::{Coalescing, GATHER},
     config::{ListenerConfig, Wire},
     half_open::Admitted,
 };
@@ -95,15 +98,17 @@ impl<G: Admission> Loop<G> {
     pub(super) async fn run(self, listener: TcpListener) {
         let mut reserve = Reserve::new();
         let mut pause = PAUSE_MIN;
+        let mut coalescing = Coalescing::new(Instant::now());
         loop {
             let accepted = tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return,
-                accepted = listener.accept() => accepted,
+                accepted = next(&listener, &mut coalescing) => accepted,
             };
             match accepted {
                 Ok((stream, address)) => {
                     pause = PAUSE_MIN;
+                    coalescing.accepted();
                     self.admit(stream, address);
                 },
                 Err(error) => {
@@ -201,6 +206,25 @@ impl<G: Admission> Loop<G> {
     ) {
         self.tasks.spawn(Serve::new(Box::pin(opening), permit));
     }
+}
+
+/// The next connection; in a storm, after others have gathered behind it.
+async fn next(
+    listener: &TcpListener,
+    coalescing: &mut Coalescing,
+) -> io::Result<(TcpStream, SocketAddr)> {
+    // A task that has used up its turn would be told that the queue is empty.
+    consume_budget().await;
+    if let Some(accepted) = unconstrained(listener.accept()).now_or_never() {
+        return accepted;
+    }
+    while coalescing.gathers(Instant::now()) {
+        sleep(GATHER).await;
+        if let Some(accepted) = listener.accept().now_or_never() {
+            return accepted;
+        }
+    }
+    listener.accept().await
 }
 
 type Step<S, G> = Option<(S, Arrival<G>)>;

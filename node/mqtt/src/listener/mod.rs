@@ -1,6 +1,7 @@
 //! From sockets to streams: accept, bounds, handshakes, and the way out when the node stops.
 
 mod accept;
+mod coalescing;
 mod config;
 mod half_open;
 mod registry;
