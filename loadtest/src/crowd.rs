@@ -28,11 +28,19 @@ pub(crate) const GATEWAY_NICE: i32 = 8;
 /// Of workers: real devices take no processor time from their servers. When they are late for it, their latencies say so.
 pub(crate) const WORKER_NICE: i32 = 14;
 
+/// The threads by which other nodes judge a node. They lie between: nicer, and anything busy on the machine has gateways called
+/// gone; less nice, and owners lose their leases.
+const CLUSTER_THREAD: &str = "umbel-cluster";
+
 /// Sets the niceness of a process, as far as that is allowed.
 pub(crate) fn renice(pid: u32, nice: i32) -> Result<()> {
     // On Linux each thread has its own, and hands it on to those that it starts.
     for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
-        let id = thread?.file_name().to_string_lossy().parse()?;
+        let thread = thread?;
+        let name = fs::read_to_string(thread.path().join("comm")).unwrap_or_default();
+        let is_judged_by = name.trim_end() == CLUSTER_THREAD;
+        let nice = if is_judged_by { nice / 2 } else { nice };
+        let id = thread.file_name().to_string_lossy().parse()?;
         // It may have ended, or be nicer already.
         let _unchanged = setpriority_process(Pid::from_raw(id), nice);
     }

@@ -108,7 +108,8 @@ impl Basics {
         let target = target_of(broker, tls)?;
         // A first wave warms allocator and caches of all alike.
         drop(connect_all(&target, Wave::Warm, 200).await?);
-        sleep(Duration::from_secs(2)).await;
+        // What the start needed would else be given back meanwhile, and be taken off what connections cost.
+        sleep(Duration::from_secs(self.rest_seconds.max(2))).await;
         let fresh = broker.usage()?;
         let idle = connect_all(&target, Wave::Idle, self.connections).await?;
         let connected = broker.usage()?;

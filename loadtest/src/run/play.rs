@@ -193,8 +193,10 @@ impl Run {
             Stage::Connecting => {
                 let connected = self.totals.count(Count::Connected);
                 let is_late = self.started.elapsed() > self.connect_max;
-                if connected > self.connected && !self.totals.is_ready() && !is_late {
-                    // Not all of them, but there are ever more.
+                // A cluster stands still while its shards change owners; a director has said how long that may take.
+                let goes_on =
+                    connected > self.connected || self.directed.is_some() && connected > 0;
+                if goes_on && !self.totals.is_ready() && !is_late {
                     self.connected = connected;
                     self.until += CONNECT_PATIENCE;
                     return Ok(());
