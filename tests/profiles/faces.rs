@@ -58,6 +58,15 @@ impl Site {
              $UMBEL ca --dir factory issue batch --out factory
              $UMBEL ca --dir factory import factory --bootstrap",
         );
+        // Listeners trust an authority a moment after the catalog has it. Any answer shows that the handshake passed.
+        let knock = format!(
+            "if curl -s -o /dev/null --cacert ca/ca.pem --cert factory/batch.pem --key factory/batch.key \
+             https://localhost:{}/readyz; then echo trusted; fi",
+            site.0.at("api").port()
+        );
+        eventually("the factory is trusted", || {
+            site.shell(&knock).contains("trusted").then_some(())
+        });
         site
     }
 

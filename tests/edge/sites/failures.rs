@@ -15,6 +15,8 @@ fn device(n: usize) -> String {
 fn nothing_is_lost_when_either_end_is_killed_in_the_middle_of_an_exchange() {
     let mut pair = Pair::new(Cluster::with(plan(3)), Cluster::with(plan(1)));
     pair.join("--every 1s");
+    // A join also returns if its exchange fails. Until the cloud's shards follow the link, their writes know only whole seconds.
+    pair.sync();
     pair.line.cut();
     let filler = "x".repeat(4_000);
     for n in 0..DEVICES {
@@ -29,7 +31,9 @@ fn nothing_is_lost_when_either_end_is_killed_in_the_middle_of_an_exchange() {
         }
     }
     // The first shard's owner looks after the link. Each cut falls at another place of a call or its answer.
-    let driver = pair.cloud.shards(0).unwrap()[0]["owner"].as_u64().unwrap();
+    let driver = eventually("the first shard has an owner", || {
+        pair.cloud.shards(0)?.first()?["owner"].as_u64()
+    });
     let driver = pair.cloud.index_of(driver);
     for (bytes, is_site) in [(60_000, true), (190_000, false), (130_000, true)] {
         pair.line.mend_for(bytes);

@@ -159,8 +159,13 @@ fn all_nodes_tell_one_certificate_and_decode_by_the_last_change() {
         });
     };
     let decodes = |cluster: &Cluster, n, wanted: f64| {
-        let mut client = cluster.node(n).connect(Session::new("gateway"));
-        client.publish(SENSOR, &frame(WARM).to_string());
+        let mut client = Session::new("gateway");
+        eventually("the gateway is let in", || {
+            (client.try_open(cluster.node(n).at("mqtt")) == Some(0)).then_some(())
+        });
+        eventually("one frame is taken", || {
+            (client.publish(SENSOR, &frame(WARM).to_string()) == 0).then_some(())
+        });
         eventually(format!("node {n} decodes {wanted}"), || {
             (api(cluster, n).latest(5, "Temperature") == Some(wanted)).then_some(())
         });
