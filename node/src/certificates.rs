@@ -47,6 +47,8 @@ use crate::operator::Operations;
 /// How long connections may take to end before those that are left are told.
 const ENDED_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// As far as the clocks of nodes may differ.
+const CLOCKS_APART: Duration = Duration::from_secs(1);
 
 /// See the module.
 #[derive(Clone)]
@@ -183,13 +185,9 @@ impl CertificateDesk {
         self.order(&orders).await?;
         if until.is_some() {
             self.share_ban(&of).await?;
-            // What the device gets after the answer has to be good.
-            sleep(
-                made_before
-                    .since(self.clock.wall())
-                    .min(Duration::from_secs(1)),
-            )
-            .await;
+            // What the device gets after the answer has to be good, also from a node whose clock is behind.
+            let rest = made_before.since(self.clock.wall()).min(CLOCKS_APART);
+            sleep(rest + CLOCKS_APART).await;
         }
         let mut certificates = Vec::with_capacity(known.len());
         for one in known {

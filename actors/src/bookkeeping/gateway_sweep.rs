@@ -2,9 +2,9 @@
 //!
 //! A call is open from the moment its gateway's word is due. Who connects through that gateway meanwhile has answered,
 //! so a list that was made before cannot harm it. When the word is complete, late, or not to be had, the call closes:
-//! unless all have answered, the table is walked, and each client of the gateway that has not answered is doubted: its actor looks once more and,
-//! if it is so, tells the machine that the gateway is lost. The walk has a rate, so that a gateway of ten thousand
-//! clients does not stop everybody else.
+//! unless all have answered, the table is walked, and each client of the gateway that has not answered is doubted: its actor
+//! looks once more and, if it is so, tells the machine that the gateway is lost. The walk has a rate, so that a gateway
+//! of ten thousand clients does not stop everybody else.
 
 use std::{
     collections::{BTreeMap, HashSet},

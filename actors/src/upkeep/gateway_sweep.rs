@@ -6,10 +6,7 @@ use tracing::debug;
 use umbel_core::{ids::ClientId, time::Tick};
 
 use crate::{
-    bookkeeping::{gateway_sweep::GatewaySweep, incarnations::NO_LIFE},
-    device::Work,
-    metrics::CommandKind,
-    model::Refused,
+    bookkeeping::gateway_sweep::GatewaySweep, device::Work, metrics::CommandKind, model::Refused,
     shard::Shard,
 };
 
@@ -65,11 +62,9 @@ fn walk(shard: &Arc<Shard>, roll: &Arc<GatewaySweep>, budget: &mut usize) {
 }
 
 /// Whether nobody is missing, as far as that can be told without a walk.
-fn have_all_answered(shard: &Shard, roll: &GatewaySweep, life: u32) -> bool {
+pub(crate) fn have_all_answered(shard: &Shard, roll: &GatewaySweep, life: u32) -> bool {
     let heads = shard.headcount.of(life);
-    // Clients of nobody are not counted.
-    let answered = roll.answered(heads.present..=LOOKS_MAX);
-    let Some(answered) = answered.filter(|_| life != NO_LIFE) else {
+    let Some(answered) = roll.answered(heads.present..=LOOKS_MAX) else {
         return false;
     };
     let is_here = |client: &&ClientId| shard.find(client).is_some_and(|slot| slot.life() == life);

@@ -53,10 +53,12 @@ fn look(shared: &Shared, noted: &mut i64) -> Result<Duration> {
     if access.own_key().is_none() {
         return Ok(Duration::MAX);
     }
-    if access.broker.is_none()
-        && let Some(next) = next(shared).filter(|next| try_over_https(shared, Some(next)).is_ok())
-    {
-        adopt(shared, &next)?;
+    if access.broker.is_none() {
+        // A renewal that the application asks for meanwhile adopts its own.
+        let _alone = shared.renewing.lock();
+        if let Some(next) = next(shared).filter(|next| try_over_https(shared, Some(next)).is_ok()) {
+            adopt(shared, &next)?;
+        }
     }
     if let Ok(link) = shared.link() {
         jobs::ask_time(shared, &link);

@@ -1,4 +1,6 @@
 //! What processes take that are no part of the run. A monitor that lists all open files costs little, until there are two million.
+//!
+//! Threads of the kernel count, too, though a little of their work is the run's.
 
 use std::{
     collections::BTreeMap,

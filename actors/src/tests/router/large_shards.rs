@@ -9,6 +9,7 @@ use super::{
 use crate::{
     bookkeeping::incarnations::Life,
     remote::{Answer, Resync, Verb},
+    upkeep::gateway_sweep::have_all_answered,
 };
 
 const GATEWAY: Life = Life {
@@ -80,5 +81,28 @@ async fn a_walk_in_pages_meets_each_client_of_one_gateway_once() {
             cursor = page.1;
         }
         assert_eq!(found, expected, "{limit} at a time");
+    }
+}
+
+#[tokio::test]
+async fn the_walk_is_spared_when_a_gateway_has_named_all_its_own_and_not_as_many_others() {
+    let net = Net::new(3).await;
+    let ids = (0..).map(|n| format!("d{n:03}"));
+    let ids: Vec<_> = ids.filter(|id| shard(id) == shard("d")).take(3).collect();
+    for (id, node) in ids.iter().zip([1, 2, 1]) {
+        net.connect(node, id, hello(None)).await.expect("admitted");
+    }
+    let shard = net.router(3).local().numbered(shard("d")).expect("a shard");
+    let life = shard.find(&client(&ids[0])).expect("known").life();
+    // Of a life that nobody has, so that only this test answers it.
+    let nobody = Life {
+        boot: 99,
+        ..GATEWAY
+    };
+    let until = shard.common.clock.tick() + shard.common.config.resync_within;
+    let roll = shard.rolls.open(nobody, until);
+    for (id, is_complete) in ids.iter().zip([false, false, true]) {
+        roll.answer(client(id));
+        assert_eq!(have_all_answered(&shard, &roll, life), is_complete, "{id}");
     }
 }

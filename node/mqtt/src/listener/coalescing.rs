@@ -11,49 +11,64 @@ use tokio::time::Instant;
 pub(super) const GATHER: Duration = Duration::from_millis(4);
 /// Gathering is worth it while so many come meanwhile.
 const WORTH: u32 = 3;
-/// A storm is recognised over so many times [`GATHER`].
-const OBSERVED: u32 = 8;
-/// Clients that connect one after the other only become slower by it: it is not tried again before this.
-const RETRY_AFTER: Duration = Duration::from_millis(250);
+/// The rate of connects is measured over so long.
+const OBSERVED: Duration = Duration::from_millis(32);
+/// Clients that wait for one connect before they begin the next only become slower by gathering. It ends when less than this is
+/// left of the rate …
+const RATE_KEPT: f64 = 0.75;
+/// … and is not tried again before this.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// Decides when an accept loop waits.
 #[derive(Debug)]
 pub(super) struct Coalescing {
-    is_on: bool,
+    /// While it gathers: how many came in a second before that.
+    rate_before: Option<f64>,
+    /// Connections since the queue was last empty.
+    batch: u32,
     since: Instant,
     /// Connections since then.
-    accepted: u32,
+    observed: u32,
     not_before: Instant,
 }
 
 impl Coalescing {
     pub(super) const fn new(now: Instant) -> Self {
         Self {
-            is_on: false,
+            rate_before: None,
+            batch: 0,
             since: now,
-            accepted: 0,
+            observed: 0,
             not_before: now,
         }
     }
 
     pub(super) const fn accepted(&mut self) {
-        self.accepted = self.accepted.saturating_add(1);
+        self.batch = self.batch.saturating_add(1);
+        self.observed = self.observed.saturating_add(1);
     }
 
     /// The queue is empty: whether to wait for [`GATHER`] before it is looked at again.
     pub(super) fn gathers(&mut self, now: Instant) -> bool {
-        let span = now.duration_since(self.since);
-        if self.is_on {
-            self.is_on = self.accepted >= WORTH;
-            self.not_before = now + RETRY_AFTER;
-        } else if span >= GATHER * OBSERVED {
-            let is_storm = GATHER.saturating_mul(self.accepted / WORTH) >= span;
-            self.is_on = is_storm && now >= self.not_before;
-        } else {
-            return false;
+        let (batch, rate) = (std::mem::take(&mut self.batch), self.rate(now));
+        if let Some(before) = self.rate_before {
+            if batch < WORTH || rate.is_some_and(|rate| rate < before * RATE_KEPT) {
+                self.rate_before = None;
+                self.not_before = now + RETRY_AFTER;
+            }
+        } else if now >= self.not_before {
+            self.rate_before = rate.filter(|rate| rate * GATHER.as_secs_f64() >= f64::from(WORTH));
         }
-        (self.since, self.accepted) = (now, 0);
-        self.is_on
+        self.rate_before.is_some()
+    }
+
+    /// Connections a second, whenever they have been observed for long enough.
+    fn rate(&mut self, now: Instant) -> Option<f64> {
+        let span = now.duration_since(self.since);
+        (span >= OBSERVED).then(|| {
+            self.since = now;
+            f64::from(std::mem::take(&mut self.observed)) / span.as_secs_f64()
+        })
     }
 }
 
@@ -90,5 +105,9 @@ mod tests {
     #[test]
     fn clients_that_connect_one_after_the_other_hardly_wait() {
         assert!(waited(Duration::from_micros(500), 1) < SECOND / 50);
+        assert!(
+            waited(Duration::from_micros(250), 4) < SECOND / 10,
+            "four such"
+        );
     }
 }
