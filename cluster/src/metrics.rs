@@ -35,6 +35,8 @@ pub const STEP_DOWNS: &str = "umbel_shard_step_downs_total";
 pub const LEASES_LOST: &str = "umbel_shard_leases_lost_total";
 /// How late the look at all groups came that beats their hearts: a node that is too busy for its groups.
 pub const LOOK_DELAY: &str = "umbel_shard_look_delay_seconds";
+/// How many times as long as usual this node waits for silent nodes, because it is late itself.
+pub const LOCAL_HEALTH: &str = "umbel_cluster_local_health_multiplier";
 /// Times this node handed a shard to another, by `result`: done, failed.
 pub const TRANSFERS: &str = "umbel_shard_transfers_total";
 /// Snapshots sent to other members, by `result`: done, failed.
@@ -103,6 +105,10 @@ pub fn describe() {
         LOOK_DELAY,
         Unit::Seconds,
         "How late the look at all groups came that beats their hearts"
+    );
+    describe_gauge!(
+        LOCAL_HEALTH,
+        "How many times as long as usual this node waits for silent nodes, because it is late itself (1 to 6)"
     );
     describe_counter!(
         TRANSFERS,

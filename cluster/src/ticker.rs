@@ -6,13 +6,15 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use metrics::histogram;
+use metrics::{gauge, histogram};
 use tokio::time::Instant;
 use umbel_core::ids::NodeId;
 use umbel_storage::{Reach, log::GroupLog};
 
 use crate::{
+    LocalHealth,
     clock::Moment,
+    local_health::{MULTIPLIER_MAX, STALL},
     metrics as names,
     raft::{
         group::{Act, Group},
@@ -37,9 +39,14 @@ pub(crate) async fn run(
     let mut looks = mux.attention().follow(EVERY, heartbeat);
     let late = histogram!(names::LOOK_DELAY);
     let (mut beat_at, mut sweep_at) = (Instant::now(), Instant::now());
+    let health = mux.transport().local_health();
+    let mut is_overloaded = false;
     loop {
         let tick = looks.next().await;
         late.record(tick.elapsed());
+        if tick.elapsed() > STALL.max(heartbeat) {
+            health.stalled(Moment::now());
+        }
         let connected: BTreeSet<NodeId> = peers
             .borrow()
             .iter()
@@ -55,6 +62,7 @@ pub(crate) async fn run(
         if tick >= sweep_at {
             sweep_at = tick + SWEEP_EVERY;
             mux.sweep();
+            is_overloaded = show(health, is_overloaded);
         }
         let now = Moment::now();
         for shard in hosted.all().values() {
@@ -66,6 +74,22 @@ pub(crate) async fn run(
             perform(act, group, beats).await;
         }
     }
+}
+
+/// Tells operators of this node's health; whether it counts as overloaded now.
+fn show(health: &LocalHealth, was_overloaded: bool) -> bool {
+    let multiplier = health.multiplier(Moment::now());
+    gauge!(names::LOCAL_HEALTH).set(multiplier);
+    let is_overloaded = multiplier == MULTIPLIER_MAX || (was_overloaded && multiplier > 1);
+    if is_overloaded && !was_overloaded {
+        tracing::warn!(
+            multiplier,
+            "this node is late for its timers again and again, and waits longer for silent nodes: look at its processors and disk"
+        );
+    } else if was_overloaded && !is_overloaded {
+        tracing::info!("this node is on time again");
+    }
+    is_overloaded
 }
 
 async fn perform(act: Act, group: Arc<Group>, beats: bool) {

@@ -85,6 +85,11 @@ pub trait Ledger: Send + Sync + 'static {
     /// The term in which this node owns the shard, once all that was committed before is applied here.
     fn term(&self, shard: ShardId) -> Option<Term>;
 
+    /// Whether this node still leads the shard, even if its lease has lapsed: then it may own it again in the same term.
+    fn leads(&self, shard: ShardId) -> bool {
+        self.term(shard).is_some()
+    }
+
     /// Whether this node has a copy of the shard to read from, its own or another owner's.
     fn hosts(&self, shard: ShardId) -> bool {
         self.term(shard).is_some()

@@ -48,6 +48,8 @@ pub(super) struct Core {
     screen: Screen,
     timers: Timers,
     timer_count: u64,
+    /// Stretches the timers that are set from now on.
+    multiplier: u32,
     now: Duration,
     greet_at: Duration,
     /// How many addresses were greeted: where there are too many for one time, all get their turn.
@@ -74,6 +76,7 @@ impl Core {
             foca_out: AccumulatingRuntime::new(),
             timers: Timers::new(),
             timer_count: 0,
+            multiplier: 1,
             now: Duration::ZERO,
             greet_at: Duration::ZERO,
             greeted: 0,
@@ -88,6 +91,11 @@ impl Core {
         self.known_at.retain(|place, _| places.contains(place));
         self.places = places;
         self.greet_at = self.now;
+    }
+
+    /// Probes, suspects and gossips so many times more slowly from now on: see [`crate::LocalHealth`].
+    pub(super) const fn set_multiplier(&mut self, multiplier: u32) {
+        self.multiplier = multiplier;
     }
 
     /// Where this node listens.
@@ -283,8 +291,8 @@ impl Core {
         }
         while let Some((after, timer)) = self.foca_out.to_schedule() {
             self.timer_count += 1;
-            self.timers
-                .insert((self.now + after, self.timer_count), timer);
+            let due = self.now + after * self.multiplier;
+            self.timers.insert((due, self.timer_count), timer);
         }
         while let Some(notification) = self.foca_out.to_notify() {
             self.noticed(&notification);

@@ -10,6 +10,7 @@ use tokio::{
 use tracing::{debug, info, warn};
 
 use super::{Member, Order, core::Core, metrics::Meters, notice::Noticed};
+use crate::{LocalHealth, clock::Moment, local_health::STALL};
 
 /// Larger than any packet of ours; what is longer is cut, and refused.
 const RECEIVED_MAX: usize = 2048;
@@ -129,11 +130,18 @@ pub(super) async fn run(mut shell: Shell) {
     let (found, mut seeds) = watch::channel(BTreeSet::new());
     let resolving = tokio::spawn(resolve(std::mem::take(&mut shell.seeds), found));
     let mut buffer = vec![0; RECEIVED_MAX];
+    // Its own, for gossip stands without the link.
+    let health = LocalHealth::default();
+    let mut due = Duration::ZERO;
     loop {
         let now = shell.now();
+        if now > due + STALL {
+            health.stalled(Moment::now());
+        }
+        shell.core.set_multiplier(health.multiplier(Moment::now()));
         shell.core.advance(now);
         shell.settle().await;
-        let due = shell.core.due().min(now + LOOK_EVERY);
+        due = shell.core.due().min(now + LOOK_EVERY);
         let wake = shell.began + due;
         tokio::select! {
             packet = shell.socket.recv_from(&mut buffer) => shell.received(packet, &mut buffer).await,

@@ -44,6 +44,21 @@ fn a_crashed_node_is_noticed_by_all() {
 }
 
 #[test]
+fn members_that_are_late_themselves_take_longer_to_call_another_dead() {
+    for seed in SEEDS {
+        let mut net = Net::formed(5, seed);
+        net.set_multiplier(6);
+        net.run(SECOND);
+        net.crash(3);
+        net.run(SECOND * 10);
+        assert!([0, 1, 2, 4].iter().all(|n| net.sees(*n, 3)));
+        net.until(SECOND * 60, "all see the crash", |net| {
+            [0, 1, 2, 4].iter().all(|n| !net.sees(*n, 3))
+        });
+    }
+}
+
+#[test]
 fn a_node_that_was_started_again_is_back_with_its_new_life() {
     for seed in SEEDS {
         let mut net = Net::formed(5, seed);

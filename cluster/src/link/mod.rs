@@ -23,6 +23,8 @@ use umbel_storage::{PeerError, nodes::Peer};
 
 pub use limits::{Limits, Timing};
 
+use crate::LocalHealth;
+
 /// The election timeout of nodes that do not say theirs: the default of every release.
 pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(900);
 
@@ -105,6 +107,8 @@ pub trait Transport: Send + Sync + 'static {
     fn peers(&self) -> watch::Receiver<Vec<Peer>>;
     /// For how long another node elects nobody else after a leader's word. It says so before its first answer.
     fn election_timeout(&self, of: NodeId) -> Duration;
+    /// How far this node can be trusted to judge the silence of others.
+    fn local_health(&self) -> &LocalHealth;
     /// How often another node has opened its link to this one.
     fn calls(&self, _from: NodeId) -> u64 {
         0

@@ -262,6 +262,14 @@ impl Group {
         (term == self.machine.applied_term()).then_some(Term(term))
     }
 
+    /// Whether this node leads, with or without a lease, and has given nothing away.
+    pub(crate) fn leads(&self) -> bool {
+        let server = self.server.borrow();
+        server.state == ServerState::Leader
+            && !self.lease.is_yielded(server.vote.leader_id)
+            && !self.machine.is_quarantined()
+    }
+
     /// The leadership in which this node may speak for the group now.
     fn speaks_as(&self) -> Option<LeaderId<u64>> {
         let server = self.server.borrow();

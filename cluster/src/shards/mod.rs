@@ -338,6 +338,11 @@ impl Ledger for Shards {
         self.hosted.with(shard, |shard| shard.term()).flatten()
     }
 
+    fn leads(&self, shard: ShardId) -> bool {
+        let leads = |shard: &Arc<Shard>| shard.group().is_some_and(|group| group.leads());
+        self.hosted.with(shard, leads).unwrap_or(false)
+    }
+
     fn hosts(&self, shard: ShardId) -> bool {
         let sound = |shard: &Arc<Shard>| !shard.is_quarantined();
         self.hosted.with(shard, sound).unwrap_or(false)

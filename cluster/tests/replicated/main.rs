@@ -13,6 +13,7 @@ mod figures;
 mod members;
 mod nodes;
 mod on_disk;
+mod overload;
 mod regress;
 mod schedule;
 mod serving;

@@ -349,6 +349,13 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the files it may open'
           action: 'raise LimitNOFILE or add a node'
+      - alert: UmbelNodeStalls
+        expr: umbel_cluster_local_health_multiplier >= 3
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: '{{ $labels.instance }} is late for its timers, and waits {{ $value }} times as long for silent nodes'
+          action: 'see what takes its processors, whether its container is throttled, and whether it swaps'
       - alert: UmbelBusy
         expr: >-
           sum by (instance) (rate(umbel_shard_proposals_total{outcome="busy"}[5m]))

@@ -27,6 +27,20 @@ tests:
               summary: 'a deleted history before its time, or found it damaged'
               action: 'its log names the files and why'
 
+  - name: a node that stalls for minutes is told of, one that did for a moment is not
+    interval: 1m
+    input_series:
+      - { series: 'umbel_cluster_local_health_multiplier{instance="a"}', values: '6x10' }
+      - { series: 'umbel_cluster_local_health_multiplier{instance="b"}', values: '1x7 6x3' }
+    alert_rule_test:
+      - alertname: UmbelNodeStalls
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a }
+            exp_annotations:
+              summary: 'a is late for its timers, and waits 6 times as long for silent nodes'
+              action: 'see what takes its processors, whether its container is throttled, and whether it swaps'
+
   - name: a fifth of the fleet is gone, all nodes are there
     interval: 15s
     input_series:

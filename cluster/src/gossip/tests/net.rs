@@ -112,6 +112,13 @@ impl Net {
         net
     }
 
+    /// All are late for their timers.
+    pub(super) fn set_multiplier(&mut self, multiplier: u32) {
+        for host in &mut self.hosts {
+            host.core.set_multiplier(multiplier);
+        }
+    }
+
     pub(super) fn run(&mut self, span: Duration) {
         let end = self.now + span;
         while self.now < end {

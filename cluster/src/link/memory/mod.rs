@@ -31,6 +31,7 @@ use self::{line::Line, net::Net};
 use super::{
     BoxFuture, ELECTION_TIMEOUT, Handler, Limits, Service, Timing, Transport, dispatch::Dispatch,
 };
+use crate::LocalHealth;
 
 /// A net in memory. Cheap to clone; every clone is the same net.
 #[derive(Clone)]
@@ -98,6 +99,7 @@ impl MemoryNet {
         Arc::new(MemoryTransport {
             shared: Arc::clone(&self.0),
             life,
+            local_health: LocalHealth::default(),
         })
     }
 
@@ -194,6 +196,7 @@ impl Shared {
 pub struct MemoryTransport {
     shared: Arc<Shared>,
     life: Arc<Life>,
+    local_health: LocalHealth,
 }
 
 impl MemoryTransport {
@@ -222,6 +225,10 @@ impl MemoryTransport {
 impl Transport for MemoryTransport {
     fn me(&self) -> NodeId {
         self.life.node
+    }
+
+    fn local_health(&self) -> &LocalHealth {
+        &self.local_health
     }
 
     fn serve(&self, service: Service, handler: Arc<dyn Handler>) {

@@ -22,6 +22,7 @@ use super::{
     frame::{Decoder, Frame, FrameError},
     outbox::Outbox,
 };
+use crate::{LocalHealth, clock::Moment};
 
 /// Frames are collected up to here for one write: a few TLS records.
 const WRITE_BYTES: usize = 64 << 10;
@@ -97,6 +98,8 @@ pub(super) enum Watch<'a> {
         every: Duration,
         since: Instant,
         missed_max: u32,
+        /// Multiplies that number.
+        health: &'a LocalHealth,
         /// Nobody needs to know soon: then so seldom.
         rest: Duration,
         is_at_rest: &'a (dyn Fn() -> bool + Sync),
@@ -105,6 +108,18 @@ pub(super) enum Watch<'a> {
     },
     /// Listens so often whether anything came since.
     Listen { every: Duration },
+}
+
+impl Watch<'_> {
+    /// Looks in a row without a word that are let pass.
+    fn missed_max(&self) -> u32 {
+        match self {
+            Self::Ask {
+                missed_max, health, ..
+            } => missed_max * health.multiplier(Moment::now()),
+            Self::Listen { .. } => 1,
+        }
+    }
 }
 
 /// What is common to both directions of a connection.
@@ -249,14 +264,9 @@ impl<'a> Wire<'a> {
     /// Ends when the other side is taken for dead.
     async fn watch(&self, watch: Watch<'_>) {
         let now = Instant::now();
-        let (every, missed_max, first) = match watch {
-            Watch::Ask {
-                every,
-                since,
-                missed_max,
-                ..
-            } => (every, missed_max, next_multiple(since, every, now)),
-            Watch::Listen { every } => (every, 1, now + every),
+        let (every, first) = match watch {
+            Watch::Ask { every, since, .. } => (every, next_multiple(since, every, now)),
+            Watch::Listen { every } => (every, now + every),
         };
         let mut ticks = interval_at(first, every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -283,7 +293,7 @@ impl<'a> Wire<'a> {
                 }
                 rests_since = None;
             }
-            if self.missed.fetch_add(1, Ordering::Relaxed) >= missed_max {
+            if self.missed.fetch_add(1, Ordering::Relaxed) >= watch.missed_max() {
                 return;
             }
             // Whoever was heard since the last look is there, and is asked at the next one.

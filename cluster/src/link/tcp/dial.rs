@@ -216,6 +216,7 @@ async fn carry(
         every,
         since: shared.started,
         missed_max: PINGS,
+        health: &shared.local_health,
         rest,
         is_at_rest,
         roused: &peer.roused,

@@ -54,6 +54,7 @@ use super::{
     metrics::Refusal,
     tls::{Credentials, CredentialsError},
 };
+use crate::LocalHealth;
 
 /// How long a farewell may take.
 const FAREWELL: Duration = Duration::from_millis(250);
@@ -235,6 +236,10 @@ impl Transport for TcpTransport {
     fn election_timeout(&self, of: NodeId) -> Duration {
         let said = self.shared.election_timeouts.read().get(&of).copied();
         said.unwrap_or(ELECTION_TIMEOUT)
+    }
+
+    fn local_health(&self) -> &LocalHealth {
+        &self.shared.local_health
     }
 
     fn calls(&self, from: NodeId) -> u64 {

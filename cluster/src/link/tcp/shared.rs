@@ -35,6 +35,7 @@ use super::{
     peer::Remote,
     serve::Served,
 };
+use crate::{LocalHealth, clock::Moment};
 
 /// Whether a node's link runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +56,7 @@ pub(super) struct Shared {
     pub(super) versions: Versions,
     pub(super) limits: Limits,
     pub(super) timing: Timing,
+    pub(super) local_health: LocalHealth,
     pub(super) election_timeout: Duration,
     /// Whether silent peers have to be noticed at once, whatever is asked of them.
     pub(super) is_watchful: AtomicBool,
@@ -105,6 +107,7 @@ impl Shared {
             versions,
             limits: config.limits,
             timing: config.timing,
+            local_health: LocalHealth::default(),
             election_timeout: config.election_timeout,
             is_watchful: AtomicBool::new(true),
             started: Instant::now(),
@@ -206,10 +209,14 @@ impl Shared {
         let mut phase = self.phase();
         loop {
             let now = Instant::now();
+            let timing = Timing {
+                gone_after: self.timing.gone_after * self.local_health.multiplier(Moment::now()),
+                ..self.timing
+            };
             let remotes: Vec<Arc<Remote>> = self.book.read().values().map(Arc::clone).collect();
             let (peers, times): (Vec<Peer>, Vec<Option<Instant>>) = remotes
                 .iter()
-                .map(|remote| remote.seen(&self.timing, now))
+                .map(|remote| remote.seen(&timing, now))
                 .unzip();
             let connected = peers
                 .iter()

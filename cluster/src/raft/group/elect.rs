@@ -12,6 +12,8 @@
 //!   find different owners.
 //! * Otherwise a random time, as Raft has it, and again after each attempt that failed.
 //! * Where the disk is slow or full, two leases more.
+//! * While the link is up and this node is late itself ([`crate::LocalHealth`]), as much longer as an owner waits then before it
+//!   steps down.
 
 use std::{
     collections::BTreeSet,
@@ -92,7 +94,11 @@ impl Group {
             since.plus(self.stagger(&voters, leader))
         } else {
             let wait = self.random_timeout();
-            *timers.fallback.get_or_insert_with(|| now.plus(wait))
+            let usual = *timers.fallback.get_or_insert_with(|| now.plus(wait));
+            // Where no leader is known, there is none to be spared.
+            leader.map_or(usual, |_| {
+                usual.max(timers.promised.plus(self.allowance(now)))
+            })
         };
         if now < due || now < timers.not_before {
             return Act::Soon;
@@ -135,10 +141,24 @@ impl Group {
         // Two whole leases without a word: whoever could still hear this node would wait for it for ever.
         let quorum = self.lease.last_quorum(leader, members, now);
         let heard = quorum.map_or(since, |quorum| quorum.max(since));
-        if now.since(heard) > self.config.election_max.saturating_mul(2) {
+        if timers.spoke {
+            timers.answered_in_time = heard;
+        }
+        // Answers that come too late for a lease do not renew the allowance: others may be able to serve.
+        let silence_max = self.config.election_max.saturating_mul(2);
+        let in_vain = now.since(timers.answered_in_time.max(since));
+        if now.since(heard) > silence_max && in_vain > silence_max + self.allowance(now) {
             return Act::StepDown;
         }
         Act::Beat
+    }
+
+    /// How much longer than usual silence may last, because this node is late itself.
+    fn allowance(&self, now: Moment) -> Duration {
+        let health = self.mux.as_ref().map(|mux| mux.transport().local_health());
+        let multiplier = health.map_or(1, |health| health.multiplier(now));
+        let leases = 2 * multiplier.saturating_sub(1);
+        self.config.election_max.saturating_mul(leases)
     }
 
     /// Counts a leader that may not speak any more although it gave nothing away.

@@ -38,6 +38,8 @@ pub(crate) struct Timers {
     standing: u32,
     /// Whether it could speak for the group when it was last looked at.
     pub(super) spoke: bool,
+    /// When it sent what a majority last answered in time for a lease.
+    pub(super) answered_in_time: Moment,
 }
 
 /// What a member had promised when it took an append.
@@ -64,6 +66,7 @@ impl Timers {
             mute: None,
             standing: 0,
             spoke: false,
+            answered_in_time: Moment::default(),
         }
     }
 

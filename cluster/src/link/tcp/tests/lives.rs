@@ -263,3 +263,16 @@ async fn who_comes_to_own_something_finds_a_silent_peer_unasked() {
     a.watch_closely(true);
     sees(&*a, B, |peer| peer.reach != Reach::Connected).await;
 }
+
+#[tokio::test]
+async fn a_node_that_is_late_itself_waits_longer_for_a_silent_peer_but_not_for_ever() {
+    let (mut world, a, _b) = pair::<OverTcp>(Limits::default(), &Diary::new(true)).await;
+    for _ in 0..4 {
+        a.local_health().stalled(crate::clock::Moment::now());
+    }
+    world.cut(A, B);
+    tokio::time::sleep(world.timing.silence * 2).await;
+    let is_up = |peer: &Peer| peer.reach == Reach::Connected;
+    assert!(a.peers().borrow().iter().any(is_up));
+    sees(&*a, B, |peer| !is_up(peer)).await;
+}
