@@ -28,9 +28,8 @@ pub struct Config {
     pub hot_shadows_max: usize,
     /// What a failing device actor is granted.
     pub restart: RestartPolicy,
-    /// How long a gateway has to say which connections it holds, once somebody new owns a shard. It hears of the change
-    /// within half a second and says it in one message for a thousand clients; a gateway that is busy with a fleet
-    /// that comes back may need a few seconds more. Longer would only hide clients that are gone.
+    /// How long a gateway whose link is down has to say which connections it holds, once somebody new owns a shard: time to
+    /// link again. Longer would only hide clients that are gone.
     pub resync_within: Duration,
     /// A connect that another node asked for is not worked on any more after this. A third of it may go by before its turn,
     /// and both together are [`crate::Timing::deadline`], after which that node gives it up.

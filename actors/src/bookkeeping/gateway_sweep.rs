@@ -5,6 +5,8 @@
 //! unless all have answered, the table is walked, and each client of the gateway that has not answered is doubted: its actor
 //! looks once more and, if it is so, tells the machine that the gateway is lost. The walk has a rate, so that a gateway
 //! of ten thousand clients does not stop everybody else.
+//!
+//! The word of a gateway whose link is up is never late: it is busy, or the owner is, and doubting thousands would make both busier.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -20,7 +22,7 @@ use tracing::debug;
 use umbel_core::{ids::ClientId, time::Tick};
 use umbel_storage::nodes::Nodes;
 
-use super::incarnations::{Life, Verdict, judge};
+use super::incarnations::{Life, Verdict, is_linked, judge};
 
 /// One gateway's clients in one shard, called by name.
 pub(crate) struct GatewaySweep {
@@ -31,6 +33,8 @@ pub(crate) struct GatewaySweep {
 #[derive(Default)]
 struct State {
     answered: HashSet<ClientId>,
+    /// The gateway has answered for all, without naming them.
+    is_confirmed: bool,
     /// When the call closes by itself.
     until: Option<Tick>,
     /// The gateway's comparison that answers it.
@@ -46,7 +50,8 @@ struct State {
 
 impl GatewaySweep {
     pub(crate) fn has_answered(&self, client: &ClientId) -> bool {
-        self.state.lock().answered.contains(client)
+        let state = self.state.lock();
+        state.is_confirmed || state.answered.contains(client)
     }
 
     /// Those who have answered, if they are at least so many and not too many to be looked at in one turn.
@@ -104,7 +109,8 @@ impl GatewaySweep {
     }
 
     pub(crate) fn is_walked(&self) -> bool {
-        self.state.lock().is_walked
+        let state = self.state.lock();
+        state.is_walked || state.is_confirmed
     }
 
     fn is_due(&self, now: Tick) -> bool {
@@ -161,6 +167,16 @@ impl Rolls {
         }
     }
 
+    /// A gateway holds all that is recorded with it.
+    pub(crate) fn answer_all(&self, life: Life) {
+        for roll in self.open.lock().iter().filter(|roll| roll.life == life) {
+            let mut state = roll.state.lock();
+            (state.is_confirmed, state.is_closing) = (true, true);
+        }
+        // It may have been found gone just now: then it is called again.
+        self.met(life);
+    }
+
     /// Opens a call that closes at a time unless its gateway's word comes first. One that is open already goes on.
     pub(crate) fn open(&self, life: Life, until: Tick) -> Arc<GatewaySweep> {
         let mut open = self.open.lock();
@@ -170,13 +186,30 @@ impl Rolls {
         if let Some(roll) = known {
             return Arc::clone(roll);
         }
-        let roll = Arc::new(GatewaySweep {
-            life,
-            state: Mutex::new(State {
-                until: Some(until),
-                ..State::default()
-            }),
-        });
+        let state = State {
+            until: Some(until),
+            ..State::default()
+        };
+        self.add(&mut open, life, state)
+    }
+
+    /// Calls the clients of a gateway that is gone. What it said in a call that is still open counts for nothing.
+    pub(crate) fn call_gone(&self, life: Life) {
+        let state = State {
+            is_closing: true,
+            ..State::default()
+        };
+        self.add(&mut self.open.lock(), life, state);
+    }
+
+    fn add(
+        &self,
+        open: &mut Vec<Arc<GatewaySweep>>,
+        life: Life,
+        state: State,
+    ) -> Arc<GatewaySweep> {
+        let state = Mutex::new(state);
+        let roll = Arc::new(GatewaySweep { life, state });
         open.push(Arc::clone(&roll));
         self.is_any.store(true, Ordering::Release);
         roll
@@ -185,6 +218,13 @@ impl Rolls {
     /// No call closes by itself before this time.
     pub(crate) fn prolong_all(&self, until: Tick) {
         self.open.lock().iter().for_each(|roll| roll.prolong(until));
+    }
+
+    /// The same for the calls of gateways that can be spoken to.
+    pub(crate) fn prolong_linked(&self, nodes: &dyn Nodes, until: Tick) {
+        let open = self.open.lock();
+        let linked = open.iter().filter(|roll| is_linked(roll.life, nodes));
+        linked.for_each(|roll| roll.prolong(until));
     }
 
     /// A gateway begins to speak.

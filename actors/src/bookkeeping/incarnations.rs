@@ -7,7 +7,7 @@ use umbel_core::{
     device::{DeviceRecord, Link, Session},
     ids::NodeId,
 };
-use umbel_storage::nodes::{Nodes, Reach};
+use umbel_storage::nodes::{Boot, Nodes, Reach};
 
 /// One life of a gateway's process. Its connections end with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -86,6 +86,16 @@ pub(crate) fn is_cut_off(life: Life, nodes: &dyn Nodes) -> bool {
     let peers = nodes.peers();
     let peer = peers.iter().find(|peer| peer.node == life.node);
     peer.is_some_and(|peer| peer.reach != Reach::Connected)
+}
+
+/// Whether this very life of a gateway can be spoken to. Records from a backup may name later ones than there are.
+pub(crate) fn is_linked(life: Life, nodes: &dyn Nodes) -> bool {
+    if life.node == nodes.me() {
+        return life.boot == nodes.boot().0;
+    }
+    let peers = nodes.peers();
+    let peer = peers.iter().find(|peer| peer.node == life.node);
+    peer.is_some_and(|peer| peer.reach == Reach::Connected && peer.boot == Some(Boot(life.boot)))
 }
 
 /// Numbers of lives. It grows by one for each start of a node that is heard of, and is never cleared.

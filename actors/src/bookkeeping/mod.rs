@@ -12,6 +12,7 @@ pub(crate) mod event_gate;
 pub(crate) mod gateway_sweep;
 pub(crate) mod headcount;
 pub(crate) mod incarnations;
+pub(crate) mod lapse;
 pub(crate) mod last_words;
 pub(crate) mod latest;
 pub(crate) mod manifests;

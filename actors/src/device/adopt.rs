@@ -86,7 +86,7 @@ pub(crate) fn record(
 pub(crate) fn settle(shard: &Shard, slot: &Slot, record: &DeviceRecord, is_flapping: bool) {
     let life = Life::of_record(record).map_or(NO_LIFE, |life| shard.common.lives.number(life));
     let adopt = || slot.adopt(record, life);
-    let before = shard.headcount.follow(|| slot.life(), adopt);
+    let before = shard.headcount.follow(|| slot.head(), adopt);
     shard.common.census.moved(before, slot.standing());
     let longest = shard.common.config.rules.silence_max(record);
     let of_profile = || shard.common.profiles.load().silence_max(&record.attributes);

@@ -9,13 +9,37 @@ use umbel_core::{
 
 use super::LocalFleet;
 use crate::{
-    bookkeeping::incarnations::Life,
+    bookkeeping::incarnations::{self, Life, Verdict},
     device::Work,
     metrics::CommandKind,
     model::Refused,
-    remote::{Answer, Over, Resync, Resynced},
+    remote::{Answer, Over, Resync, Resynced, Summary},
     shard::Shard,
 };
+
+/// Whether a gateway holds just the connections that are recorded with it, all online. Then it has answered for them.
+pub(super) fn agrees(fleet: &LocalFleet, from: NodeId, summary: &Summary) -> Result<bool, Refused> {
+    let shard = fleet.numbered(summary.shard).ok_or(Refused::NotOwner)?;
+    shard.still(summary.term)?;
+    let life = Life {
+        node: from,
+        boot: summary.boot,
+    };
+    // The last word of one that has died since must not end the search for its clients.
+    if incarnations::judge(life, shard.common.nodes.as_ref()) != Verdict::Alive {
+        return Ok(false);
+    }
+    let unsettled = summary.unsettled.iter();
+    let unsettled: Vec<_> = unsettled.filter_map(|client| shard.find(client)).collect();
+    let without = unsettled.iter().map(|slot| slot.head());
+    let number = shard.common.lives.number(life);
+    let agrees = shard.headcount.digest(number, without) == summary.open;
+    shard.still(summary.term)?;
+    if agrees {
+        shard.rolls.answer_all(life);
+    }
+    Ok(agrees)
+}
 
 /// Compares one part. The shard is known and served here, or was a moment ago.
 pub(super) async fn serve(fleet: &LocalFleet, from: NodeId, part: Resync) -> Answer {

@@ -89,6 +89,7 @@ async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
             Answer::Done
         },
         Verb::Resync(part) => resync::serve(fleet, from, *part).await,
+        Verb::Summary(summary) => Answer::of(resync::agrees(fleet, from, &summary), Answer::Agrees),
         Verb::Holds { client, epoch } => holds(fleet, &client, epoch).await,
         Verb::Failed { client, message } => {
             fleet.failed(&client, message);
@@ -239,6 +240,7 @@ fn subject(fleet: &LocalFleet, verb: &Verb) -> Option<Arc<Shard>> {
         Verb::Events(ask) => events::subject(fleet, ask),
         Verb::Sites(ask) => site_sync::subject(fleet, ask),
         Verb::Resync(part) => fleet.numbered(part.shard),
+        Verb::Summary(summary) => fleet.numbered(summary.shard),
         Verb::Kv(ask) => Some(Arc::clone(fleet.shard_of_key(ask.key()))),
         Verb::Certificates(ask) => certificates::subject(fleet, ask),
         Verb::Controllers(ask) => controllers::subject(fleet, ask),

@@ -7,6 +7,7 @@ pub mod alerts;
 mod arguments;
 pub mod certificates;
 pub mod controllers;
+mod digest;
 pub mod events;
 pub mod executions;
 pub mod heartbeats;
@@ -27,8 +28,9 @@ use umbel_core::{
 };
 use umbel_storage::nodes::Owner;
 
-pub use self::arguments::{
-    Call, Count, Edit, Find, Look, Opening, Over, RequestId, Resync, Resynced,
+pub use self::{
+    arguments::{Call, Count, Edit, Find, Look, Opening, Over, RequestId, Resync, Resynced},
+    digest::{Digest, Summary},
 };
 use crate::model::{
     ConfigurationProgress, Counts, DeviceView, EditError, EntryPage, Filter, NamedPage, Page,
@@ -200,6 +202,8 @@ pub enum Verb {
     Controllers(Box<controllers::Ask>),
     /// Something about the links of sites. Since 0.2.
     Sites(Box<site_sync::Ask>),
+    /// Whether what a gateway holds is what is recorded. Since 0.2.
+    Summary(Box<Summary>),
 }
 
 /// What a gateway says of a connection that is recorded as its own.
@@ -283,6 +287,8 @@ pub enum Answer {
     Controllers(Box<controllers::Told>),
     /// What is known of the links of sites. Since 0.2.
     Sites(Box<site_sync::Told>),
+    /// Whether the owner has what a gateway's summary says. Since 0.2.
+    Agrees(bool),
 }
 
 impl Verb {
@@ -304,6 +310,7 @@ impl Verb {
             | Self::Release { .. }
             | Self::Touched { .. }
             | Self::Resync(_)
+            | Self::Summary(_)
             | Self::Reports(_)
             | Self::Holds { .. }
             | Self::Review { .. }
@@ -350,6 +357,7 @@ impl Verb {
             | Self::Release { .. }
             | Self::Touched { .. }
             | Self::Resync(_)
+            | Self::Summary(_)
             | Self::Reports(_)
             | Self::Holds { .. }
             | Self::Review { .. }
@@ -385,6 +393,7 @@ impl Verb {
             Self::Release { .. } => "release",
             Self::Touched { .. } => "touched",
             Self::Resync(_) => "resync",
+            Self::Summary(_) => "summary",
             Self::Reports(_) => "reports",
             Self::Holds { .. } => "holds",
             Self::Review { .. } => "review",

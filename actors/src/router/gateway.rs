@@ -16,7 +16,10 @@ use umbel_core::{
 };
 
 use super::pulse::Beat;
-use crate::{metrics::Totals, remote::Hold};
+use crate::{
+    metrics::Totals,
+    remote::{Digest, Hold},
+};
 
 /// Connects of one shard that were given up and are remembered one by one. Beyond, the whole shard is compared instead.
 const DOUBTS_MAX: usize = 4_096;
@@ -216,6 +219,16 @@ impl Gateway {
     pub(super) fn knows(&self, shard: ShardId, client: &ClientId) -> bool {
         let clients = self.clients(shard).lock();
         clients.open.contains_key(client) || clients.others.contains_key(client)
+    }
+
+    /// What [`Self::held`] comes to: the digest of open connections, and the other clients of which something is known.
+    pub(super) fn summary(&self, shard: ShardId) -> (Digest, Vec<ClientId>) {
+        let clients = self.clients(shard).lock();
+        let open = clients.open.iter();
+        let open = open.map(|(client, (epoch, _))| Digest::of(client, *epoch));
+        let others = clients.others.keys();
+        let others = others.filter(|client| !clients.open.contains_key(*client));
+        (open.sum(), others.cloned().collect())
     }
 
     pub(super) fn held(&self, shard: ShardId) -> Held {

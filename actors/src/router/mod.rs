@@ -8,6 +8,7 @@ mod alerts;
 mod audit;
 pub(crate) mod certificate_upkeep;
 mod certificates;
+mod comparison;
 mod concurrency;
 pub(crate) mod controllers;
 mod edits;

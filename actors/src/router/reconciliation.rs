@@ -14,30 +14,34 @@ use tokio::{
 };
 use tracing::{debug, error};
 use umbel_core::{
+    backoff::{Backoff, Jitter},
     device::Disconnect,
     ids::{ClientId, NodeId, ShardId, Term},
 };
-use umbel_storage::nodes::{Boot, Reach};
+use umbel_storage::nodes::{Boot, Owner, Reach};
 
-use super::{Inner, forwarding, frames, held_connections, route::Way};
-use crate::{
-    fleet,
-    ports::EvictReason,
-    remote::{Answer, Over, Resync, Verb},
+use super::{
+    Inner,
+    comparison::{self, Manner, PART, settle},
+    forwarding, frames, held_connections,
+    route::Way,
 };
+use crate::remote::{Answer, Verb};
 
 /// How often the rounds look around if nothing happens.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Comparisons and reports under way at once. They are small; many at once would only wait for each other.
 const ERRANDS_MAX: usize = 8;
-/// Clients in one part of a comparison, or in one report: 40 bytes each.
-const PART: usize = 1_000;
 /// Connects that were given up which are looked at in one go: each may be a question back.
 const REVIEWED_MAX: usize = 256;
 /// By then a node that called has seen that this one is there.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
-/// One part of a comparison is answered within this, or the comparison begins again.
-const PART_WITHIN: Duration = Duration::from_secs(5);
+/// Between comparisons that did not come to an end: well within the grace of clients that were called lost.
+const COMPARE_AGAIN: Backoff = Backoff {
+    first: LOOK_EVERY,
+    max: Duration::from_secs(2),
+    jitter: Jitter::None,
+};
 
 /// How long a node that stops goes on telling ends: a lone one of ten thousand connections needs a fraction of it.
 const LAST_ENDS_WITHIN: Duration = Duration::from_secs(2);
@@ -89,6 +93,14 @@ struct With {
     link: u64,
 }
 
+/// Comparisons with one owner that did not come to an end.
+#[derive(Clone, Copy, Debug)]
+struct Failed {
+    with: With,
+    times: u32,
+    not_before: Instant,
+}
+
 /// Another node, as it was when the rounds last looked.
 struct Seen {
     reach: Reach,
@@ -106,6 +118,7 @@ enum Done {
     Compared {
         shard: ShardId,
         with: With,
+        manner: Manner,
         is_complete: bool,
     },
     /// Ends were told; whether any was recorded.
@@ -122,8 +135,9 @@ struct Round {
     telling: BTreeSet<ShardId>,
     reviewing: BTreeSet<ShardId>,
     compared: BTreeMap<ShardId, With>,
-    /// Comparisons that did not come to an end are not begun again before this.
-    not_before: BTreeMap<ShardId, Instant>,
+    /// Shards whose connections are to be named one by one, whoever was compared with.
+    doubted: BTreeSet<ShardId>,
+    failed: BTreeMap<ShardId, Failed>,
     links: BTreeMap<NodeId, Seen>,
     next_tell: Instant,
     next_touch: Instant,
@@ -143,7 +157,8 @@ async fn walk(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
         telling: BTreeSet::new(),
         reviewing: BTreeSet::new(),
         compared: BTreeMap::new(),
-        not_before: BTreeMap::new(),
+        doubted: BTreeSet::new(),
+        failed: BTreeMap::new(),
         links: BTreeMap::new(),
         next_tell: now,
         next_touch: now,
@@ -169,11 +184,7 @@ impl Round {
         let inner = Arc::clone(&self.inner);
         self.follow_links();
         let now = Instant::now();
-        let dirty = std::mem::take(&mut *inner.dirty.lock());
-        for shard in dirty {
-            self.compared.remove(&shard);
-            self.not_before.remove(&shard);
-        }
+        self.doubted.append(&mut inner.dirty.lock());
         self.compare_any(now);
         for shard in inner.fleet.shards.iter() {
             match self.with(shard) {
@@ -255,12 +266,13 @@ impl Round {
         self.next_any = now + every / u32::try_from(shards).unwrap_or(u32::MAX);
         self.any = (self.any + 1) % shards;
         let shard = ShardId(u16::try_from(self.any).unwrap_or_default());
-        self.compared.remove(&shard);
+        self.doubted.insert(shard);
     }
 
     fn compare(&mut self, shard: ShardId, with: With, now: Instant) {
-        let is_done = self.compared.get(&shard) == Some(&with);
-        let is_early = self.not_before.get(&shard).is_some_and(|at| now < *at);
+        let is_done = self.compared.get(&shard) == Some(&with) && !self.doubted.contains(&shard);
+        let failed = self.failed.get(&shard);
+        let is_early = failed.is_some_and(|failed| failed.with == with && now < failed.not_before);
         if is_done || is_early || self.errands.len() >= ERRANDS_MAX {
             return;
         }
@@ -268,16 +280,38 @@ impl Round {
             return;
         }
         let inner = Arc::clone(&self.inner);
-        let has_failed = self.not_before.contains_key(&shard);
+        let manner = Manner {
+            is_thorough: self.doubted.remove(&shard),
+            has_failed: failed.is_some(),
+        };
+        let owner = Owner {
+            node: with.node,
+            term: with.term,
+        };
         self.errands.spawn(async move {
-            let is_complete = compare(&inner, shard, with, has_failed).await;
+            let is_complete = comparison::compare(&inner, shard, owner, manner).await;
             inner.meters.compared(is_complete);
             Done::Compared {
                 shard,
                 with,
+                manner,
                 is_complete,
             }
         });
+    }
+
+    fn compare_again(&mut self, shard: ShardId, with: With, manner: Manner) {
+        if manner.is_thorough {
+            self.doubted.insert(shard);
+        }
+        let before = self.failed.get(&shard).filter(|failed| failed.with == with);
+        let times = before.map_or(0, |failed| failed.times);
+        let failed = Failed {
+            with,
+            times: times.saturating_add(1),
+            not_before: Instant::now() + COMPARE_AGAIN.delay(times, 0),
+        };
+        self.failed.insert(shard, failed);
     }
 
     fn tell_ends(&mut self) {
@@ -353,15 +387,15 @@ impl Round {
             Ok(Done::Compared {
                 shard,
                 with,
+                manner,
                 is_complete,
             }) => {
                 self.comparing.remove(&shard);
                 if is_complete {
                     self.compared.insert(shard, with);
-                    self.not_before.remove(&shard);
+                    self.failed.remove(&shard);
                 } else {
-                    let at = Instant::now() + LOOK_EVERY;
-                    self.not_before.insert(shard, at);
+                    self.compare_again(shard, with, manner);
                 }
             },
             Ok(Done::Told(shard, is_recorded)) => {
@@ -379,97 +413,9 @@ impl Round {
                 self.comparing.clear();
                 self.telling.clear();
                 self.reviewing.clear();
-                self.compared.clear();
+                let shards = self.inner.fleet.shards.iter();
+                self.doubted.extend(shards.map(|shard| shard.id));
             },
-        }
-    }
-}
-
-/// Says what this node holds of a shard, and ends what the owner calls over; true when all was said and taken.
-async fn compare(inner: &Arc<Inner>, shard: ShardId, with: With, has_failed: bool) -> bool {
-    let round = inner.numbers.fetch_add(1, Ordering::Relaxed);
-    let empty = || Resync {
-        shard,
-        term: with.term,
-        boot: inner.boot,
-        round,
-        is_first: true,
-        is_last: false,
-        connected: Vec::new(),
-        opening: Vec::new(),
-        ended: Vec::new(),
-    };
-    // A new owner refuses while it reads its shard. Lists that all gateways send again and again would keep it from that.
-    if has_failed && !compare_part(inner, with.node, empty()).await {
-        return false;
-    }
-    let mut held = inner.gateway.held(shard);
-    let mut connected = held.connected.chunks(PART);
-    let mut ended = held.ended.chunks(PART);
-    let parts = connected.len().max(ended.len()).max(1);
-    for index in 0..parts {
-        let part = Resync {
-            is_first: index == 0,
-            is_last: index + 1 == parts,
-            connected: connected.next().unwrap_or_default().to_vec(),
-            opening: std::mem::take(&mut held.opening),
-            ended: ended.next().unwrap_or_default().to_vec(),
-            ..empty()
-        };
-        if !compare_part(inner, with.node, part).await {
-            return false;
-        }
-    }
-    true
-}
-
-/// Says one part to an owner; true when it was taken.
-async fn compare_part(inner: &Arc<Inner>, owner: NodeId, part: Resync) -> bool {
-    let (shard, ends) = (part.shard, part.ended.clone());
-    let verb = Verb::Resync(Box::new(part));
-    let answer = if owner == inner.me {
-        fleet::serve(&inner.fleet, inner.me, verb).await
-    } else {
-        match inner.peers.ask(owner, &verb, PART_WITHIN).await {
-            Ok(answer) => answer,
-            Err(why) => {
-                debug!(%shard, error = %why, "the owner could not be asked");
-                return false;
-            },
-        }
-    };
-    let Answer::Resynced(resynced) = answer else {
-        debug!(%shard, ?answer, "the owner took no comparison");
-        return false;
-    };
-    settle(inner, shard, &ends, &resynced.recorded);
-    for over in &resynced.over {
-        end(inner, shard, over);
-    }
-    !resynced.is_incomplete
-}
-
-/// Ends a connection that its owner calls over.
-fn end(inner: &Inner, shard: ShardId, over: &Over) {
-    if !inner.gateway.holds(shard, &over.client, over.epoch) {
-        return;
-    }
-    let reason = if over.by_newer {
-        EvictReason::TakenOver
-    } else {
-        EvictReason::Administrative
-    };
-    // Its owner knows of its end; if it is still to come here, it means nothing.
-    inner.gateway.forget(shard, &over.client, over.epoch);
-    let outbox = &inner.fleet.common.outbox;
-    outbox.evict(&over.client, over.epoch, inner.me, reason);
-}
-
-fn settle(inner: &Inner, shard: ShardId, ends: &[(ClientId, Disconnect)], recorded: &[ClientId]) {
-    let recorded: BTreeSet<_> = recorded.iter().collect();
-    for (client, end) in ends {
-        if recorded.contains(client) {
-            inner.gateway.recorded(shard, client, end.epoch);
         }
     }
 }

@@ -43,6 +43,7 @@ use crate::{
         event_gate::EventGate,
         gateway_sweep::Rolls,
         headcount::Headcount,
+        lapse::Lapse,
         last_words::AllLastWords,
         latest::LatestTable,
         manifests::Manifests,
@@ -109,8 +110,8 @@ pub(crate) struct Shard {
     taken_up: AtomicU64,
     /// Since when anybody serves it.
     pub(crate) served: Served,
-    /// Since when this node may not speak for a shard it has served.
-    lapsed: Mutex<Option<Tick>>,
+    /// When this node could not speak for it.
+    pub(crate) lapse: Lapse,
 }
 
 impl Shard {
@@ -146,7 +147,7 @@ impl Shard {
             has_served: AtomicBool::new(false),
             taken_up: AtomicU64::new(0),
             served: Served::default(),
-            lapsed: Mutex::default(),
+            lapse: Lapse::default(),
         })
     }
 
@@ -196,14 +197,6 @@ impl Shard {
     /// Whether recovery may be tried now.
     pub(crate) fn may_recover(&self, now: Tick) -> bool {
         self.retry_at.load(Ordering::Acquire) <= now.millis()
-    }
-
-    pub(crate) fn lapsed(&self) -> Option<Tick> {
-        *self.lapsed.lock()
-    }
-
-    pub(crate) fn set_lapsed(&self, since: Option<Tick>) {
-        *self.lapsed.lock() = since;
     }
 
     /// Recovery failed: not again before this.
@@ -296,7 +289,7 @@ impl Shard {
 
     /// The record of a client is gone, or is not known here any more.
     pub(crate) fn uncount(&self, slot: &Slot) {
-        let before = self.headcount.follow(|| slot.life(), || slot.clear());
+        let before = self.headcount.follow(|| slot.head(), || slot.clear());
         self.common.census.moved(before, None);
         self.index.write().remove(slot.id().as_str());
         self.configured.note(slot.configured(), Standing::None);

@@ -23,9 +23,12 @@ use umbel_core::{
 };
 
 use crate::{
-    bookkeeping::{admission::Place, census::Standing, configurations, incarnations::NO_LIFE},
+    bookkeeping::{
+        admission::Place, census::Standing, configurations, headcount::Head, incarnations::NO_LIFE,
+    },
     device::Command,
     model::Refused,
+    remote::Digest,
 };
 
 /// What stands behind a gate.
@@ -218,6 +221,12 @@ impl Slot {
     /// The number of the gateway's life that holds its connection, or may.
     pub(crate) fn life(&self) -> u32 {
         self.life.load(Ordering::Acquire)
+    }
+
+    /// What it counts as among the clients of its gateway. One that is not online has a digest that no gateway has.
+    pub(crate) fn head(&self) -> Head {
+        let epoch = SessionEpoch(self.online_epoch.load(Ordering::Acquire));
+        (self.life(), Digest::of(&self.id, epoch))
     }
 
     /// Whether it is surely online over this very connection. If not, only its record says what it is.

@@ -20,8 +20,8 @@ use crate::{
     ByPresence, ConfigurationProgress, Counts, EditError, EntryPage, Filter, NamedPage, Page,
     Quarantined, Refused,
     remote::{
-        Answer, Call, Count, Edit, Find, Hold, Look, Opening, Over, RequestId, Resync, Resynced,
-        Verb,
+        Answer, Call, Count, Digest, Edit, Find, Hold, Look, Opening, Over, RequestId, Resync,
+        Resynced, Summary, Verb,
     },
 };
 
@@ -318,6 +318,19 @@ fn questions_between_nodes_keep_their_bytes() {
 fn answers_between_nodes_keep_their_bytes() {
     let said: Vec<_> = answers().iter().map(hex).collect();
     assert_eq!(said, ANSWERS, "{said:#?}");
+}
+
+#[test]
+fn a_summary_keeps_its_bytes_and_its_digest() {
+    let summary = Verb::Summary(Box::new(Summary {
+        shard: ShardId(4),
+        term: Term(5),
+        boot: 2,
+        open: Digest::of(&client("c"), EPOCH) + Digest::of(&client("d"), EPOCH),
+        unsettled: vec![client("e")],
+    }));
+    assert_eq!(hex(&summary), "23040502fd6b933cef8bdd051a010165");
+    assert_eq!(hex(&Answer::Agrees(true)), "2001");
 }
 
 const VERBS: [&str; 25] = [

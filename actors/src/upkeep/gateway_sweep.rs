@@ -16,9 +16,12 @@ const LOOKS_MAX: usize = 20_000;
 /// One turn: calls the clients of gateways that are gone, and walks on. `budget` is how many actors may be asked by all
 /// shards in this turn.
 pub(super) fn turn(shard: &Arc<Shard>, now: Tick, budget: &mut usize) {
-    for life in shard.rolls.newly_gone(shard.common.nodes.as_ref()) {
+    let nodes = shard.common.nodes.as_ref();
+    let until = now + shard.common.config.resync_within;
+    shard.rolls.prolong_linked(nodes, until);
+    for life in shard.rolls.newly_gone(nodes) {
         debug!(shard = %shard.id, gateway = %life, "a gateway is gone, its clients are called");
-        shard.rolls.open(life, now).close();
+        shard.rolls.call_gone(life);
     }
     for roll in shard.rolls.due(now) {
         walk(shard, &roll, budget);

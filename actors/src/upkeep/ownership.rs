@@ -1,6 +1,6 @@
 //! Shards come and go: what this node owns is recovered before it is served, what it lost is forgotten promptly.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::task::{self, JoinSet};
 use tracing::{error, info};
@@ -21,9 +21,6 @@ use crate::{
 const DOUBTS_MAX: usize = 4_096;
 /// Shards that are recovered at the same time. Each takes a worker for ten milliseconds at a time, in which clients wait.
 const RECOVERING_MAX: usize = 4;
-/// A node that may not speak for a shard for so long has lost it, even if it has not heard to whom. A shorter pause of
-/// its lease costs nothing but the commands that are refused meanwhile.
-const LAPSE_MAX: Duration = Duration::from_secs(3);
 
 /// Shards that have come to this node and are being read, each in a task of its own: one that is large, or on a slow disk,
 /// keeps neither the others waiting nor what is due in them.
@@ -44,8 +41,8 @@ impl Recoveries {
         let now = common.clock.tick();
         for shard in shards {
             let term = common.ledger.term(shard.id);
-            if term.is_some() {
-                shard.set_lapsed(None);
+            if let Some(term) = term {
+                shard.lapse.end(now, shard.is_recovered(term));
             }
             // Whatever became of the shard meanwhile is looked at when its recovery is over.
             if self.is_under_way(shard) {
@@ -111,12 +108,12 @@ fn let_go(shard: &Arc<Shard>, now: Tick) {
         return;
     }
     let nodes = &shard.common.nodes;
-    let since = shard.lapsed().unwrap_or(now);
-    shard.set_lapsed(Some(since));
+    // Even if this node has not heard to whom.
+    let is_lost = shard.lapse.goes_on(now) && !shard.common.ledger.leads(shard.id);
     let is_moved = nodes
         .owner(shard.id)
         .is_some_and(|owner| owner.node != nodes.me());
-    if is_moved || now - since >= LAPSE_MAX {
+    if is_moved || is_lost {
         let was_served = shard.shown().is_some();
         shard.drop_all();
         if was_served {

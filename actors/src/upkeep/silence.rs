@@ -13,7 +13,7 @@ pub(crate) fn is_over(shard: &Shard, slot: &Slot) -> bool {
         return false;
     };
     // Who was not heard by this owner had its time since the alarm was set.
-    let Some(heard) = slot.last_seen() else {
+    let Some(heard) = slot.last_seen().max(shard.lapse.long_ended()) else {
         return true;
     };
     let silence = shard.common.clock.tick() - heard;

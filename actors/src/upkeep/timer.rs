@@ -69,8 +69,12 @@ fn turn(common: &Arc<Common>, shards: &[Arc<Shard>]) {
     common.departures.follow(common.nodes.as_ref(), now);
     ownership::note_served(common, shards, now);
     ownership::attend(shards, now);
-    // While a shard is read its actors refuse, and what is due would be lost: it waits.
-    for shard in shards.iter().filter(|shard| shard.shown().is_some()) {
+    // While a shard is read its actors refuse, and what is due would be lost: it waits. After a long lapse it waits for
+    // gateways, too, which could not say who is there.
+    let within = common.config.resync_within;
+    let rings =
+        |shard: &&Arc<Shard>| shard.shown().is_some() && !shard.lapse.is_recent(now, within);
+    for shard in shards.iter().filter(rings) {
         for (device, alarm) in shard.due(now) {
             ring(shard, &device, alarm);
         }

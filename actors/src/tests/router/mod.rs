@@ -8,6 +8,7 @@ mod index;
 mod kv;
 mod large_shards;
 mod net;
+mod overload;
 mod presence;
 mod reports;
 mod routing;

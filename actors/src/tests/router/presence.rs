@@ -136,7 +136,7 @@ async fn g7_nobody_who_stayed_flaps_when_an_owner_dies() {
         let asked = net.asked.lock();
         asked
             .iter()
-            .filter(|one| (one.0.0, one.1.0, one.2) == (1, 2, "resync"))
+            .filter(|one| matches!((one.0.0, one.1.0, one.2), (1, 2, "summary" | "resync")))
             .count()
     };
     eventually("the gateway says what it holds", || resyncs(&net) >= 4).await;

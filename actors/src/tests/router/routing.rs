@@ -89,7 +89,7 @@ async fn a_device_that_lives_here_costs_no_question() {
     assert!(
         asked
             .iter()
-            .all(|(from, _, label)| *from == NodeId(1) && *label == "resync"),
+            .all(|(from, _, label)| *from == NodeId(1) && ["summary", "resync"].contains(label)),
         "{asked:?}"
     );
     let rows = net.ledger_rows();

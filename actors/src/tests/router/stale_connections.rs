@@ -37,7 +37,7 @@ fn heard(net: &Net, id: &str) -> (usize, usize) {
 /// Nobody compares what it holds with anybody, and nobody has given up connects looked at.
 fn silent(label: &str) -> Fate {
     match label {
-        "resync" | "review" => Fate::Unsent,
+        "summary" | "resync" | "review" => Fate::Unsent,
         _ => Fate::Passes,
     }
 }
@@ -138,7 +138,7 @@ async fn who_was_refused_and_does_not_come_again_is_offline_after_its_grace_with
     phantoms(&net, 1).await;
     // The gateway has them looked at, also if it never compares anything.
     net.fates(|label| match label {
-        "resync" => Fate::Unsent,
+        "summary" | "resync" => Fate::Unsent,
         _ => Fate::Passes,
     });
     for number in 0..CLIENTS {
@@ -161,7 +161,7 @@ async fn who_was_refused_and_does_not_come_again_is_offline_after_its_grace_with
 async fn a_connect_that_is_recorded_long_after_it_was_given_up_is_found_out() {
     let net = Net::new(3).await;
     net.fates(|label| match label {
-        "resync" => Fate::Unsent,
+        "summary" | "resync" => Fate::Unsent,
         _ => Fate::Passes,
     });
     net.ledger.hold();
@@ -314,7 +314,7 @@ async fn g7_nobody_who_only_tries_again_is_ever_called_offline() {
         let (mut dice, mut chance) = (Dice(seed), Dice(seed + 100));
         net.fates(move |label| match (label, chance.throw(8)) {
             ("connect", 0..=5) | ("holds", 0..=1) => Fate::Unanswered,
-            ("resync" | "review", 0..=3) => Fate::Unsent,
+            ("summary" | "resync" | "review", 0..=3) => Fate::Unsent,
             _ => Fate::Passes,
         });
         let mut devices = JoinSet::new();

@@ -6,7 +6,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -64,6 +64,8 @@ pub(super) struct Net {
     owners: Mutex<BTreeMap<ShardId, Owner>>,
     /// Never repeats, also over shards.
     terms: AtomicU64,
+    /// Owners lead, and have no lease.
+    pub(super) is_lapsed: AtomicBool,
     sites: Mutex<BTreeMap<NodeId, Arc<Site>>>,
     /// Directions in which nothing passes.
     cut: Mutex<BTreeSet<(NodeId, NodeId)>>,
@@ -105,6 +107,7 @@ impl Net {
             clock: Arc::default(),
             owners: Mutex::default(),
             terms: AtomicU64::new(1),
+            is_lapsed: AtomicBool::new(false),
             sites: Mutex::default(),
             cut: Mutex::default(),
             lose: Mutex::default(),

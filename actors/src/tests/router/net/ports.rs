@@ -16,7 +16,13 @@ impl Ledger for View {
 
     fn term(&self, shard: ShardId) -> Option<Term> {
         let owner = self.net.owners.lock().get(&shard).copied()?;
-        (owner.node == self.me && *self.alive.borrow()).then_some(owner.term)
+        let has_lease = !self.net.is_lapsed.load(Ordering::SeqCst);
+        (self.leads(shard) && has_lease).then_some(owner.term)
+    }
+
+    fn leads(&self, shard: ShardId) -> bool {
+        let owner = self.net.owners.lock().get(&shard).copied();
+        owner.is_some_and(|owner| owner.node == self.me) && *self.alive.borrow()
     }
 
     fn hosts(&self, _: ShardId) -> bool {

@@ -1,0 +1,59 @@
+//! Anti-entropy by digest: a gateway and an owner find out that they know the same connections without naming them.
+
+use std::{
+    iter::Sum,
+    ops::{Add, Sub},
+};
+
+use serde::{Deserialize, Serialize};
+use umbel_core::ids::{ClientId, SessionEpoch, ShardId, Term};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Of a set of connections: the sum of their hashes, so that order does not matter and one is added or taken out alone.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Digest(u64);
+
+impl Digest {
+    /// Of one connection: XXH3-64 of the client id, with the epoch as the seed.
+    pub fn of(client: &ClientId, epoch: SessionEpoch) -> Self {
+        Self(xxh3_64_with_seed(client.as_str().as_bytes(), epoch.0))
+    }
+}
+
+impl Add for Digest {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self(self.0.wrapping_add(other.0))
+    }
+}
+
+impl Sub for Digest {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self(self.0.wrapping_sub(other.0))
+    }
+}
+
+impl Sum for Digest {
+    fn sum<I: Iterator<Item = Self>>(digests: I) -> Self {
+        digests.fold(Self::default(), Add::add)
+    }
+}
+
+/// What a gateway holds of one shard, in short. If the owner has something else, a [`super::Resync`] follows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Summary {
+    /// Of which shard.
+    pub shard: ShardId,
+    /// For the owner of this term and no other.
+    pub term: Term,
+    /// The gateway's life.
+    pub boot: u64,
+    /// Of all open connections.
+    pub open: Digest,
+    /// Clients without one that may be recorded with this gateway: their connect is under way or was given up, or their end
+    /// is not recorded yet. The gateway tells of each by itself. Each is named once.
+    pub unsettled: Vec<ClientId>,
+}
