@@ -99,7 +99,7 @@ fn main() -> Result<ExitCode> {
     runtime.block_on(async {
         match command {
             Command::Run(args) => return run::run(*args).await,
-            Command::Million(args) => return until_interrupted(million::run(*args)).await,
+            Command::Million(args) => return million::run(*args).await,
             Command::Compare(args) => return until_interrupted(compare::run(*args)).await,
             Command::Cameras(args) => until_interrupted(cameras::run(*args)).await?,
             Command::Enrol(args) => until_interrupted(enrol::run(args)).await?,

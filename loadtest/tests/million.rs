@@ -1,7 +1,11 @@
 //! `umbel-loadtest million`, one hundredth of it: a real cluster, ten thousand connections, and nodes that die.
 
-use std::process::{Command, Stdio};
+use std::{
+    io::{BufRead as _, BufReader},
+    process::{Command, Stdio},
+};
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 /// Findings that depend on how busy the machine is: times, and connects that are refused as too many and nevertheless take
@@ -56,4 +60,29 @@ fn ten_thousand_devices_outlive_a_gateway_and_an_owner_and_only_the_silent_are_o
     );
     let page = std::fs::read_to_string(page).unwrap();
     assert!(page.contains("gateway killed"), "{page}");
+}
+
+#[test]
+fn a_run_that_is_interrupted_reports_what_it_has_and_that_it_is_not_whole() {
+    let folder = tempfile::tempdir().unwrap();
+    let report = folder.path().join("report.json");
+    let mut program = Command::new(env!("CARGO_BIN_EXE_umbel-loadtest"))
+        .args(["million", "--scale", "0.0001", "--shards", "3", "--json"])
+        .arg(&report)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut said = BufReader::new(program.stderr.take().unwrap()).lines();
+    assert!(said.any(|line| line.unwrap().ends_with(" s  hold")));
+    kill_process(Pid::from_child(&program), Signal::INT).unwrap();
+    let said: Vec<_> = said.collect();
+    assert_eq!(program.wait().unwrap().code(), Some(1), "{said:?}");
+    let report: Value = serde_json::from_slice(&std::fs::read(report).unwrap()).unwrap();
+    let findings = &report["findings"];
+    assert_eq!(findings[0]["what"], "the run", "{findings:#}");
+    assert_eq!(findings[0]["kept"], false, "{findings:#}");
+    assert_eq!(report["phases"][0]["name"], "hold", "{report:#}");
+    assert_eq!(report["connected"], 100, "{report:#}");
 }

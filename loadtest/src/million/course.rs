@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
 use super::{
     PHASE_MAX,
@@ -58,6 +58,8 @@ pub(super) struct Seen {
     /// Silent devices that were called offline by an event, and everybody else who was, at any time.
     pub(super) offline: u64,
     pub(super) falsely_offline: u64,
+    /// How many of those until the devices of the killed gateway were back: who takes longer than its grace is offline.
+    pub(super) offline_in_storm: u64,
 }
 
 impl Course {
@@ -87,16 +89,15 @@ impl Course {
 
         director.phase(HOLD).await?;
         let others = Bystanders::now()?;
-        let ends = |second: &Second| second.stage != Stage::Measuring;
-        ensure!(
-            !director.until(self.hold, ends).await?,
-            "the measurement ended while devices were held"
-        );
+        director.until(self.hold, |_| false).await?;
         seen.held_bytes = self.taken()?;
         seen.others_cores = others.cores_since()?;
 
+        let calm = presence.offline()?;
         self.lose_gateway(&mut director, seen).await?;
         self.settle(&mut director).await?;
+        let back = presence.offline()?;
+        seen.offline_in_storm = back.silent + back.others - calm.silent - calm.others;
         self.lose_owner(&director, seen).await?;
         self.settle(&mut director).await?;
         let before = presence.offline()?;

@@ -167,7 +167,12 @@ impl Figures<'_> {
             Finding::promise(
                 "others declared offline",
                 "0",
-                falsely.to_string(),
+                match self.seen.offline_in_storm {
+                    0 => falsely.to_string(),
+                    storm => {
+                        format!("{falsely}; {storm} while the killed gateway's devices were away")
+                    },
+                },
                 falsely == 0,
             ),
         ]

@@ -11,9 +11,9 @@ mod namespace;
 mod plan;
 mod presence;
 
-use std::{path::PathBuf, process::ExitCode, time::Duration};
+use std::{path::PathBuf, pin::pin, process::ExitCode, time::Duration};
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use clap::Args;
 
 use self::{
@@ -28,6 +28,7 @@ use crate::{
         Folder,
         nodes::{self, Nodes},
     },
+    interrupt::until_interrupted,
     limits, programs,
     run::{Finding, Outputs, Play, direct},
     shape::Span,
@@ -73,15 +74,16 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
     let _settings = Settings::raise(u64::from(plan.devices))?;
     let _namespace = Namespace::enter_for(u64::from(plan.devices));
 
-    let nodes = Nodes::start(&nodes::Plan {
+    let cluster = nodes::Plan {
         umbel: &umbel,
         folder: &place,
         nodes: plan::OWNERS,
         gateways: plan.gateways,
         shards: args.shards,
         huge_pages: true,
-    })
-    .await?;
+    };
+    // From then on the run takes interruptions itself, and reports what it has.
+    let nodes = until_interrupted(Nodes::start(&cluster)).await?;
     let gateways = plan::OWNERS..nodes.count();
     let addresses = gateways.map(|n| Ok(nodes.target(n)?.address));
     let (director, directed) = direct();
@@ -102,7 +104,13 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
     let mut course = Course::new(nodes, free, &plan, args.hold, args.heartbeat);
     let mut lines = args.outputs.lines()?;
     let mut seen = Seen::default();
-    let (played, done) = tokio::join!(fleet.run(&mut lines), course.run(director, &mut seen));
+    let (played, done) = {
+        let mut playing = pin!(fleet.run(&mut lines));
+        tokio::select! {
+            done = course.run(director, &mut seen) => (playing.await, done),
+            played = &mut playing => (played, Err(anyhow!("it was ended early"))),
+        }
+    };
     let (mut report, seconds) = played?;
     report.findings = findings::all(&report, &seconds, &seen, &plan);
     if let Err(error) = done {

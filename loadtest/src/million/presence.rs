@@ -12,6 +12,7 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use rumqttc::mqttbytes::{QoS, v4::Packet};
+use serde_json::Value;
 use tokio::{
     task::JoinSet,
     time::{Instant, MissedTickBehavior, interval, sleep},
@@ -108,7 +109,9 @@ async fn count(mut client: Client, heard: Arc<Heard>) -> Result<()> {
             if message.qos == QoS::AtLeastOnce {
                 client.acknowledge(message.pkid).await?;
             }
-            if !known.insert(message.topic.clone()) {
+            let event: Value = serde_json::from_slice(&message.payload).unwrap_or_default();
+            let connection = event.get("versionNumber").and_then(Value::as_u64);
+            if !known.insert((message.topic.clone(), connection)) {
                 continue;
             }
             let is_silent = is_silent(&message.topic);

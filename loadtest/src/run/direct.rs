@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::timeout,
 };
 
-use super::report::Second;
+use super::report::{Second, Stage};
 use crate::assignment::Cue;
 
 /// What a run is told.
@@ -69,16 +69,22 @@ impl Director {
         is_done.await.context("the run has ended")
     }
 
-    /// Waits for a second of which something is true; false if none came within this time.
+    /// Waits for a second of which something is true; false if none came within this time. An error if somebody ends the
+    /// measurement before.
     pub(crate) async fn until(
         &mut self,
         within: Duration,
         is_there: impl Fn(&Second) -> bool,
     ) -> Result<bool> {
-        let seen = |second: &Option<Second>| second.as_ref().is_some_and(&is_there);
+        let is_over = |second: &Second| second.stage == Stage::Finishing;
+        let seen = |second: &Option<Second>| {
+            let second = second.as_ref();
+            second.is_some_and(|second| is_over(second) || is_there(second))
+        };
         match timeout(within, self.seconds.wait_for(seen)).await {
             Ok(seen) => {
-                seen.context("the run has ended")?;
+                let seen = seen.context("the run has ended")?;
+                ensure!(!seen.as_ref().is_some_and(is_over), "it was ended early");
                 Ok(true)
             },
             Err(_) => Ok(false),

@@ -233,6 +233,8 @@ impl Run {
     /// The first Ctrl-C ends the measurement, the second the program.
     async fn finish_early(&mut self) -> Result<()> {
         ensure!(self.stage != Stage::Finishing, "interrupted");
+        // Servers that were started from this terminal get it, too: their end belongs to no phase.
+        self.phases.end(&mut self.totals, self.server.cost());
         self.finish().await
     }
 
