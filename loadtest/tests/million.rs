@@ -28,6 +28,8 @@ fn ten_thousand_devices_outlive_a_gateway_and_an_owner_and_only_the_silent_are_o
     let output = Command::new(program)
         .args(["million", "--scale", "0.01", "--shards", "8"])
         .args(["--hold", "2s", "--heartbeat", "5s"])
+        // As long as the run waits for them: how soon an unoptimised build has five thousand back says nothing.
+        .args(["--grace", "3m"])
         .arg("--folder")
         .arg(&data)
         .arg("--json")

@@ -46,6 +46,9 @@ pub(crate) struct MillionArgs {
     /// Time between two heartbeats (PINGREQ) of a device; its keep-alive is twice that.
     #[arg(long, default_value = "30s")]
     heartbeat: Span,
+    /// How long the devices of the killed gateway may take to come back before they are offline (`actors.reconnect_grace`).
+    #[arg(long, default_value = "30s")]
+    grace: Span,
     /// Connections opened each second, if the cluster is as fast.
     #[arg(long, default_value_t = 3000.0)]
     connect_rate: f64,
@@ -82,8 +85,10 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
         shards: args.shards,
         huge_pages: true,
     };
+    let grace = args.grace.duration().as_millis();
+    let settings = format!("[actors]\nreconnect_grace = \"{grace}ms\"\n");
     // From then on the run takes interruptions itself, and reports what it has.
-    let nodes = until_interrupted(Nodes::start(&cluster)).await?;
+    let nodes = until_interrupted(Nodes::start_with(&cluster, &settings)).await?;
     let gateways = plan::OWNERS..nodes.count();
     let addresses = gateways.map(|n| Ok(nodes.target(n)?.address));
     let (director, directed) = direct();
