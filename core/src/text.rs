@@ -73,6 +73,16 @@ pub fn quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
+/// Formats a value in the largest unit that divides it. The inverse of [`quantity`].
+pub fn quantity_text(value: u64, units: &[(&str, u64)]) -> String {
+    let best = units
+        .iter()
+        .filter(|(_, factor)| value >= *factor && value.is_multiple_of(*factor))
+        .max_by_key(|(_, factor)| *factor);
+    let (unit, factor) = best.or_else(|| units.first()).copied().unwrap_or(("", 1));
+    format!("{}{unit}", value / factor)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

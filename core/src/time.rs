@@ -35,9 +35,12 @@ impl Timestamp {
 
     /// Reads `2027-01-31T12:00:00Z` (RFC 3339), in any zone.
     pub fn parse(text: &str) -> Option<Self> {
-        let read = time::OffsetDateTime::parse(text, &Rfc3339).ok()?;
-        let millis = read.unix_timestamp_nanos() / 1_000_000;
-        u64::try_from(millis).ok().map(Self)
+        u64::try_from(rfc3339_millis(text)?).ok().map(Self)
+    }
+
+    /// Like [`Self::parse`], but a time before 1970 becomes the epoch.
+    pub fn parse_saturating(text: &str) -> Option<Self> {
+        Some(Self(u64::try_from(rfc3339_millis(text)?).unwrap_or(0)))
     }
 
     /// The same with what people and `strftime` leave out or write otherwise. Without a zone it is UTC.
@@ -138,6 +141,16 @@ pub const SPANS: [(&str, u64); 5] = [
 /// Reads `250ms`, `30s`, `10m`, `1h` or `7d`.
 pub fn parse_span(text: &str) -> Option<Duration> {
     crate::text::quantity(text, &SPANS).map(Duration::from_millis)
+}
+
+/// Formats a duration in the largest unit that divides it, such as `90s` or `2h`.
+pub fn span_text(span: Duration) -> String {
+    crate::text::quantity_text(millis_of(span), &SPANS)
+}
+
+fn rfc3339_millis(text: &str) -> Option<i128> {
+    let read = time::OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    Some(read.unix_timestamp_nanos() / 1_000_000)
 }
 
 fn millis_of(span: Duration) -> u64 {

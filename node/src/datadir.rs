@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use umbel_cluster::Identity;
 use umbel_core::ids::NodeId;
+use umbel_ctl::ownership::create_folder;
 
 use crate::private;
 
@@ -102,7 +103,7 @@ pub(crate) fn end_recovery(path: &Path) -> io::Result<()> {
 /// there.
 pub(crate) fn begin_restore(path: &Path) -> io::Result<()> {
     private::from_now_on();
-    private::create(path)?;
+    create_folder(path)?;
     File::create(path.join(UNFINISHED))?.sync_all()?;
     File::open(path)?.sync_all()
 }
@@ -208,7 +209,7 @@ impl DataDir {
     pub fn open(path: &Path) -> Result<Self, DataError> {
         private::check(path)?;
         private::from_now_on();
-        private::create(path).map_err(at(path))?;
+        create_folder(path).map_err(at(path))?;
         private::tighten(path)?;
         let lock_path = path.join("lock");
         let lock = File::create(&lock_path).map_err(at(&lock_path))?;

@@ -4,7 +4,7 @@
 use std::{
     fs::{self, Metadata, Permissions},
     io,
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, lchown},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown},
     path::{Path, PathBuf},
 };
 
@@ -40,29 +40,6 @@ const OTHERS: u32 = 0o077;
 /// no permissions of their own.
 pub(crate) fn from_now_on() {
     umask(Mode::RWXG | Mode::RWXO);
-}
-
-/// Makes a folder, with those above it. Made by root within somebody's folder it is theirs.
-pub(crate) fn create(folder: &Path) -> io::Result<()> {
-    let missing: Vec<_> = folder
-        .ancestors()
-        .take_while(|path| !path.as_os_str().is_empty() && !path.exists())
-        .collect();
-    fs::create_dir_all(folder)?;
-    let above = missing.last().and_then(|top| top.parent());
-    let Some(above) = above.filter(|_| geteuid().is_root()) else {
-        return Ok(());
-    };
-    let above = if above.as_os_str().is_empty() {
-        Path::new(".")
-    } else {
-        above
-    };
-    let owner = fs::metadata(above)?;
-    for made in missing.iter().filter(|_| owner.uid() != 0) {
-        chown(made, Some(owner.uid()), Some(owner.gid()))?;
-    }
-    Ok(())
 }
 
 /// Everything of ours in a data folder, folders before what is in them. A link in its first level is followed, because log
@@ -205,36 +182,6 @@ pub(crate) fn hand_over(folder: &Path) -> Result<Option<String>, DataError> {
         lchown(path, Some(owner.uid()), Some(owner.gid())).map_err(at(path))
     })?;
     Ok(None)
-}
-
-/// Who reads a file that root made in somebody's folder.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reader {
-    /// The owner of the folder.
-    Owner,
-    /// The server, too: its user is of the folder's group, as with `/etc/umbel`.
-    Server,
-}
-
-/// After root made a file: leaves it to those who are to read it.
-pub(crate) fn leave_to(reader: Reader, file: &Path) -> io::Result<()> {
-    let folder = match file.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
-        Some(_) | None => Path::new("."),
-    };
-    let folder = fs::metadata(folder)?;
-    let (user, group) = (folder.uid(), folder.gid());
-    if !geteuid().is_root() {
-        return Ok(());
-    }
-    if user != 0 {
-        chown(file, Some(user), Some(group))?;
-    } else if group != 0 && reader == Reader::Server {
-        chown(file, None, Some(group))?;
-        let mode = fs::metadata(file)?.permissions().mode();
-        fs::set_permissions(file, Permissions::from_mode(mode | 0o040))?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

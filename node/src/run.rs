@@ -7,39 +7,70 @@ use std::{
     path::{Path, PathBuf},
     process::ExitCode,
     sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
 };
 
 use anyhow::Result;
+use clap::Parser as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use umbel_actors::ports::Clock as _;
+use umbel_ctl::{
+    ca, commands, device,
+    output::{complain, complain_in_json, error_chain, say},
+    password,
+};
 
 use crate::{
-    backup, ca, cautions,
+    backup, cautions,
     cli::{
         Cli, ClusterCommand, Command, ConfigCommand, DevArgs, NodeArgs, RestoreArgs, UserCommand,
     },
     clock::SystemClock,
     compose::{Endpoints, Node, TlsListeners, count_reload},
     config::{self, Config, Loaded, LogFormat},
-    ctl, dev, device, membership,
-    output::{complain, complain_in_json, say},
-    password,
+    dev, membership,
     ports_file::{ports_json, write_json},
     preflight::{self, Unfit},
     private, recover,
     systemd::{self, notify},
-    telemetry,
+    telemetry, threads,
 };
 
 /// `EX_USAGE` of sysexits.h.
 const USAGE: u8 = 64;
 /// Nobody is to start this node again: it was removed from its cluster.
 pub(crate) const REMOVED: u8 = 3;
+/// Printed by `umbel dev`, which the README starts with plain `cargo run`.
+const UNOPTIMIZED: &str = "This is a debug build: it is slow, and unfit for benchmarks and production. \
+                           For those, run `cargo build --release -p umbel-node`.";
+
+/// How long the process waits at exit for blocking disk calls. The drain has already waited for those that matter.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Parses the command line and runs the command.
+///
+/// Synchronous on purpose: the binary would otherwise compile every future again.
+#[inline(never)]
+pub fn main() -> io::Result<ExitCode> {
+    let cli = Cli::parse();
+    let runtime = threads::builder().build()?;
+    let code = runtime.block_on(run(cli));
+    if WAS_INTERRUPTED.load(Ordering::Acquire) {
+        // The tasks of an interrupted start would report their cancellation as damage.
+        let _ends_with_the_process = ManuallyDrop::new(runtime);
+    } else {
+        runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    }
+    Ok(code)
+}
 
 /// Runs one command.
-pub async fn run(cli: Cli) -> ExitCode {
+async fn run(cli: Cli) -> ExitCode {
+    if cfg!(debug_assertions) && matches!(cli.command, Command::Dev(_)) {
+        drop(say(UNOPTIMIZED));
+    }
     let done = match cli.command {
-        Command::Ctl(args) => return ctl::run(args).await,
+        Command::Ctl(args) => return commands::run(args).await,
         Command::Dev(args) if args.nodes > 1 => Box::pin(dev_cluster(&args)).await,
         Command::Dev(args) => return Box::pin(dev_node(args)).await,
         Command::Node(args) => return Box::pin(node(args)).await,
@@ -49,11 +80,11 @@ pub async fn run(cli: Cli) -> ExitCode {
         Command::Config(args) => return config_command(&args.command).await,
         Command::Ca(args) => return ca::run(args).await,
         Command::Device(args) => return device::run(args).await,
-        Command::Token(args) => return ctl::people::token(args).await,
+        Command::Token(args) => return commands::people::token(args).await,
         Command::User(args) => match args.command {
             UserCommand::Hash => password::hash_typed().and_then(say),
             UserCommand::People(command) => {
-                return ctl::people::user(&args.asker, command).await;
+                return commands::people::user(&args.asker, command).await;
             },
         },
     };
@@ -84,23 +115,10 @@ fn concluded(done: Result<End>) -> ExitCode {
     match done {
         Ok(end) => end.into(),
         Err(error) => {
-            complain(told(&error));
+            complain(error_chain(&error));
             ExitCode::FAILURE
         },
     }
-}
-
-/// The error and its causes, each thing once: some errors repeat their cause.
-pub(crate) fn told(error: &anyhow::Error) -> String {
-    error.chain().fold(String::new(), |mut text, cause| {
-        let cause = cause.to_string();
-        if text.is_empty() {
-            text = cause;
-        } else if !text.contains(&cause) {
-            text = format!("{text}: {cause}");
-        }
-        text
-    })
 }
 
 fn load(path: Option<&Path>) -> Result<Loaded, ExitCode> {
@@ -341,11 +359,6 @@ impl EndRequest {
 /// A start was interrupted, and goes on until the process ends.
 static WAS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-/// Whether tasks may be cancelled at the end. Those of an interrupted start would take that for damage.
-pub fn may_cancel() -> bool {
-    !WAS_INTERRUPTED.load(Ordering::Acquire)
-}
-
 /// Starts a node, tells where it listens, and drains it when it is asked to end. What `ready` returns is dropped
 /// before the drain.
 async fn serve<T>(
@@ -455,7 +468,7 @@ async fn reload_when_asked(mut hangup: Signal, path: Option<PathBuf>, listeners:
         match renewed {
             Ok(()) => tracing::info!("certificates were read again"),
             Err(error) => {
-                let why = told(&error);
+                let why = error_chain(&error);
                 tracing::error!(why, "certificates are not reloaded: those of before stay");
             },
         }

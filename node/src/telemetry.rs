@@ -5,11 +5,9 @@ use std::{io::IsTerminal, time::Duration};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use thiserror::Error;
 use tracing_subscriber::{EnvFilter, field::MakeExt, fmt::format::debug_fn};
+use umbel_ctl::terminal;
 
-use crate::{
-    config::{self, LogFormat},
-    terminal,
-};
+use crate::config::{self, LogFormat};
 
 /// What the dependencies say at `info` is of no use to an operator.
 ///

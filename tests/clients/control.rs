@@ -46,6 +46,7 @@ fn signed_with(node: &Node, script: &str, more: &[&str]) {
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn boto3_manages_things_on_the_control_plane() {
     let node = Node::start();
     signed(&node, "boto_control.py");
@@ -56,21 +57,25 @@ fn boto3_manages_things_on_the_control_plane() {
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn boto3_manages_policies_on_the_control_plane() {
     signed(&Node::start(), "boto_policies.py");
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn boto3_manages_certificates_on_the_control_plane() {
     signed(&Node::start(), "boto_certificates.py");
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn boto3_searches_and_counts_things() {
     signed(&Node::start(), "boto_index.py");
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn boto3_manages_groups_types_and_tags_on_the_control_plane() {
     let node = Node::start();
     signed(&node, "boto_groups.py");
@@ -96,6 +101,7 @@ fn boto3_manages_groups_types_and_tags_on_the_control_plane() {
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn boto3_manages_provisioning_templates_and_registers_things() {
     let node = Node::start();
     let server = format!("http://{}", node.at.http);
@@ -114,11 +120,13 @@ fn boto3_manages_provisioning_templates_and_registers_things() {
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn boto3_brings_an_authority_whose_devices_are_registered_when_they_connect() {
     signed(&Node::start(), "boto_authorities.py");
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn boto3_switches_registry_events_on_with_the_keys_of_a_development_node() {
     let node = Node::start();
     let keys = node.folder().join("data/aws-credentials");
@@ -145,6 +153,7 @@ fn audited(script: &str, told: &[[&str; 3]]) {
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn boto3_manages_jobs_and_works_on_them_as_a_device() {
     audited(
         "boto_jobs.py",
@@ -158,6 +167,7 @@ fn boto3_manages_jobs_and_works_on_them_as_a_device() {
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn boto3_manages_commands_and_sends_them() {
     audited(
         "boto_commands.py",

@@ -34,16 +34,19 @@ fn hold_on(node: &Node, script: &str) {
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn every_row_of_the_shadow_service_holds() {
     hold("rows_shadow.py");
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn every_row_of_the_data_plane_holds() {
     hold("rows_rest.py");
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn every_row_of_the_data_plane_holds_for_an_operator() {
     let folder = tempfile::tempdir().unwrap();
     let policy = folder.path().join("policy.json");
@@ -54,11 +57,13 @@ fn every_row_of_the_data_plane_holds_for_an_operator() {
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn every_row_of_events_and_broker_holds() {
     hold("rows_broker.py");
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn a_certificate_opens_its_own_devices_topics_and_no_others() {
     hold("rows_access.py");
 }

@@ -36,6 +36,7 @@ fn may_publish(cluster: &Cluster, node: usize, device: &str, topic: &str) -> boo
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn a_device_does_what_its_certificate_may_on_every_node_and_on_open_connections() {
     let cluster = Cluster::with(Plan {
         has_certificates: true,

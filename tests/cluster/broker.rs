@@ -3,10 +3,11 @@
 use serde_json::{Value, json};
 use umbel_tests::{Cluster, PATIENCE, Plan, Session, eventually, python};
 
-use crate::support::NOTHING_COMES;
+use crate::cluster::support::NOTHING_COMES;
 
 /// Design 6: whoever had its SUBACK gets what is published anywhere, at each quality of service.
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn what_is_published_on_one_node_arrives_at_subscribers_of_the_others() {
     let cluster = Cluster::start();
     for qos in ["0", "1", "2"] {
@@ -36,6 +37,7 @@ fn what_is_published_on_one_node_arrives_at_subscribers_of_the_others() {
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn mosquitto_receives_in_order_what_mosquitto_published_elsewhere() {
     let cluster = Cluster::start();
     for (qos, version) in [
@@ -66,6 +68,7 @@ fn mosquitto_receives_in_order_what_mosquitto_published_elsewhere() {
 
 /// One member of a shared group in the whole cluster gets each message.
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn a_shared_group_over_three_nodes_gets_each_message_once() {
     let cluster = Cluster::start();
     let mut group: Vec<Session> = cluster
@@ -171,6 +174,7 @@ fn g5_a_delta_reaches_a_device_on_another_node() {
 
 /// G5 with Paho: a device's and an app's library, each on its node.
 #[test]
+#[ignore = "system: needs Python packages"]
 fn g5_paho_sees_one_broker() {
     let cluster = Cluster::start();
     for (device, app) in [(0, 1), (1, 2), (2, 0)] {
@@ -193,6 +197,7 @@ fn g5_paho_sees_one_broker() {
 
 /// G5 with the AWS SDK over mutual TLS, whichever node owns the thing.
 #[test]
+#[ignore = "system: needs Python packages"]
 fn g5_the_aws_sdk_uses_shadows_through_a_node_that_does_not_own_them() {
     let cluster = Cluster::with(Plan {
         has_certificates: true,

@@ -57,6 +57,7 @@ fn nothing_ends_early(cluster: &Cluster, odd: usize) {
 
 /// F21: what expires goes by most clocks, and nobody would know why other times are wrong.
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn f21_a_clock_that_differs_ends_nothing_early_and_is_told_by_every_node_until_it_is_right() {
     let mut cluster = Cluster::start();
     let clock = cluster.node_mut(2).own_clock();

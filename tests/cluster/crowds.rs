@@ -3,10 +3,11 @@
 use serde_json::Value;
 use umbel_tests::{Cluster, Plan, Session, eventually};
 
-use crate::support::NOTHING_COMES;
+use crate::cluster::support::NOTHING_COMES;
 
 /// F23, G6, G7: no FIN, no reset, nothing gets through any more in either direction.
 #[test]
+#[ignore = "system: needs root"]
 fn f23_half_open_devices_are_offline_by_their_keep_alive_with_one_will_each() {
     let cluster = Cluster::with(Plan {
         can_be_cut: true,

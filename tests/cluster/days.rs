@@ -5,7 +5,7 @@ use std::{fs, io::Write as _, process::Command, sync::Arc};
 use serde_json::json;
 use umbel_tests::{Cluster, Member, Plan, Running, eventually, program};
 
-use crate::support::Writer;
+use crate::cluster::support::Writer;
 
 /// F27, G1: one after the other is restarted under load; with retries nothing fails and nothing is lost.
 #[test]
@@ -180,6 +180,7 @@ fn a_token_lets_in_one_node_once() {
 
 /// G3: a backup of the whole cluster, taken under load, restored into an empty one.
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn a_backup_of_the_cluster_is_restored_into_a_new_one() {
     let cluster = Cluster::start();
     let before: Vec<(String, u64)> = (0..20)

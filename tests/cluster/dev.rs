@@ -110,6 +110,8 @@ fn one_command_makes_a_cluster_that_survives_a_kill_and_leaves_nobody_behind() {
     eventually("it tells how that went", || {
         told().contains("is served again").then_some(())
     });
+    let has_warning = told().contains("unfit for benchmarks");
+    assert_eq!(has_warning, cfg!(debug_assertions), "{}", told());
     let me = Pid::from_raw(i32::try_from(dev.0.id()).unwrap()).unwrap();
     kill_process(me, Signal::TERM).unwrap();
     assert!(dev.0.wait().unwrap().success());

@@ -72,6 +72,7 @@ fn items(cluster: &Cluster, path: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "system: needs OpenSSL"]
 fn a_device_whose_node_dies_in_its_first_connect_gets_one_identity() {
     let mut cluster = Cluster::with(Plan {
         has_certificates: true,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use umbel_tests::{Cluster, Plan, Session, eventually};
 
-use crate::support::NOTHING_COMES;
+use crate::cluster::support::NOTHING_COMES;
 
 const GRACE: &str = "[actors]\nreconnect_grace = \"6s\"\n";
 

@@ -56,6 +56,7 @@ fn f29_forged_gossip_changes_no_owner() {
 /// F29: gossip is cut and everything else is not. Everybody is taken for dead by gossip, nobody loses a shard, no client
 /// sees an error, no device goes stale. Needs root.
 #[test]
+#[ignore = "system: needs root"]
 fn f29_without_gossip_nobody_loses_anything() {
     let cluster = Cluster::with(Plan {
         can_be_cut: true,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::json;
 use umbel_tests::{Cluster, eventually};
 
-use crate::support::Writer;
+use crate::cluster::support::Writer;
 
 /// F1, G1, G2, G3, G4.
 #[test]

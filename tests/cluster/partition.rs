@@ -8,7 +8,7 @@ use std::{
 use serde_json::json;
 use umbel_tests::{Cluster, PATIENCE, Plan, eventually};
 
-use crate::support::Writer;
+use crate::cluster::support::Writer;
 
 fn cluster() -> Cluster {
     Cluster::with(Plan {
@@ -22,6 +22,7 @@ const REFUSES_WITHIN: Duration = Duration::from_secs(6);
 
 /// F9, G2, G12: an owner cut off from the others refuses; the others go on; healed, all are one again within 30 s.
 #[test]
+#[ignore = "system: needs root"]
 fn f9_a_minority_refuses_the_majority_serves_and_it_heals_by_itself() {
     let cluster = Arc::new(cluster());
     let alone = 0;
@@ -65,6 +66,7 @@ fn f9_a_minority_refuses_the_majority_serves_and_it_heals_by_itself() {
 
 /// F9: everybody alone. Nobody serves; all is well after.
 #[test]
+#[ignore = "system: needs root"]
 fn f9_when_everybody_is_alone_nobody_serves_and_all_is_well_afterwards() {
     let cluster = cluster();
     let device = "camera";
@@ -88,6 +90,7 @@ fn f9_when_everybody_is_alone_nobody_serves_and_all_is_well_afterwards() {
 
 /// F10, G2: an owner that cannot hear steps down, one that cannot be heard is replaced; never two.
 #[test]
+#[ignore = "system: needs root"]
 fn f10_a_one_way_partition_leaves_one_owner_that_serves() {
     let cluster = Arc::new(cluster());
     for (deaf, mute) in [(true, false), (false, true)] {
@@ -127,6 +130,7 @@ fn owner_seen_by(cluster: &Cluster, witness: usize, device: &str) -> Option<u64>
 
 /// G7, G12: a gateway that was cut off and comes back within the grace: its devices were never offline.
 #[test]
+#[ignore = "system: needs root"]
 fn g7_devices_of_a_gateway_that_was_cut_off_for_a_moment_are_never_offline() {
     let cluster = cluster();
     let name = cluster.name_at(1, "stays");

@@ -40,6 +40,7 @@ fn memory(cluster: &Cluster) -> Vec<f64> {
 /// F26, G9, G11: two readers on another node than the publisher stop reading, one with a session that lasts and its home on
 /// a third node. What waits for them is bounded and counted; publisher and other readers lose nothing.
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn f26_slow_subscribers_elsewhere_cost_nobody_messages_or_memory() {
     let cluster = Cluster::start();
     let mut reader = cluster.node(1).connect(Session::new("reader"));
@@ -81,6 +82,7 @@ fn f26_slow_subscribers_elsewhere_cost_nobody_messages_or_memory() {
 
 /// F18: a crowd wants more connections than the node may have files. Peers, log and API have theirs.
 #[test]
+#[ignore = "system: needs prlimit"]
 fn f18_a_crowd_beyond_the_file_limit_takes_no_file_from_peers_log_and_api() {
     const FILES: u64 = 400;
     let mut cluster = Cluster::start();

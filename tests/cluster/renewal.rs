@@ -17,6 +17,7 @@ fn end(node: &Member, certificate: &str) -> f64 {
 }
 
 #[test]
+#[ignore = "system: needs OpenSSL"]
 fn certificates_of_nodes_and_servers_are_renewed_while_all_goes_on() {
     let mut cluster = Cluster::with(Plan {
         has_certificates: true,

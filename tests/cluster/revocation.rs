@@ -42,6 +42,7 @@ pub(crate) fn epoch(cluster: &Cluster, device: &str) -> Option<u64> {
 
 /// G1, G12: also for a node that was away.
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn a_revoked_device_is_out_of_every_node_and_a_node_that_was_away_lets_it_in_no_more() {
     let mut cluster = Cluster::with(Plan {
         has_certificates: true,

@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use umbel_tests::{Cluster, Node, Outcome, Session, eventually, request, umbel};
 
@@ -38,9 +37,6 @@ struct Fleet {
 
 impl Fleet {
     fn new(http: SocketAddr, mqtt: SocketAddr) -> Self {
-        let mut files = getrlimit(Resource::Nofile);
-        files.current = files.maximum;
-        setrlimit(Resource::Nofile, files).unwrap();
         Self {
             http,
             mqtt,

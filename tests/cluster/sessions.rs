@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use umbel_tests::{Cluster, Message, PATIENCE, Session, eventually};
 
-use crate::support::NOTHING_COMES;
+use crate::cluster::support::NOTHING_COMES;
 
 fn payloads(session: &mut Session, count: usize) -> Vec<String> {
     let mut all = Vec::new();
@@ -102,6 +102,7 @@ fn a_connected_durable_session_survives_the_death_of_its_home() {
 
 /// Retained messages are the cluster's.
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn a_retained_message_is_found_at_every_node_and_after_its_owners_death() {
     let mut cluster = Cluster::start();
     let topic = cluster.name_at(0, "site");

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use umbel_tests::{Cluster, eventually};
 
-use crate::support::Writer;
+use crate::cluster::support::Writer;
 
 const SLOW: &str = "umbel_log_disk_slow";
 
@@ -21,6 +21,7 @@ fn elections(cluster: &Cluster) -> f64 {
 
 /// A sync takes longer than a disk may, and less than a lease: nobody would ever be elected instead.
 #[test]
+#[ignore = "system: needs root and strace"]
 fn f17_a_slow_disk_hands_its_shards_over_and_gets_them_back_when_it_is_well() {
     let cluster = Arc::new(Cluster::start());
     let (slow, well) = (0, 1);
@@ -64,6 +65,7 @@ fn f17_a_slow_disk_hands_its_shards_over_and_gets_them_back_when_it_is_well() {
 
 /// A sync takes so long that the lease is over: others are elected, and this node does not stand against them.
 #[test]
+#[ignore = "system: needs root and strace"]
 fn f17_a_disk_that_hangs_loses_its_shards_once_and_does_not_run_for_them() {
     let cluster = Arc::new(Cluster::start());
     let (hanging, well) = (2, 0);

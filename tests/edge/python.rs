@@ -25,16 +25,19 @@ fn pytest(selection: &[&str]) {
 }
 
 #[test]
+#[ignore = "system: needs the Python wheel"]
 fn python_devices_have_all_that_the_crate_can_do() {
     pytest(&["test_client.py"]);
 }
 
 #[test]
+#[ignore = "system: needs the Python wheel"]
 fn face_recognition_programs_run_on_the_wheel() {
     pytest(&["--ignore=test_client.py", "--ignore=test_story.py"]);
 }
 
 #[test]
+#[ignore = "system: needs the Python wheel"]
 fn a_site_with_python_devices_is_cut_off_and_agrees_with_three_cloud_nodes_again() {
     pytest(&["test_story.py"]);
 }

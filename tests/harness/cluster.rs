@@ -1,6 +1,6 @@
 //! A cluster of real processes, on loopback or each in a network namespace of its own.
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, thread};
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -73,8 +73,14 @@ impl Cluster {
         this.nodes[first].launcher.init().unwrap();
         this.nodes[first].start();
         for _ in 1..nodes {
-            this.add();
+            let (token, n) = (this.token(), this.prepare());
+            this.join(n, &token);
         }
+        thread::scope(|scope| {
+            for node in this.nodes.iter_mut().skip(1) {
+                scope.spawn(|| node.start());
+            }
+        });
         this.settled();
         this
     }

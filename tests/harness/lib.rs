@@ -35,7 +35,7 @@ pub use node::{Endpoints, Node};
 pub use postgres::{Postgres, psql};
 pub use programs::{
     Output, Running, campaign, mosquitto, mosquitto_pub, mosquitto_sub, outcome, program, python,
-    python_beside, schemathesis, umbel,
+    python_beside, schemathesis, search_path, umbel,
 };
 pub use receiver::{Received, Receiver, Reply};
 pub use served::{Authority, Served};

@@ -34,6 +34,7 @@ pub struct Endpoints {
 
 /// A running `umbel dev`, killed when dropped.
 pub struct Node {
+    program: PathBuf,
     folder: TempDir,
     process: Option<Process>,
     settings: Vec<(String, String)>,
@@ -49,13 +50,23 @@ impl Node {
 
     /// Starts a node with settings from the environment (`UMBEL__SECTION__KEY`).
     pub fn with(settings: &[(&str, &str)]) -> Self {
+        Self::of(program("umbel"), settings)
+    }
+
+    /// Starts a node that has the feature `kafka-tls`. `.ci/system` builds that program.
+    pub fn with_kafka_tls() -> Self {
+        Self::of(program("umbel").with_file_name("umbel-kafka-tls"), &[])
+    }
+
+    fn of(program: PathBuf, settings: &[(&str, &str)]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let settings: Vec<(String, String)> = settings
             .iter()
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
             .collect();
-        let (process, at) = launch(folder.path(), &settings);
+        let (process, at) = launch(&program, folder.path(), &settings);
         Self {
+            program,
             folder,
             process: Some(process),
             settings,
@@ -71,7 +82,7 @@ impl Node {
     /// Starts it again on the same data. Its ports are new.
     pub fn restart(&mut self) {
         self.kill();
-        let (process, at) = launch(self.folder.path(), &self.settings);
+        let (process, at) = launch(&self.program, self.folder.path(), &self.settings);
         self.process = Some(process);
         self.at = at;
     }
@@ -142,8 +153,8 @@ pub(crate) fn eprintln_tail(log: &str) {
     eprintln!("--- the node's log ends with ---\n{tail}");
 }
 
-fn launch(folder: &Path, settings: &[(String, String)]) -> (Process, Endpoints) {
-    let mut command = Command::new(program("umbel"));
+fn launch(program: &Path, folder: &Path, settings: &[(String, String)]) -> (Process, Endpoints) {
+    let mut command = Command::new(program);
     command
         .arg("dev")
         .arg("--data")

@@ -1,7 +1,9 @@
 //! The programs people use: ours, mosquitto's, and Python with the AWS SDKs.
 
 use std::{
-    ffi::OsStr,
+    env,
+    ffi::{OsStr, OsString},
+    iter,
     net::SocketAddr,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -9,21 +11,30 @@ use std::{
 
 use umbel_testbed::Outcome;
 
-use crate::Node;
+use crate::{Node, venv};
 
 /// What a program printed, once it ended well.
 pub type Output = String;
 
-/// A program of this workspace, where `cargo build --workspace` put it.
+/// A program of this workspace, where Cargo put it.
 pub fn program(name: &str) -> PathBuf {
-    let test = std::env::current_exe().unwrap();
+    // Every test that opens connections comes here first, and parallel tests share the limit.
+    umbel_testbed::raise_file_limit().unwrap();
+    let test = env::current_exe().unwrap();
     let path = test.ancestors().nth(2).unwrap().join(name);
     assert!(
         path.exists(),
-        "{} is not built; run `cargo build --workspace`",
+        "{} is not built; run `cargo build`",
         path.display()
     );
     path
+}
+
+/// Returns `PATH` with this workspace's programs in front, for shell commands.
+pub fn search_path() -> OsString {
+    let inherited = env::var_os("PATH").unwrap_or_default();
+    let ours = program("umbel").with_file_name("");
+    env::join_paths(iter::once(ours).chain(env::split_paths(&inherited))).unwrap()
 }
 
 fn root() -> &'static Path {
@@ -32,8 +43,7 @@ fn root() -> &'static Path {
 
 /// A program that came with the packages of `.ci/requirements.txt`.
 fn installed(name: &str) -> Command {
-    let venv = option_env!("UMBEL_VENV").map_or_else(|| root().join("target/venv"), PathBuf::from);
-    let program = venv.join("bin").join(name);
+    let program = venv().join("bin").join(name);
     assert!(
         program.exists(),
         "{} is missing; run `bash .ci/setup`",

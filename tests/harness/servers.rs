@@ -14,7 +14,7 @@ use crate::eventually;
 /// The Python of `.ci/requirements.txt`.
 pub fn venv() -> PathBuf {
     let usual = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/venv");
-    option_env!("UMBEL_VENV").map_or_else(usual, PathBuf::from)
+    std::env::var_os("UMBEL_VENV").map_or_else(usual, PathBuf::from)
 }
 
 /// Somebody else's server as a process, ended without warning when dropped.

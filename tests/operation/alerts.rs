@@ -444,6 +444,7 @@ fn quiet_alerts_outlive_a_kill(node: &mut Node, of_hq: &str) {
 }
 
 #[test]
+#[ignore = "system: needs OpenSSL"]
 fn a_certificate_in_its_last_third_is_an_alert() {
     let node = Node::start();
     let script = r#"set -e

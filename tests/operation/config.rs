@@ -162,6 +162,7 @@ const HASH: &str =
     "$argon2id$v=19$m=19456,t=2,p=1$c2FsdHNhbHRzYWx0$aGFzaGhhc2hoYXNoaGFzaGhhc2hoYXNoaGFzaGhhc2g";
 
 #[test]
+#[ignore = "system: needs root"]
 fn the_file_we_ship_is_one_that_can_be_used() {
     let shipped = Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/deploy/umbel.toml");
     let text = fs::read_to_string(shipped).unwrap();

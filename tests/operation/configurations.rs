@@ -43,6 +43,7 @@ pub(super) fn apply(node: &Served, text: &str) -> String {
 }
 
 #[test]
+#[ignore = "system: needs curl and OpenSSL"]
 fn a_device_registers_polls_and_follows_what_people_define() {
     let node = doors();
     factory(&node);

@@ -5,6 +5,7 @@ use std::{fs, process::Command};
 use umbel_tests::{Node, Wire, compare, deploy, eventually, outcome};
 
 #[test]
+#[ignore = "system: needs promtool"]
 fn promtool_accepts_configuration_and_rules_and_their_tests_pass() {
     let folder = deploy("prometheus");
     for arguments in [

@@ -6,6 +6,7 @@ use umbel_tests::{Node, schemathesis};
 
 /// Well-formed and malformed requests for every operation, by an administrator over HTTPS.
 #[test]
+#[ignore = "system: needs Schemathesis"]
 fn every_operation_answers_as_it_is_described() {
     let node = Node::with(&[("UMBEL__API__REQUESTS_PER_MINUTE", "1000000")]);
     // The machine's own key: any other token is found in a list and deleted along the way.

@@ -33,6 +33,7 @@ fn enters(node: &Served, device: &str) {
 }
 
 #[test]
+#[ignore = "system: needs curl and Mosquitto"]
 fn a_device_registers_with_one_command_and_renews_with_another() {
     let node = doors();
     factory(&node);
@@ -108,6 +109,7 @@ fn killed(node: &Served, calls: &str, nth: usize, command: &str) -> Outcome {
 
 /// The device asked, was signed for, and never heard of it; or its disk has a part of what it got.
 #[test]
+#[ignore = "system: needs Mosquitto and OpenSSL"]
 fn a_device_that_is_killed_at_any_step_goes_on_and_has_one_identity() {
     let node = doors();
     factory(&node);
@@ -153,6 +155,7 @@ fn a_device_that_is_killed_at_any_step_goes_on_and_has_one_identity() {
 }
 
 #[test]
+#[ignore = "system: needs libfaketime"]
 fn whoever_stands_beside_a_device_hears_what_to_do() {
     let node = doors();
     factory(&node);

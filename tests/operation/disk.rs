@@ -67,6 +67,7 @@ fn updated(wire: &mut Wire, value: u32) -> (String, Value) {
 }
 
 #[test]
+#[ignore = "system: needs root"]
 fn a_full_disk_refuses_writes_by_name_and_recovers_without_a_restart() {
     let (node, disk) = start();
     let mut lamp = Wire::connected(node.at("mqtt"), "lamp", 600);
@@ -149,6 +150,7 @@ fn says_that_its_disk_is_full(node: &Served) {
 }
 
 #[test]
+#[ignore = "system: needs root"]
 fn a_node_on_a_full_disk_waits_for_room_can_be_ended_and_throws_nothing_aside() {
     let (mut node, disk) = start();
     assert_eq!(patch(&node, 7).0, 200);
@@ -175,6 +177,7 @@ fn a_node_on_a_full_disk_waits_for_room_can_be_ended_and_throws_nothing_aside() 
 
 /// Somebody waits for a command, and has to learn what it waits for. The root of a disk has a folder of the system's in it.
 #[test]
+#[ignore = "system: needs root"]
 fn a_backup_is_restored_onto_a_new_disk_and_refused_by_name_on_a_full_one() {
     let (mut node, disk) = start();
     assert_eq!(patch(&node, 7).0, 200);

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, process::Command};
 
 use serde_json::{Value, json};
-use umbel_tests::{Authority, Outcome, Served, eventually, outcome, program};
+use umbel_tests::{Authority, Outcome, Served, eventually, outcome};
 
 pub(super) const DOORS: &str = r#"
 [tls]
@@ -43,15 +43,8 @@ pub(super) fn shell(node: &Served, line: &str) -> Outcome {
         )
         .env("MQTTS", node.at("mqtts").port().to_string())
         .env("UMBEL_SERVER", node.server())
-        .env("PATH", path());
+        .env("PATH", umbel_tests::search_path());
     outcome(&mut command, "")
-}
-
-/// Our program before all others.
-fn path() -> String {
-    let ours = program("umbel");
-    let ours = ours.parent().unwrap().display();
-    format!("{ours}:/usr/local/bin:/usr/bin:/bin")
 }
 
 pub(super) fn done(node: &Served, line: &str) -> String {
@@ -103,6 +96,7 @@ pub(super) fn keep(folder: &Path, name: &str, answer: &Value, key: &str) {
 }
 
 #[test]
+#[ignore = "system: needs OpenSSL"]
 fn a_new_device_registers_once_connects_and_renews() {
     let node = doors();
     factory(&node);
@@ -168,6 +162,7 @@ fn a_new_device_registers_once_connects_and_renews() {
 }
 
 #[test]
+#[ignore = "system: needs curl, Mosquitto and OpenSSL"]
 fn a_device_is_enrolled_by_the_recipe_of_the_manual() {
     let node = doors();
     factory(&node);
@@ -225,6 +220,7 @@ fn a_device_is_enrolled_by_the_recipe_of_the_manual() {
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn an_authority_of_the_catalog_is_trusted_as_long_as_it_is_there() {
     let node = doors();
     let json = [("content-type", "application/json")];
@@ -318,6 +314,7 @@ fn a_key_that_does_not_fit_its_certificate_is_refused() {
 }
 
 #[test]
+#[ignore = "system: needs OpenSSL"]
 fn other_servers_learn_from_a_list_whom_to_refuse() {
     let node = doors();
     factory(&node);
@@ -350,6 +347,7 @@ fn other_servers_learn_from_a_list_whom_to_refuse() {
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto and OpenSSL"]
 fn a_list_of_devices_gets_certificates_and_an_answer_for_each_row() {
     let node = doors();
     done(
@@ -410,6 +408,7 @@ certificates = ["cameras"]
 "#;
 
 #[test]
+#[ignore = "system: needs OpenSSL"]
 fn what_many_devices_share_stays_good_when_one_of_them_renews_it() {
     let config = format!("{DOORS}{FLEET}");
     let node = Served::start(&config, |folder| drop(Authority::create(folder)));
@@ -435,6 +434,7 @@ fn what_many_devices_share_stays_good_when_one_of_them_renews_it() {
 
 /// The certificate of a whole batch is in every box of it: one box that is taken apart is enough.
 #[test]
+#[ignore = "system: needs curl"]
 fn a_bootstrap_certificate_that_is_revoked_enrols_nobody() {
     let node = doors();
     factory(&node);
@@ -448,6 +448,7 @@ fn a_bootstrap_certificate_that_is_revoked_enrols_nobody() {
 
 /// What is said of a certificate holds, whatever becomes of its row, and the audit log of the device tells it.
 #[test]
+#[ignore = "system: needs OpenSSL"]
 fn a_refused_certificate_stays_refused_whatever_is_done_with_its_row() {
     let node = doors();
     factory(&node);

@@ -3,6 +3,7 @@
 use super::enrolment::{done, doors, publish};
 
 #[test]
+#[ignore = "system: needs Mosquitto and strongSwan"]
 fn strongswan_fetches_the_authority_enrols_and_renews() {
     let node = doors();
     done(

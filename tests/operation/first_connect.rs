@@ -98,6 +98,7 @@ fn audited(node: &Served, word: &str) {
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn a_device_that_nobody_knows_waits_on_record_until_somebody_activates_it() {
     let node = started();
     import(&node, "--newcomers register");
@@ -145,6 +146,7 @@ fn a_device_that_nobody_knows_waits_on_record_until_somebody_activates_it() {
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto and OpenSSL"]
 fn a_template_makes_a_device_of_what_its_certificate_says_and_lets_it_in_at_once() {
     let node = started();
     let early =
@@ -198,6 +200,7 @@ fn a_template_makes_a_device_of_what_its_certificate_says_and_lets_it_in_at_once
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto and OpenSSL"]
 fn a_stolen_authority_brings_no_more_devices_than_it_may() {
     let node = started();
     done(

@@ -19,6 +19,7 @@ fn answers(wire: &mut Wire) -> bool {
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn a_thousand_dribblers_do_not_keep_an_honest_client_out() {
     let node = Node::start();
     let mut neighbour = Wire::connected(node.at.mqtt, "neighbour", 600);
@@ -57,6 +58,7 @@ fn a_thousand_dribblers_do_not_keep_an_honest_client_out() {
 }
 
 #[test]
+#[ignore = "system: needs prlimit"]
 #[expect(
     clippy::disallowed_methods,
     reason = "how much a node works in a span is what is asked"
@@ -96,6 +98,7 @@ fn without_files_left_it_neither_spins_nor_drops_those_who_are_there() {
 }
 
 #[test]
+#[ignore = "system: a chaos campaign"]
 fn rubbish_by_the_thousand_is_noticed_by_nobody_else() {
     campaign("rubbish", &["--packets", "10000", "--seed", "1"]);
 }

@@ -16,6 +16,7 @@ const GROUPS: &str = "
 ";
 
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn a_connection_follows_the_groups_of_its_device_and_their_policies() {
     let node = doors();
     let patch = |path: &str, body: &str| {

@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
-use crate::enrolment::{done, doors};
+use crate::operation::enrolment::{done, doors};
 
 #[test]
+#[ignore = "system: needs curl"]
 fn a_device_without_mqtt_says_with_its_certificate_that_it_is_there() {
     let node = doors();
     done(&node, "umbel ca --dir ca issue door-7 --out .");

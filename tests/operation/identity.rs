@@ -145,6 +145,7 @@ fn shadow(thing: &str) -> String {
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn every_door_lets_in_whom_it_should_and_nobody_else() {
     let (node, hash) = doors();
     own_certificates(&node);

@@ -19,6 +19,7 @@ const KEYS: [(&str, &str); 4] = [
 ];
 
 #[test]
+#[ignore = "system: needs OpenSSL"]
 fn every_door_signs_keys_of_every_kind() {
     let node = doors();
     factory(&node);
@@ -89,6 +90,7 @@ fn every_door_signs_keys_of_every_kind() {
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto and OpenSSL"]
 fn devices_that_know_nothing_else_get_rsa_keys() {
     let node = doors();
     factory(&node);

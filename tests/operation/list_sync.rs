@@ -53,6 +53,7 @@ fn gist(answer: &Value) -> Value {
 }
 
 #[test]
+#[ignore = "system: needs curl and OpenSSL"]
 fn a_device_gets_what_it_lacks_however_often_it_asks() {
     let node = site();
     let status = || get(&node, "devices/cam-7/enrollment-status");
@@ -124,6 +125,7 @@ fn a_device_gets_what_it_lacks_however_often_it_asks() {
 }
 
 #[test]
+#[ignore = "system: needs curl"]
 fn a_device_that_is_moved_gets_the_whole_imported_list_of_its_new_site() {
     let node = site();
     sync(&node, "since_version=0");
@@ -168,6 +170,7 @@ fn a_device_that_is_moved_gets_the_whole_imported_list_of_its_new_site() {
 }
 
 #[test]
+#[ignore = "system: needs curl"]
 fn bad_entries_stay_out_and_lists_open_only_to_those_with_the_right() {
     let node = site();
     for (member, value) in [

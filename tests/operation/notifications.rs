@@ -7,7 +7,7 @@ use umbel_tests::{
     Authority, Node, PATIENCE, Receiver, Running, Session, Wire, eventually, python_beside,
 };
 
-use crate::alerts::{alert, ctl, define, send};
+use crate::operation::alerts::{alert, ctl, define, send};
 
 /// A site as nobody should call it.
 const SITE: &str = "<!channel> <b>Zürich</b> & \"Co\"";
@@ -81,6 +81,7 @@ fn define_channels(node: &Node, web: &Receiver, mail: &Value) {
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn each_channel_gets_its_message_once_whatever_the_others_do() {
     let (node, web, folder) = (
         Node::start(),

@@ -6,6 +6,7 @@ use rustix::process::geteuid;
 use umbel_tests::{outcome, program};
 
 #[test]
+#[ignore = "system: needs root"]
 fn the_package_is_installed_serves_an_app_with_a_password_and_goes_without_a_trace() {
     assert!(geteuid().is_root(), "packages are installed by root");
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();

@@ -273,10 +273,9 @@ fn give(path: &Path) {
 }
 
 #[test]
+#[ignore = "system: needs root"]
 fn root_is_told_what_the_user_of_the_node_could_not_read() {
-    if !geteuid().is_root() {
-        return;
-    }
+    assert!(geteuid().is_root(), "this test needs root");
     let site = Site::new();
     fs::create_dir(site.path("data")).unwrap();
     give(site.folder.path());

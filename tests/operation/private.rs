@@ -69,11 +69,10 @@ fn what_an_earlier_release_left_open_is_closed_at_the_next_start_and_told_once()
 }
 
 #[test]
+#[ignore = "system: needs root"]
 fn what_root_makes_for_a_node_belongs_to_the_user_who_runs_it() {
     const NOBODY: u32 = 65534;
-    if !geteuid().is_root() {
-        return;
-    }
+    assert!(geteuid().is_root(), "this test needs root");
     let home = tempfile::tempdir().unwrap();
     let data = home.path().join("data");
     fs::create_dir(&data).unwrap();

@@ -67,6 +67,7 @@ pub(super) fn register(created: &Value, serial: &str) -> Value {
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn a_device_with_a_claim_gets_its_certificate_and_its_name_by_a_template() {
     let node = doors();
     factory(&node);
@@ -120,6 +121,7 @@ fn a_device_with_a_claim_gets_its_certificate_and_its_name_by_a_template() {
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn a_device_does_what_the_policy_in_its_template_says_and_no_more() {
     const DOCUMENT: &str = r#"{"PolicyDocument": {"Version": "2012-10-17", "Statement": [
         {"Effect": "Allow", "Action": "iot:Connect", "Resource": "client/*"},
@@ -148,6 +150,7 @@ fn a_device_does_what_the_policy_in_its_template_says_and_no_more() {
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn a_claim_reaches_nothing_but_its_identity() {
     let node = doors();
     factory(&node);

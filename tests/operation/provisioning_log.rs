@@ -29,6 +29,7 @@ fn est(node: &Served, proof: &str, times: usize) -> String {
 }
 
 #[test]
+#[ignore = "system: needs curl and Mosquitto"]
 fn refusals_of_every_door_are_listed_with_their_cause() {
     let node = doors();
     factory(&node);
@@ -61,6 +62,7 @@ fn refusals_of_every_door_are_listed_with_their_cause() {
 }
 
 #[test]
+#[ignore = "system: needs curl"]
 fn a_certificate_that_sends_rubbish_is_slowed_down_at_its_address_only() {
     let node = doors();
     factory(&node);
@@ -74,6 +76,7 @@ fn a_certificate_that_sends_rubbish_is_slowed_down_at_its_address_only() {
 }
 
 #[test]
+#[ignore = "system: needs curl and OpenSSL"]
 fn rights_for_one_site_neither_enrol_nor_show_other_devices() {
     let node = doors();
     let said = done(

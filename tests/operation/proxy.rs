@@ -34,6 +34,7 @@ proxy_protocol = true
 const CLIENT: &str = "127.0.0.77";
 
 #[test]
+#[ignore = "system: needs HAProxy"]
 fn behind_haproxy_the_address_of_a_device_is_its_own() {
     let node = Served::start(DOORS, |folder| Authority::create(folder).issue("lamp"));
     let (_balancer, port) = balancer(&node);
@@ -96,6 +97,7 @@ fn balancer(node: &Served) -> (Running, u16) {
 }
 
 #[test]
+#[ignore = "system: needs HAProxy"]
 fn behind_haproxy_a_camera_enrols_and_renews_as_the_aws_device_client_asks() {
     let node = doors_and("proxy_protocol = true\n");
     factory(&node);
@@ -164,6 +166,7 @@ fn publish(folder: &Path, port: u16) -> Outcome {
 }
 
 #[test]
+#[ignore = "system: needs HAProxy"]
 fn the_shipped_haproxy_configuration_balances_over_the_nodes_that_are_ready() {
     let doors = format!("{DOORS}{CLEAR}");
     let one = Served::start(&doors, |folder| Authority::create(folder).issue("lamp"));
@@ -225,6 +228,7 @@ fn the_shipped_haproxy_configuration_balances_over_the_nodes_that_are_ready() {
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn paho_comes_in_by_websocket() {
     let node = Node::start();
     let port = node.at.ws.port().to_string();

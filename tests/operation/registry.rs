@@ -57,6 +57,7 @@ fn jetson() -> Value {
 }
 
 #[test]
+#[ignore = "system: needs OpenSSL"]
 fn a_face_recognition_device_registers_beats_takes_its_configuration_and_falls_silent() {
     let node = doors_and("[devices]\nheartbeat_intervals = { jetson_nano = \"1s\" }\n");
     factory(&node);

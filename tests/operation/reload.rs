@@ -86,6 +86,7 @@ fn asks_aws(node: &Served, authority: &Path) -> Outcome {
 
 /// F34: certificates that are renewed are offered without a restart, to all doors; whoever is connected stays.
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn f34_new_certificates_are_offered_after_sighup_and_sessions_stay() {
     let node = Served::start(DOORS, |folder| {
         let authority = Authority::create(folder);
@@ -161,6 +162,7 @@ fn f34_the_end_of_a_replaced_certificate_is_forgotten() {
 
 /// F34: a file that is half written, empty, gone or of another key, and a configuration that is nonsense.
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn f34_files_that_cannot_be_used_change_nothing_and_are_named() {
     let node = Served::start(DOORS, |folder| Authority::create(folder).issue("lamp"));
     let authority = node.folder().join("ca");

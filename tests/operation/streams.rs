@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use umbel_tests::{Served, eventually};
 
-use crate::enrolment::{done, doors_and, shell};
+use crate::operation::enrolment::{done, doors_and, shell};
 
 const STREAMS: &str = r#"
 kind: stream
@@ -50,6 +50,7 @@ fn status(node: &Served, stream: &str) -> Value {
 }
 
 #[test]
+#[ignore = "system: needs curl and Mosquitto"]
 fn what_devices_send_becomes_their_latest_values_and_nobody_elses() {
     let node = doors_and("[aws]\nbind = \"127.0.0.1:0\"\n");
     done(&node, "umbel ca --dir ca issue meter --out .");

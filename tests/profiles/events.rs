@@ -203,14 +203,10 @@ fn what_is_full_says_so_and_has_room_again_when_its_time_is_over() {
 }
 
 #[test]
-#[expect(clippy::print_stderr, reason = "a test that cannot run says so")]
+#[ignore = "system: needs rclone"]
 #[expect(clippy::too_many_lines, reason = "one story")]
 fn files_go_to_an_s3_store_that_checks_signatures() {
     let rclone = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/rclone/bin/rclone");
-    if !rclone.exists() {
-        eprintln!("skipped: .ci/setup installs rclone only where there is micromamba");
-        return;
-    }
     let store = tempfile::tempdir().unwrap();
     let (bucket, log) = (store.path().join("root/clips"), store.path().join("log"));
     fs::create_dir_all(&bucket).unwrap();

@@ -402,6 +402,7 @@ fn is_offline_after_three_missed_heartbeats(site: &Site) {
 }
 
 #[test]
+#[ignore = "system: needs curl"]
 fn a_box_lives_its_life_and_a_person_is_deleted() {
     let (site, hook) = (Site::start(), Receiver::start(|_, _| Some((204, ""))));
     let sink = json!({"kind": "sink", "name": "hook", "spec": {"type": "webhook", "url": hook.url("/"), "streams": ["device-events"]}});

@@ -7,7 +7,7 @@ use serde_json::json;
 use umbel_testbed::{free_addresses, good};
 use umbel_tests::{Authority, Cluster, PATIENCE, Server, Session};
 
-use crate::support::{Api, client, pem, publish};
+use crate::sinks::support::{Api, client, pem, publish};
 
 /// The bridge comes in at `secure`, where it may not publish below `site/forbidden`; the test at `open`.
 fn mosquitto(folder: &Path, open: SocketAddr, secure: SocketAddr) -> Server {
@@ -68,6 +68,7 @@ fn shadow_requests_are_done_once_in_order(cluster: &Cluster, owner: usize, far: 
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn messages_cross_the_bridge_once_in_both_directions_whoever_dies() {
     let (mut cluster, folder) = (Cluster::start(), tempfile::tempdir().unwrap());
     let (folder, [open, secure]) = (folder.path(), free_addresses().unwrap());

@@ -7,10 +7,8 @@ use serde_json::json;
 use umbel_testbed::free_addresses;
 use umbel_tests::{Authority, Node, Server, tansu, venv};
 
-use crate::{
-    consumer::{Consumed, consume},
-    support::{Api, F2_FRAME, F2_TOPIC, client, pem, publish, telemetry},
-};
+use crate::kafka_consumer::{Consumed, consume};
+use crate::sinks::support::{Api, F2_FRAME, F2_TOPIC, client, pem, publish, telemetry};
 
 /// What each device sent, in the order of the topic; and that its records share a partition.
 fn numbers(records: &[Consumed]) -> BTreeMap<&str, Vec<f64>> {
@@ -28,6 +26,7 @@ fn numbers(records: &[Consumed]) -> BTreeMap<&str, Vec<f64>> {
 }
 
 #[test]
+#[ignore = "system: needs a Kafka broker"]
 fn what_comes_while_kafka_is_dead_arrives_later_in_the_order_of_each_device() {
     let (mut node, [at]) = (Node::start(), free_addresses().unwrap());
     let (api, mut kafka) = (Api(node.at.http), tansu(node.folder(), at, at));
@@ -82,6 +81,7 @@ fn what_comes_while_kafka_is_dead_arrives_later_in_the_order_of_each_device() {
 }
 
 #[test]
+#[ignore = "system: needs a Kafka broker"]
 fn consumers_of_the_f2_pipeline_and_of_cloud_events_get_their_formats() {
     let node = Node::with(&[("UMBEL__MQTT__MAX_PACKET_SIZE", "256KiB")]);
     let [at] = free_addresses().unwrap();
@@ -170,14 +170,15 @@ fn a_record_too_large_blocks_no_cloud_event(node: &Node, at: SocketAddr) {
 
 /// tansu cannot have both, so a proxy does TLS and the login.
 #[test]
+#[ignore = "system: needs OpenSSL and a Kafka broker"]
 fn kafka_is_verified_and_logged_in_to() {
-    let (node, [inner, outer]) = (Node::start(), free_addresses().unwrap());
+    let (node, [inner, outer]) = (Node::with_kafka_tls(), free_addresses().unwrap());
     let (api, folder) = (Api(node.at.http), node.folder());
     Authority::create(folder).issue("umbel");
     let _kafka = tansu(folder, inner, outer);
     let mut command = Command::new(venv().join("bin/python"));
     command
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("python/kafka_login.py"))
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/python/kafka_login.py"))
         .args([outer, inner].map(|at| at.port().to_string()))
         .arg(folder.join("ca"));
     let _proxy = Server::start(command, outer, folder.join("proxy.log"), Signal::KILL);

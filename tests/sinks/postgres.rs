@@ -6,13 +6,14 @@ use serde_json::json;
 use umbel_core::time::Timestamp;
 use umbel_tests::{Node, Postgres, Running, eventually, psql};
 
-use crate::support::{Api, F2_FRAME, F2_TOPIC, client, publish, telemetry};
+use crate::sinks::support::{Api, F2_FRAME, F2_TOPIC, client, publish, telemetry};
 
 const DAY: u64 = 86_400_000;
 
 const SUM: &str = "SELECT count(*), sum(value) FROM umbel.telemetry WHERE device = 'd'";
 
 #[test]
+#[ignore = "system: needs Postgres"]
 fn rows_outlast_a_crash_of_postgres_and_a_record_that_it_refuses_blocks_nothing() {
     let (node, mut postgres) = (Node::start(), Postgres::start());
     let (api, now) = (Api(node.at.http), postgres.now());
@@ -118,6 +119,7 @@ fn dead_letters_go_in_later_and_old_days_out(node: &Node, postgres: &Postgres, n
 }
 
 #[test]
+#[ignore = "system: needs Postgres"]
 fn a_long_reader_a_burst_and_a_huge_value_cost_no_row() {
     let (node, postgres) = (Node::start(), Postgres::start());
     let api = Api(node.at.http);
@@ -142,6 +144,7 @@ fn a_long_reader_a_burst_and_a_huge_value_cost_no_row() {
 }
 
 #[test]
+#[ignore = "system: needs Postgres"]
 fn a_point_that_comes_twice_is_one_row_with_the_later_value() {
     let (node, postgres) = (Node::start(), Postgres::start());
     let api = Api(node.at.http);
@@ -195,6 +198,7 @@ fn a_point_that_comes_twice_is_one_row_with_the_later_value() {
 
 /// Shows which calls are made, and not that `TimescaleDB` takes them: the stand-in only notes them.
 #[test]
+#[ignore = "system: needs Postgres"]
 fn with_timescale_the_table_is_a_hypertable_with_policies() {
     let (node, postgres) = (Node::start(), Postgres::start());
     let api = Api(node.at.http);

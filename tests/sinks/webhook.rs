@@ -14,7 +14,7 @@ use ring::hmac;
 use serde_json::{Value, json};
 use umbel_tests::{Node, compare, eventually, umbel};
 
-use crate::support::{Api, client, publish, telemetry};
+use crate::sinks::support::{Api, client, publish, telemetry};
 
 /// A request that was answered with 200.
 #[derive(Clone, Debug)]

@@ -64,6 +64,7 @@ fn every_arrow_is_drawn_in_the_floor_plan() {
         ("umbel-web", &["umbel-pki"]),
         ("umbel-sinks", &["umbel-core", "umbel-web"]),
         ("umbel-media", &["umbel-core", "umbel-web"]),
+        ("umbel-ctl", &["umbel-core", "umbel-pki"]),
         ("umbel-edge", &[]),
         ("umbel-edge-python", &["umbel-edge"]),
         ("umbel-notify", &["umbel-core", "umbel-web"]),
@@ -91,6 +92,7 @@ fn every_arrow_is_drawn_in_the_floor_plan() {
                 "umbel-actors",
                 "umbel-mqtt",
                 "umbel-http",
+                "umbel-ctl",
                 "umbel-pki",
                 "umbel-history",
                 "umbel-media",
@@ -310,4 +312,23 @@ fn each_link_of_the_manual_leads_somewhere() {
         }
     }
     assert!(checked > 20, "only {checked} links were found");
+}
+
+/// `.ci/system` runs every ignored test except those that `.config/nextest.toml` excludes by name.
+#[test]
+fn an_ignored_test_is_a_system_test_or_is_listed_as_manual() {
+    let config = fs::read_to_string(root().join(".config/nextest.toml")).unwrap();
+    let mut system_tests = 0;
+    for path in sources() {
+        let text = fs::read_to_string(&path).unwrap();
+        for rest in text.split("\n#[ignore").skip(1) {
+            let (_, function) = rest.split_once("fn ").unwrap();
+            let (name, _) = function.split_once('(').unwrap();
+            let is_system = rest.starts_with(" = \"system: ");
+            let is_manual = config.contains(&format!("| test(/::{name}$/)"));
+            assert_ne!(is_system, is_manual, "{}: {name}", path.display());
+            system_tests += usize::from(is_system);
+        }
+    }
+    assert!(system_tests > 20, "only {system_tests} were found");
 }

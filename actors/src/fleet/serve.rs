@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use umbel_core::{
     device::{Disconnect, Input, Kind},
     ids::{ClientId, DeviceId, NodeId, SessionEpoch, ShadowName, ShardId},
@@ -30,13 +31,18 @@ const AWAKE_TOGETHER: usize = 64;
 
 /// Answers another node, or this one. Takes its place in the order of its device at the first poll, unless the shard
 /// has only just come here.
-pub(crate) async fn serve(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
-    if let Some(shard) = subject(fleet, &verb)
-        && let Err(why) = ready(&shard).await
-    {
-        return refuse(&shard, why);
-    }
-    answer(fleet, from, verb).await
+///
+/// Boxed, so that the handlers of all requests are compiled once and not in each caller.
+#[inline(never)]
+pub(crate) fn serve(fleet: &LocalFleet, from: NodeId, verb: Verb) -> BoxFuture<'_, Answer> {
+    Box::pin(async move {
+        if let Some(shard) = subject(fleet, &verb)
+            && let Err(why) = ready(&shard).await
+        {
+            return refuse(&shard, why);
+        }
+        answer(fleet, from, verb).await
+    })
 }
 
 #[expect(

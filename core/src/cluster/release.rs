@@ -16,8 +16,10 @@ impl Release {
     pub const FIRST: Self = Self(0, 1, 0);
     /// The second: knows nodes that leave, see [`NodeState::Leaving`].
     pub const V0_2: Self = Self(0, 2, 0);
-    /// This one.
-    pub const THIS: Self = Self::V0_2;
+    /// The third. Write its new rows and messages only when it is the [oldest release](ClusterMap::oldest_release).
+    pub const V0_3: Self = Self(0, 3, 0);
+    /// The release of this build.
+    pub const THIS: Self = Self::V0_3;
 
     /// The release of a version like `0.2.0` or `0.2.0-rc.1`.
     pub fn parse(version: &str) -> Option<Self> {

@@ -67,6 +67,8 @@ mod tests {
 
     #[test]
     fn a_server_of_this_machine_is_found_by_its_port() {
+        // Another test would otherwise raise the limit between the two readings.
+        crate::limits::raise_files().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let own = left(Path::new("/proc/self")).unwrap();

@@ -36,7 +36,7 @@ pub mod time;
 
 pub use axum::Router;
 
-pub use api::{openapi, router, waiting_router};
+pub use api::{router, waiting_router};
 pub use aws::{Caller, Control, Identify, aws_router};
 pub use backend::{Api, Carried, Diagnosis, Elsewhere, Instruments, carried};
 pub use limits::Limits;

@@ -1,4 +1,4 @@
-//! The local certificate authority, what a certificate says about its bearer, and the TLS that listeners speak.
+//! Credentials: the local CA, certificate parsing, the TLS configuration of listeners, and password hashes.
 //!
 //! A [`Signer`] is an authority in memory, an [`Authority`] one in a folder: `ca.pem`, `ca.key`, and what it issued. Who is
 //! let in is not decided here: rustls verifies chains, [`Bearer`] and [`Period`] only read certificates that were verified
@@ -7,6 +7,7 @@
 mod authority;
 mod bearer;
 mod bundle;
+mod credentials;
 mod device_key;
 mod facts;
 mod files;
@@ -14,6 +15,7 @@ mod issued_by;
 mod issuer;
 mod keys;
 mod new_key;
+pub mod password;
 mod period;
 mod renewal;
 mod request;
@@ -26,6 +28,7 @@ mod tls;
 pub use authority::{Authority, Issued, PkiError};
 pub use bearer::{Bearer, BearerError, public_key, subject};
 pub use bundle::certificates_only;
+pub use credentials::check_credentials;
 pub use device_key::{DeviceKey, write_certificate, write_secret};
 pub use facts::template_parameters;
 pub use files::{CERTIFICATE_FILE, KEY_FILE, load_certificates, load_key};

@@ -10,12 +10,13 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use http_body_util::BodyExt as _;
 use serde_json::json;
+use umbel_ctl::commands::client::Client;
 
 use super::{
     format::{End, FormatError, Frame, Reader},
     passphrase::passphrase_in,
 };
-use crate::{cli::BackupArgs, ctl::client::Client};
+use crate::cli::BackupArgs;
 
 /// Writes the backup and returns what to tell the user.
 pub(crate) async fn save(args: &BackupArgs) -> Result<String> {

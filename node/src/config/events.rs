@@ -16,7 +16,7 @@ use super::{
     schema::{self, section},
     units::{Size, Span},
 };
-use crate::text_file;
+use umbel_ctl::text_file;
 
 const DAY: Duration = Duration::from_hours(24);
 

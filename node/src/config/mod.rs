@@ -43,16 +43,6 @@ pub use resolved::{
 };
 pub use show::show;
 
-/// A span of time as people write it in the configuration: `250ms`, `30s`, `10m`, `1h`, `7d`.
-pub fn span(text: &str) -> Option<std::time::Duration> {
-    units::Span::parse(text).map(|span| span.0)
-}
-
-/// The text of a span of time, in the largest unit that divides it.
-pub fn span_text(span: std::time::Duration) -> String {
-    units::Span(span).to_string()
-}
-
 /// Why a configuration cannot be used. Nothing was started.
 #[derive(Debug, Error)]
 pub enum ConfigError {

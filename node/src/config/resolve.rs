@@ -19,7 +19,7 @@ use super::{
     },
     units::{Size, Span},
 };
-use crate::terminal;
+use umbel_ctl::terminal;
 
 pub(super) fn wrong(key: impl Into<String>, detail: impl Into<String>) -> ConfigError {
     ConfigError::Value {

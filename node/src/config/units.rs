@@ -7,8 +7,8 @@ use serde::{
     de::{Error, Unexpected, Visitor},
 };
 use umbel_core::{
-    text::quantity,
-    time::{SPANS, parse_span},
+    text::{quantity, quantity_text},
+    time::{parse_span, span_text},
 };
 
 /// A span of time: `250ms`, `30s`, `10m`, `1h`, `7d`.
@@ -62,29 +62,15 @@ impl Size {
     }
 }
 
-/// The largest unit that divides the value.
-fn show(f: &mut fmt::Formatter<'_>, value: u64, units: &[(&str, u64)]) -> fmt::Result {
-    let best = units
-        .iter()
-        .filter(|(_, factor)| value >= *factor && value.is_multiple_of(*factor))
-        .max_by_key(|(_, factor)| *factor);
-    let (unit, factor) = best.or_else(|| units.first()).copied().unwrap_or(("", 1));
-    write!(f, "{}{unit}", value / factor)
-}
-
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        show(
-            f,
-            u64::try_from(self.0.as_millis()).unwrap_or(u64::MAX),
-            &SPANS,
-        )
+        f.write_str(&span_text(self.0))
     }
 }
 
 impl fmt::Display for Size {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        show(f, self.0, &SIZES)
+        f.write_str(&quantity_text(self.0, &SIZES))
     }
 }
 

@@ -24,15 +24,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 use umbel_cluster::meta::ClusterIdentity;
+use umbel_ctl::commands::client::{Client, Method};
 
 use super::Files;
-use crate::{
-    cli::DevArgs,
-    config,
-    ctl::client::{Client, Method},
-    membership,
-    run::REMOVED,
-};
+use crate::{cli::DevArgs, config, membership, run::REMOVED};
 
 /// Between the ports of two nodes.
 const STEP: u16 = 100;

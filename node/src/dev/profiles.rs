@@ -10,7 +10,7 @@ use umbel_core::{
     certificate::KeyKind,
 };
 
-use crate::ctl::{
+use umbel_ctl::commands::{
     client::{Client, Method},
     profiles::documents,
 };
@@ -139,7 +139,10 @@ async fn put(client: &Client, path: &[&str], body: String, until: Instant) -> Re
         match reply.status {
             200 | 201 => return Ok(reply.body.get("revision").and_then(Value::as_u64)),
             429 | 503 | 504 if Instant::now() < until => sleep(LOOK_EVERY).await,
-            status => bail!(crate::ctl::failure::Failure::of_answer(status, &reply.body)),
+            status => bail!(umbel_ctl::commands::failure::Failure::of_answer(
+                status,
+                &reply.body
+            )),
         }
     }
 }

@@ -93,7 +93,7 @@ impl PasswordChecks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::people::hashes::hash;
+    use umbel_pki::password::hash;
 
     #[tokio::test]
     async fn a_guesser_is_slowed_and_the_right_user_comes_in_from_elsewhere() {

@@ -36,16 +36,13 @@ use umbel_http::{
     guard::{Principal, Proof},
 };
 
+pub use self::checks::{PasswordChecks, PasswordError};
 use self::directory::{Digest, Directory, hashed};
-pub use self::{
-    checks::{PasswordChecks, PasswordError},
-    hashes::hash,
-};
 pub(crate) use self::{
     first::{FirstUser, new_key},
     link::login_code,
     oidc::Oidc,
-    prepare::{check, prepared},
+    prepare::prepared,
     signing::with_signing_key,
 };
 

@@ -423,7 +423,7 @@ async fn secrets_leave_as_hashes_and_the_same_password_again_is_no_change() {
     assert!(!made.spec.contains(PASSWORD) && made.spec.contains("$argon2id$"));
     house.put(Kind::User, "anna", &user("")).await.unwrap();
     assert_eq!(stored(), made);
-    let brought = hash(b"from another place").unwrap();
+    let brought = umbel_pki::password::hash(b"from another place").unwrap();
     let spec = format!(r#"{{"password":"{brought}"}}"#);
     house.put(Kind::User, "anna", &spec).await.unwrap();
     assert!(stored().spec.contains(&brought));

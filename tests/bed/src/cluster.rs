@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, bail};
 use serde_json::Value;
 
 use crate::{Launcher, Namespace, alone, until};
@@ -27,10 +27,11 @@ pub fn link_address(namespace: Option<&Namespace>) -> Result<String> {
     // Processes differ by their id.
     let [_, a, b, c] = std::process::id().to_be_bytes();
     let n = COUNT.fetch_add(1, Ordering::Relaxed);
-    ensure!(n < 64, "more nodes in a process than addresses");
     // 127.0.0.1 itself is everybody's.
-    let second = 64 + u16::from(a & 1) * 64 + n;
-    Ok(format!("127.{second}.{b}.{c}:{LINK_PORT}"))
+    let second = 64 + u16::from(a & 1) * 64 + n % 64;
+    // A process has 64 addresses. After those, it uses each again with the next port.
+    let port = LINK_PORT + n / 64;
+    Ok(format!("127.{second}.{b}.{c}:{port}"))
 }
 
 /// What the configuration of one node of a cluster says; the rest are defaults.

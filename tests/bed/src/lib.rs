@@ -24,7 +24,7 @@ pub use disk::{Disk, FileSystem, SETTLE};
 pub use launcher::{Launcher, alone};
 pub use network::{Namespace, Network};
 pub use ports::free_addresses;
-pub use process::{Endpoints, Process, log, tail};
+pub use process::{Endpoints, Process, log, raise_file_limit, tail};
 pub use slow_disk::SlowDisk;
 pub use usage::{Usage, cpu_and_parent, proportional_bytes, usage};
 pub use wait::until;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
@@ -180,4 +180,11 @@ pub fn log(folder: &Path) -> String {
 pub fn tail(log: &str) -> &str {
     let from = log.len().saturating_sub(SHOWN);
     log.get(from..).unwrap_or(log)
+}
+
+/// Raises this process's limit of open files to the hard limit. The usual soft limit is 1,024.
+pub fn raise_file_limit() -> Result<()> {
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    Ok(setrlimit(Resource::Nofile, files)?)
 }

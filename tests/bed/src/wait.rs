@@ -8,7 +8,8 @@ use std::{
 
 use anyhow::{Result, ensure};
 
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Looks until there is a value; fails with `what` when none came `within` this time, or when looking fails.
 #[expect(
@@ -22,11 +23,13 @@ pub fn until<T>(
 ) -> Result<T> {
     let began = Instant::now();
     loop {
+        let poll = Instant::now();
         if let Some(value) = look()? {
             return Ok(value);
         }
         let waited = began.elapsed();
         ensure!(waited < within, "did not come within {within:?}: {what}");
-        sleep(LOOK_EVERY);
+        // An expensive poll waits longer, so that it leaves the CPU to the nodes.
+        sleep((poll.elapsed() * 8).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }

@@ -61,6 +61,7 @@ fn with_factories() -> Fleet {
 }
 
 #[test]
+#[ignore = "system: needs OpenSSL"]
 #[expect(
     clippy::too_many_lines,
     reason = "one story, so that one node serves it"
@@ -175,6 +176,7 @@ fn provisioning_again_mends_a_damaged_key_and_wrong_authorities() {
 }
 
 #[test]
+#[ignore = "system: needs OpenSSL"]
 fn a_key_is_encrypted_as_openssl_does_it() {
     let fleet = Fleet::start();
     fleet.provision("safe");
@@ -209,6 +211,7 @@ fn a_key_is_encrypted_as_openssl_does_it() {
 }
 
 #[test]
+#[ignore = "system: needs libfaketime"]
 fn renewal_goes_by_the_servers_time_and_keeps_the_old_certificate_until_the_new_has_worked() {
     let fleet = Fleet::start();
     let clock = Clock::create(fleet.node.folder()).unwrap();

@@ -14,6 +14,7 @@ fn arrivals(fleet: &Fleet, device: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "system: needs libfaketime"]
 #[expect(
     clippy::too_many_lines,
     reason = "one story, so that one node serves it"
@@ -98,6 +99,7 @@ fn what_was_queued_offline_arrives_in_order_and_what_is_refused_blocks_nothing()
 }
 
 #[test]
+#[ignore = "system: needs root"]
 fn a_full_disk_takes_nothing_new_and_loses_nothing_old() {
     let fleet = Fleet::start();
     let disk = Disk::create(fleet.node.folder(), FileSystem::Ext4, 32 << 20).unwrap();
@@ -122,6 +124,7 @@ fn a_full_disk_takes_nothing_new_and_loses_nothing_old() {
 }
 
 #[test]
+#[ignore = "system: a chaos campaign"]
 fn no_event_is_lost_or_reordered_by_kills_and_power_cuts() {
     let options = "--events 1500 --kills 6 --power-cuts 4 --control-cycles 3 --seed 7";
     campaign("edge", &options.split(' ').collect::<Vec<_>>());

@@ -46,6 +46,7 @@ fn comes_in(node: &Member, pair: &str) {
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto and OpenSSL"]
 fn a_site_enrols_its_devices_without_the_cloud_and_speaks_for_no_others() {
     let pair = Pair::start();
     let (site, cloud) = (pair.site(), pair.cloud());
@@ -126,6 +127,7 @@ fn a_site_enrols_its_devices_without_the_cloud_and_speaks_for_no_others() {
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto and OpenSSL"]
 fn a_revocation_at_a_site_that_has_not_seen_the_move_counts_and_a_ban_is_logged() {
     let pair = Pair::start();
     let (site, cloud) = (pair.site(), pair.cloud());
@@ -149,6 +151,7 @@ fn a_revocation_at_a_site_that_has_not_seen_the_move_counts_and_a_ban_is_logged(
 }
 
 #[test]
+#[ignore = "system: needs curl, Mosquitto and OpenSSL"]
 fn a_device_with_a_certificate_of_its_maker_enrols_at_a_site() {
     let pair = Pair::start();
     let (site, cloud) = (pair.site(), pair.cloud());
@@ -173,6 +176,7 @@ fn a_device_with_a_certificate_of_its_maker_enrols_at_a_site() {
 }
 
 #[test]
+#[ignore = "system: needs curl"]
 fn a_site_joins_only_the_cloud_that_made_its_token() {
     let (pair, other) = (Pair::start(), Cluster::with(plan(1)));
     let token = pair.token();

@@ -8,7 +8,7 @@ mod sync;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use umbel_tests::{Cluster, Line, Member, Outcome, Plan, eventually, outcome, program};
+use umbel_tests::{Cluster, Line, Member, Outcome, Plan, eventually, outcome, search_path};
 
 /// A cloud, the site `hq`, and the line between them.
 struct Pair {
@@ -196,19 +196,12 @@ fn write(node: &Member, method: &str, path: &str, body: &Value) {
 
 /// Runs a line of a shell in the folder of a node, whose `umbel ctl` asks that node.
 fn shell(node: &Member, line: &str) -> Outcome {
-    let ours = program("umbel");
     let mut command = Command::new("bash");
     command
         .args(["-euo", "pipefail", "-c", line])
         .current_dir(node.folder())
         .env("UMBEL_SERVER", node.server())
-        .env(
-            "PATH",
-            format!(
-                "{}:/usr/local/bin:/usr/bin:/bin",
-                ours.parent().unwrap().display()
-            ),
-        );
+        .env("PATH", search_path());
     outcome(&mut command, "")
 }
 

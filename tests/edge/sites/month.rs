@@ -26,6 +26,7 @@ fn each(work: impl Fn(usize, &str) + Sync) {
 }
 
 #[test]
+#[ignore = "system: needs libfaketime"]
 #[expect(clippy::too_many_lines, reason = "one story")]
 fn after_a_month_away_a_thousand_devices_are_equal_and_only_what_changed_travelled() {
     let mut ends = [(); 2].map(|()| Cluster::with(plan(1)));

@@ -17,6 +17,7 @@ fn credentials(service: SocketAddr) -> Value {
 }
 
 #[test]
+#[ignore = "system: needs OpenSSL"]
 #[expect(clippy::too_many_lines, reason = "one story")]
 fn a_controller_gets_the_same_certificate_until_it_is_revoked() {
     let dev = Dev::start(&[]);

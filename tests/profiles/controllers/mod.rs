@@ -1,12 +1,6 @@
 //! F2 controllers: their certificates, their metadata, and the way of a frame to Kafka and Postgres.
 
 mod certificates;
-#[path = "../../harness/consumer.rs"]
-#[expect(
-    dead_code,
-    reason = "partitions and headers are for the tests of sinks"
-)]
-mod consumer;
 mod metadata;
 mod pipeline;
 

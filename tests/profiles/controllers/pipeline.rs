@@ -16,7 +16,8 @@ use umbel_tests::{
     tansu, venv,
 };
 
-use super::{Api, COLD, COLONS, Dev, MAC, SENSOR, WARM, consumer::consume, frame, issue, tables};
+use super::{Api, COLD, COLONS, Dev, MAC, SENSOR, WARM, frame, issue, tables};
+use crate::kafka_consumer::consume;
 
 const PEMS: [&str; 3] = ["ca_cert", "client_cert", "private_key"];
 const STRIKE: &str = "f2-02005e1000a1/access-control-mode/J2/strike-1";
@@ -32,7 +33,7 @@ impl Controller {
             dev.file(name, issued[name].as_str().unwrap());
         }
         let mut command = Command::new(venv().join("bin/python"));
-        command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("python/f2_controller.py"));
+        command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/python/f2_controller.py"));
         command
             .arg(dev.at("mqtts").port().to_string())
             .arg(dev.folder.path())
@@ -108,6 +109,7 @@ fn unknown(api: Api, what: &str) -> f64 {
 }
 
 #[test]
+#[ignore = "system: needs Postgres"]
 #[expect(clippy::too_many_lines, reason = "one story")]
 fn a_frame_reaches_both_topics_the_table_and_the_sensors_device() {
     let (dev, postgres, [at]) = (
@@ -269,6 +271,7 @@ fn of_one_time_the_last_value_stays(dev: &Dev, postgres: &Postgres, kafka: std::
 }
 
 #[test]
+#[ignore = "system: needs Python packages"]
 fn a_strike_is_switched_and_asked_while_a_script_uses_the_same_certificate() {
     let dev = Dev::start(&[]);
     let (api, mut controller) = (dev.api(), Controller::connect(&dev));

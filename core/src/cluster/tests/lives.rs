@@ -30,12 +30,13 @@ fn a_release_that_cannot_read_what_the_cluster_wrote_is_refused() {
     let refused = cluster.give(report("0.1.0")).expect_err("too old");
     let words = refused.to_string();
     assert!(
-        words.contains("0.1.0 is too old") && words.contains("0.2.0 or later"),
+        words.contains("0.1.0 is too old")
+            && words.contains(&format!("{} or later", Release::THIS)),
         "{words}"
     );
-    assert_eq!(cluster.give(report("0.3.0")), Ok(Outcome::Done));
+    assert_eq!(cluster.give(report("9.1.0")), Ok(Outcome::Done));
     // The oldest member counts, and nobody else.
-    assert_eq!(cluster.give(report("0.2.1")), Ok(Outcome::Done));
+    assert_eq!(cluster.give(report("9.0.0")), Ok(Outcome::Done));
     cluster.token(7);
     let newcomer = cluster.give(admit(7, 7));
     assert!(

@@ -13,7 +13,6 @@ use umbel_core::{
     catalog::{Change, Conditions, Kind, Name, Tags, Verb, members},
     time::{Timestamp, parse_span},
 };
-use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::{
     Context,
@@ -21,6 +20,7 @@ use super::{
     catalog::{ResourcePath, problem, read},
     docs::{Always, OnChange, OnOne},
     input::{Paging, Parameters, Segments},
+    routes::{Route, routes},
 };
 use crate::{
     audit, catalog,
@@ -34,14 +34,8 @@ const SILENCE_MAX: Duration = Duration::from_hours(366 * 24);
 /// How often, and how many times, it is looked whether the evaluator has heard of a new silence.
 const LOOKS: (Duration, usize) = (Duration::from_millis(50), 40);
 
-pub(super) fn routes() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(list))
-        .routes(routes!(get))
-        .routes(routes!(acknowledge))
-        .routes(routes!(silence, unsilence))
-        .routes(routes!(deliveries))
-        .routes(routes!(test))
+pub(super) fn routes() -> Vec<Route> {
+    routes![list, get, acknowledge, silence, unsilence, deliveries, test]
 }
 
 /// The path of an alert.

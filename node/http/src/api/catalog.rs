@@ -3,7 +3,7 @@
 
 mod configured;
 mod counts;
-mod described;
+pub(super) mod described;
 mod input;
 mod wish;
 

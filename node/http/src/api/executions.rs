@@ -22,7 +22,6 @@ use umbel_core::{
     json::Json as Value,
     time::{Timestamp, parse_span},
 };
-use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::{
     Context,
@@ -31,6 +30,7 @@ use super::{
     cluster::Plain,
     docs::{OnChange, OnOne},
     input::{DevicePath, Paging, Parameters, Segments},
+    routes::{Route, routes},
 };
 use crate::{
     audit::Change,
@@ -42,12 +42,8 @@ use crate::{
 /// `expires` and `timeout` of a command that names none.
 const USUAL_LIMIT: Duration = Duration::from_hours(1);
 
-pub(super) fn routes() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(commands, send))
-        .routes(routes!(get))
-        .routes(routes!(cancel))
-        .routes(routes!(of_rollouts))
+pub(super) fn routes() -> Vec<Route> {
+    routes![commands, send, get, cancel, of_rollouts]
 }
 
 /// Which executions.

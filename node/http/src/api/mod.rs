@@ -7,14 +7,11 @@ use std::sync::Arc;
 use axum::{
     Router,
     extract::{Request, State},
-    http::{HeaderValue, Method, Uri, header},
+    http::{Method, Uri},
     middleware,
-    response::IntoResponse,
     routing::get,
 };
 use tokio::sync::{Semaphore, watch};
-use utoipa::OpenApi;
-use utoipa_axum::{router::OpenApiRouter, routes};
 
 use crate::{
     audit::Audit,
@@ -22,7 +19,6 @@ use crate::{
     guard::{Gatekeeper, Guard, Rates},
     limits::Limits,
     port::Backend,
-    problem::ProblemBody,
     serve::Role,
 };
 
@@ -42,6 +38,7 @@ mod device_events;
 mod devices;
 mod diagnostics;
 mod docs;
+pub(crate) mod document;
 mod enrolment;
 mod events;
 mod executions;
@@ -54,12 +51,12 @@ mod input;
 mod list_sync;
 mod login;
 mod login_link;
-mod operations;
 mod profiles;
 mod provider;
 mod quarantine;
 mod revocation_list;
 mod rollouts;
+mod routes;
 mod security;
 mod sessions;
 mod shadows;
@@ -74,8 +71,7 @@ pub(crate) use enrolment::assign::assign;
 pub use enrolment::claim::{Declined, claim};
 pub(crate) use faces::errors::Dialect;
 pub(crate) use input::Segments;
-use operations::Operations;
-use security::Proofs;
+use routes::{Route, routes};
 
 pub use waiting::waiting_router;
 
@@ -104,41 +100,6 @@ struct Context {
     stop: watch::Receiver<bool>,
 }
 
-#[derive(OpenApi)]
-#[openapi(
-    info(
-        title = "Umbel",
-        description = "Devices, their presence and their shadows. Times are RFC 3339 in UTC; lists are keyset \
-                       pages; versions are entity tags; errors are problem details (RFC 9457).",
-        license(name = "Apache-2.0", identifier = "Apache-2.0"),
-        contact(name = "Umbel")
-    ),
-    components(schemas(ProblemBody, crate::model::Event, crate::model::Digest, faces::errors::FaceError)),
-    modifiers(&Proofs),
-    // On the machine of a node nothing has to be shown.
-    security((), ("token" = []), ("session" = [], "csrf" = [])),
-    tags(
-        (name = "devices", description = "The registry and who is there"),
-        (name = "shadows", description = "What devices are and should be"),
-        (name = "history", description = "What devices measured, and what happened to them"),
-        (name = "events", description = "What devices saw and heard, with pictures and recordings"),
-        (name = "enrollments", description = "Lists that the devices of a site hold: faces, badges, number plates"),
-        (name = "cameras", description = "The dashboard of hive-cam cameras: events, playback and control"),
-        (name = "controllers", description = "F2 controllers: which sensor is at which pin, and what its frames mean"),
-        (name = "sites", description = "Sites that run a cluster of their own, and sync with the cloud's"),
-        (name = "clients", description = "MQTT sessions"),
-        (name = "certificates", description = "Certificates of devices, and who is refused"),
-        (name = "catalog", description = "What people define: sites, groups, types, policies, roles, users, tokens and authorities"),
-        (name = "rollouts", description = "Rollouts and commands, and what became of them on each device"),
-        (name = "alerts", description = "What is wrong, and who was told"),
-        (name = "audit", description = "Who changed what, and who was refused"),
-        (name = "people", description = "Who asks, and their sessions"),
-        (name = "cluster", description = "Nodes and shards"),
-        (name = "operation", description = "For those who keep the node running")
-    )
-)]
-struct Document;
-
 /// Our API as a router, behind a guard. Event streams end once `stop` holds true.
 pub fn router(
     backend: Arc<dyn Backend>,
@@ -159,14 +120,7 @@ pub fn router(
         limits: Arc::new(limits.clone()),
         stop,
     };
-    let (router, document) = described().split_for_parts();
-    let document = serde_json::to_value(&document).expect("an OpenAPI document is JSON");
-    let text: Arc<str> = Arc::from(document.to_string());
-    let operations = Arc::new(Operations::of(&document));
-    let router = router.route_layer(middleware::from_fn_with_state(
-        operations,
-        operations::check,
-    ));
+    let router = routes::router(table());
     let role = guard.role();
     let with_tls = match role {
         Role::SecureApi => guard
@@ -181,13 +135,7 @@ pub fn router(
     };
     let router = guard
         .before(router.merge(faces::undescribed()), audit, backend)
-        .route(
-            "/api/openapi.json",
-            get(async move || {
-                let json = HeaderValue::from_static("application/json");
-                ([(header::CONTENT_TYPE, json)], text.as_ref().to_owned()).into_response()
-            }),
-        )
+        .route("/api/openapi.json", get(document::get))
         .route("/api/problems/{slug}", get(docs::explain))
         .merge(with_tls)
         .merge(crate::console::routes(role))
@@ -238,131 +186,129 @@ fn device_called_like_a_route(request: &Request) -> Option<&'static str> {
     (!is_route).then_some(device)
 }
 
-/// The OpenAPI document.
-pub fn openapi() -> utoipa::openapi::OpenApi {
-    described().into_openapi()
-}
-
-fn described() -> OpenApiRouter<Context> {
-    OpenApiRouter::with_openapi(Document::openapi())
-        .routes(routes!(devices::list))
-        .routes(routes!(devices::counts::count))
-        .routes(routes!(devices::counts::counts))
-        .merge(of_sites())
-        .routes(routes!(
+/// Lists every route that the OpenAPI document describes.
+fn table() -> Vec<Route> {
+    let groups = [
+        routes![
+            devices::list,
+            devices::counts::count,
+            devices::counts::counts
+        ],
+        of_sites(),
+        routes![
             devices::get,
             devices::put,
             devices::patch,
-            devices::delete
-        ))
-        .routes(routes!(shadows::list))
-        .routes(routes!(
+            devices::delete,
+            shadows::list,
             shadows::get,
             shadows::put,
             shadows::patch,
             shadows::delete
-        ))
-        .merge(diagnostics::routes())
-        .routes(routes!(clients::list))
-        .routes(routes!(clients::get, clients::kick))
-        .merge(of_new_and_broken_devices())
-        .merge(of_the_fleet())
-        .merge(catalog::routes())
-        .merge(cameras::routes())
-        .merge(controllers::routes())
-        .merge(sinks::routes())
-        .merge(streams::routes())
-        .merge(profiles::routes())
-        .merge(rollouts::routes())
-        .merge(executions::routes())
-        .merge(alerts::routes())
-        .merge(history::routes())
-        .merge(device_events::routes())
-        .merge(faces::routes())
-        .merge(of_certificates())
-        .merge(of_configurations())
-        .merge(of_the_cluster())
-        .merge(of_people())
-        .routes(routes!(health::livez))
-        .routes(routes!(health::readyz))
-        .routes(routes!(health::metrics))
+        ],
+        diagnostics::routes(),
+        routes![clients::list, clients::get, clients::kick],
+        of_new_and_broken_devices(),
+        of_the_fleet(),
+        catalog::routes(),
+        cameras::routes(),
+        controllers::routes(),
+        sinks::routes(),
+        streams::routes(),
+        profiles::routes(),
+        rollouts::routes(),
+        executions::routes(),
+        alerts::routes(),
+        history::routes(),
+        device_events::routes(),
+        faces::routes(),
+        of_certificates(),
+        of_configurations(),
+        of_the_cluster(),
+        of_people(),
+        routes![health::livez, health::readyz, health::metrics],
+    ];
+    groups.into_iter().flatten().collect()
 }
 
-fn of_certificates() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(certificates::list, certificates::register))
-        .routes(routes!(certificates::expiry))
-        .routes(routes!(certificates::get, certificates::delete))
-        .routes(routes!(certificates::revoke))
-        .routes(routes!(certificates::deactivate))
-        .routes(routes!(certificates::activate))
-        .routes(routes!(
-            certificate_policies::attach,
-            certificate_policies::detach
-        ))
-        .routes(routes!(revocation_list::get))
-        .routes(routes!(device_certificates::list))
-        .routes(routes!(device_certificates::revoke))
-        .routes(routes!(device_certificates::readmit))
+fn of_certificates() -> Vec<Route> {
+    routes![
+        certificates::list,
+        certificates::register,
+        certificates::expiry,
+        certificates::get,
+        certificates::delete,
+        certificates::revoke,
+        certificates::deactivate,
+        certificates::activate,
+        certificate_policies::attach,
+        certificate_policies::detach,
+        revocation_list::get,
+        device_certificates::list,
+        device_certificates::revoke,
+        device_certificates::readmit
+    ]
 }
 
-fn of_the_fleet() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(events::stream))
-        .routes(routes!(events::digest::stream))
-        .routes(routes!(fleet::get))
+fn of_the_fleet() -> Vec<Route> {
+    routes![events::stream, events::digest::stream, fleet::get]
 }
 
-fn of_sites() -> OpenApiRouter<Context> {
-    list_sync::routes()
-        .merge(site_links::routes())
-        .routes(routes!(zones::list))
-        .routes(routes!(devices::map::get))
+fn of_sites() -> Vec<Route> {
+    let groups = [
+        list_sync::routes(),
+        site_links::routes(),
+        routes![zones::list, devices::map::get],
+    ];
+    groups.into_iter().flatten().collect()
 }
 
-fn of_configurations() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(configurations::get))
-        .routes(routes!(configurations::progress))
+fn of_configurations() -> Vec<Route> {
+    routes![configurations::get, configurations::progress]
 }
 
-fn of_new_and_broken_devices() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(enrolment::register::register))
-        .routes(routes!(enrolment::log::list))
-        .routes(routes!(enrolment::trial::attempt))
-        .routes(routes!(heartbeat::send))
-        .routes(routes!(quarantine::list))
-        .routes(routes!(quarantine::release))
+fn of_new_and_broken_devices() -> Vec<Route> {
+    routes![
+        enrolment::register::register,
+        enrolment::log::list,
+        enrolment::trial::attempt,
+        heartbeat::send,
+        quarantine::list,
+        quarantine::release
+    ]
 }
 
-fn of_people() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(login::login, login_link::methods))
-        .routes(routes!(login_link::login))
-        .routes(routes!(provider::authorize))
-        .routes(routes!(provider::callback))
-        .routes(routes!(login::logout))
-        .routes(routes!(login::me))
-        .routes(routes!(login::change_password))
-        .routes(routes!(sessions::list))
-        .routes(routes!(sessions::end))
-        .routes(routes!(sessions::list_all))
-        .routes(routes!(sessions::end_any))
-        .routes(routes!(audit::list))
+fn of_people() -> Vec<Route> {
+    routes![
+        login::login,
+        login_link::methods,
+        login_link::login,
+        provider::authorize,
+        provider::callback,
+        login::logout,
+        login::me,
+        login::change_password,
+        sessions::list,
+        sessions::end,
+        sessions::list_all,
+        sessions::end_any,
+        audit::list
+    ]
 }
 
-fn of_the_cluster() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(cluster::get))
-        .routes(routes!(cluster::nodes))
-        .routes(routes!(cluster::drain))
-        .routes(routes!(cluster::undrain))
-        .routes(routes!(cluster::remove))
-        .routes(routes!(cluster::shards))
-        .routes(routes!(cluster::transfer))
-        .routes(routes!(cluster::create_token))
-        .routes(routes!(cluster::rotate_gossip_key))
-        .routes(routes!(cluster::set_replace_after))
-        .routes(routes!(cluster::backup, cluster::backup_with_keys))
+fn of_the_cluster() -> Vec<Route> {
+    routes![
+        cluster::get,
+        cluster::nodes,
+        cluster::drain,
+        cluster::undrain,
+        cluster::remove,
+        cluster::shards,
+        cluster::transfer,
+        cluster::create_token,
+        cluster::rotate_gossip_key,
+        cluster::set_replace_after,
+        cluster::backup,
+        cluster::backup_with_keys
+    ]
 }

@@ -16,21 +16,19 @@ use umbel_core::{
     stream::F2_SENSORS,
 };
 use utoipa::ToSchema;
-use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::{
     Context, body,
     catalog::read,
     docs::{OnChange, OnDevice},
     input::{DevicePath, Segments},
+    routes::{Route, routes},
     streams::{decode_frame, trial_payload},
 };
 use crate::{audit::Change, problem::Problem};
 
-pub(super) fn routes() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(attempt))
-        .routes(routes!(of_device))
+pub(super) fn routes() -> Vec<Route> {
+    routes![attempt, of_device]
 }
 
 /// The path of a profile.

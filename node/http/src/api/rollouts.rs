@@ -9,7 +9,6 @@ use umbel_core::{
     ids::ClientId,
     rollout::{Cancel, Order, Rollout, Steer},
 };
-use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::{
     Context,
@@ -18,6 +17,7 @@ use super::{
     docs::{OnChange, OnOne},
     executions::{self, ByStatus},
     input::{Paging, Parameters, Segments},
+    routes::{Route, routes},
 };
 use crate::{
     guard::Principal,
@@ -30,17 +30,18 @@ pub(super) mod all;
 /// Records that are asked for at once; some are on other nodes.
 const AT_ONCE: usize = 64;
 
-pub(super) fn routes() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(status))
-        .routes(routes!(all::statuses))
-        .routes(routes!(list))
-        .routes(routes!(start))
-        .routes(routes!(pause))
-        .routes(routes!(resume))
-        .routes(routes!(advance))
-        .routes(routes!(abort))
-        .routes(routes!(rollback))
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        status,
+        all::statuses,
+        list,
+        start,
+        pause,
+        resume,
+        advance,
+        abort,
+        rollback
+    ]
 }
 
 /// How far a rollout is, and why.

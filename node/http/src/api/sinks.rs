@@ -6,13 +6,13 @@ use umbel_core::{
     catalog::{Kind, Name},
     sink::{self, Status},
 };
-use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::{
     Context,
     catalog::{ResourcePath, read},
     docs::OnOne,
     input::{Parameters, Segments},
+    routes::{Route, routes},
 };
 use crate::{
     guard::Principal,
@@ -21,10 +21,8 @@ use crate::{
     sinks::{Gathered, Sinks},
 };
 
-pub(super) fn routes() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(list, delete))
-        .routes(routes!(retry))
+pub(super) fn routes() -> Vec<Route> {
+    routes![list, delete, retry]
 }
 
 /// Says of sinks how they are doing.

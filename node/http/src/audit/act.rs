@@ -361,7 +361,7 @@ mod tests {
 
     #[test]
     fn no_word_is_kept_for_a_route_that_is_gone() {
-        let document = serde_json::to_value(crate::openapi()).expect("JSON");
+        let document = crate::api::document::openapi();
         for (route, ..) in SPECIAL {
             let (method, path) = route.split_once(' ').expect("method and route");
             let described = &document["paths"][path][method.to_ascii_lowercase()];

@@ -17,7 +17,7 @@ use tokio::{
 use self::fleet::{DARK_SITE, Fault, Profile, SITES};
 pub(super) use self::sensors::Sensors;
 use super::simulate::{self, Device};
-use crate::ctl::client::{Client, Method, Reply};
+use umbel_ctl::commands::client::{Client, Method, Reply};
 
 /// Devices that are registered at a time.
 const AT_ONCE: usize = 32;

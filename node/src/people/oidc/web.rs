@@ -9,7 +9,7 @@ use rustls::RootCertStore;
 use serde::{Deserialize, de::DeserializeOwned};
 use umbel_web::Bounds;
 
-use crate::terminal::plain;
+use umbel_ctl::terminal::plain;
 
 /// Keys with their certificates are long, and so are the groups of somebody who is in hundreds.
 const BOUNDS: Bounds = Bounds {

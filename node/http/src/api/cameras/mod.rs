@@ -8,26 +8,28 @@ mod media;
 
 use umbel_actors::{DeviceView, Filter};
 use umbel_core::{camera, ids::DeviceId, query::Query};
-use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::Context;
+use super::routes::{Route, routes};
 use crate::{guard::Scope, problem::Problem};
 
 /// How its paths begin.
 const PATHS: [&str; 5] = ["cameras", "events", "control/", "media/", "admin/"];
 
-pub(super) fn routes() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(list::list))
-        .routes(routes!(activity::list))
-        .routes(routes!(activity::cleanup))
-        .routes(routes!(control::set_mode))
-        .routes(routes!(control::reboot))
-        .routes(routes!(control::settings, control::change_settings))
-        .routes(routes!(media::thumbnail))
-        .routes(routes!(media::playlist))
-        .routes(routes!(media::key))
-        .routes(routes!(media::segment))
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        list::list,
+        activity::list,
+        activity::cleanup,
+        control::set_mode,
+        control::reboot,
+        control::settings,
+        control::change_settings,
+        media::thumbnail,
+        media::playlist,
+        media::key,
+        media::segment
+    ]
 }
 
 /// Whether a path is one of these: their errors have `success` and `error`.

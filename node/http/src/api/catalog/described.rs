@@ -1,72 +1,55 @@
-//! The routes of each kind, and their description. Handlers and schemas are written once, with `Any` where the name of a kind
-//! belongs.
+//! The routes of each resource kind. Handlers and schemas are written once, with `Any` in place of the kind's name.
 
-use axum::Extension;
-use serde::{Serialize, de::DeserializeOwned};
+use serde_json::Value;
 use umbel_core::catalog::Kind;
-use utoipa::{
-    PartialSchema, ToSchema,
-    openapi::{RefOr, schema::Schema},
-};
-use utoipa_axum::{
-    router::{OpenApiRouter, UtoipaMethodRouter},
-    routes,
-};
+use utoipa::{PartialSchema, ToSchema};
 
-use super::super::Context;
+use super::super::routes::{Route, Schemas, routes};
 use crate::model::{
     AuthoritySpec, CommandSpec, ConfigurationSpec, GroupSpec, PolicySpec, ProfileSpec, RoleSpec,
     RolloutSpec, SessionSpec, SettingSpec, SinkSpec, SiteSpec, StreamSpec, TemplateSpec, TokenSpec,
     TypeSpec, UserSpec, alert,
 };
 
-type Schemas = Vec<(String, RefOr<Schema>)>;
-
-/// The routes of all kinds.
-pub(in super::super) fn routes() -> OpenApiRouter<Context> {
-    let mut router = OpenApiRouter::new();
-    // Sessions have routes of their own.
+/// Lists the routes of all kinds except sessions, which have routes of their own.
+pub(in super::super) fn routes() -> Vec<Route> {
+    let mut all = Vec::new();
     for kind in Kind::ALL.into_iter().filter(|kind| kind.is_written()) {
-        for generic in [
-            routes!(super::list, super::create),
-            routes!(super::get, super::put, super::patch, super::delete),
-            routes!(super::revisions),
+        for mut route in routes![
+            super::list,
+            super::create,
+            super::get,
+            super::put,
+            super::patch,
+            super::delete,
+            super::revisions
         ] {
-            router = router.routes(of_kind(generic, kind));
+            route.path = route.path.replace("Anys", kind.plural());
+            route.kind = Some(kind);
+            all.push(route);
         }
     }
-    router
+    all
 }
 
-/// Routes of any kind as those of one.
-fn of_kind(
-    (schemas, mut paths, methods): UtoipaMethodRouter<Context>,
-    kind: Kind,
-) -> UtoipaMethodRouter<Context> {
-    let mut schemas: Schemas = in_words_of(kind, &schemas);
-    schemas.extend(spec(kind));
-    paths.paths = in_words_of(kind, &paths.paths);
-    (schemas, paths, methods.layer(Extension(kind)))
-}
-
-/// A part of the description with the name of a kind in it.
-fn in_words_of<T: Serialize + DeserializeOwned>(kind: Kind, part: &T) -> T {
+/// Replaces `Any` with the name of `kind` in a part of the OpenAPI document.
+pub(in super::super) fn specialize(part: &Value, kind: Kind) -> Value {
     let capital = |words: &str| -> String {
         let words = words.split('-').map(|word| word.split_at(1));
         words
             .map(|(first, rest)| first.to_uppercase() + rest)
             .collect()
     };
-    let text = serde_json::to_string(part).expect("a description is JSON");
-    let text = text
+    let text = part
+        .to_string()
         .replace("/api/v1/Anys", &format!("/api/v1/{}", kind.plural()))
         .replace("Anys", &capital(kind.plural()))
         .replace("Any", &capital(kind.singular()));
-    serde_json::from_str(&text).expect("a name is all that changed")
+    serde_json::from_str(&text).expect("only a name changed")
 }
 
-/// The schemas of what a kind says.
-fn spec(kind: Kind) -> Schemas {
+/// Returns the schemas of a kind's spec.
+pub(in super::super) fn spec(kind: Kind) -> Schemas {
     fn with_parts<T: ToSchema + PartialSchema>() -> Schemas {
         let mut schemas = vec![(T::name().into_owned(), T::schema())];
         T::schemas(&mut schemas);

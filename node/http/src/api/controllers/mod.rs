@@ -15,9 +15,9 @@ use umbel_core::{
     controller::{Fault, Row, Table},
 };
 use utoipa::ToSchema;
-use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::Context;
+use super::routes::{Route, routes};
 use crate::{
     guard::{Asker, Scope},
     problem::{FieldError, Kind, Problem},
@@ -26,12 +26,16 @@ use crate::{
 /// Whoever knows it can make a device theirs.
 const SECRET_COLUMN: &str = "claimingcode";
 
-pub(super) fn routes() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(export::export, import::import))
-        .routes(routes!(rows::list))
-        .routes(routes!(rows::get, rows::put, rows::delete))
-        .routes(routes!(wiring::get))
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        export::export,
+        import::import,
+        rows::list,
+        rows::get,
+        rows::put,
+        rows::delete,
+        wiring::get
+    ]
 }
 
 /// A row: its columns by name, without those that are null.

@@ -13,23 +13,27 @@ use umbel_core::{
     event::{Event, EventId},
     ids::DeviceId,
 };
-use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::Context;
+use super::routes::{Route, routes};
 use crate::{
     events::Events,
     problem::{Kind, Problem},
 };
 
-pub(super) fn routes() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(list::of_fleet))
-        .routes(routes!(list::of_device, post::post))
-        .routes(routes!(list::count))
-        .routes(routes!(list::get, delete::event))
-        .routes(routes!(attachments::get, attachments::put))
-        .routes(routes!(delete::events_of_person))
-        .routes(routes!(delete::person))
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        list::of_fleet,
+        list::of_device,
+        post::post,
+        list::count,
+        list::get,
+        delete::event,
+        attachments::get,
+        attachments::put,
+        delete::events_of_person,
+        delete::person
+    ]
 }
 
 pub(super) fn events(context: &Context) -> Result<Events, Problem> {

@@ -10,17 +10,25 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Serialize;
 use umbel_mqtt::broker::diagnostics::{Answer, Ask, BACKLOGS_MAX};
 use utoipa::ToSchema;
-use utoipa_axum::{router::OpenApiRouter, routes};
 
-use super::{Context, docs::Always, input::Parameters};
+use super::{
+    Context,
+    docs::Always,
+    input::Parameters,
+    routes::{Route, routes},
+};
 use crate::{guard::Scope, problem::Problem};
 
-pub(super) fn routes() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(trace::read, trace::start, trace::stop))
-        .routes(routes!(messages::watch, messages::publish))
-        .routes(routes!(messages::retained))
-        .routes(routes!(slow_consumers))
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        trace::read,
+        trace::start,
+        trace::stop,
+        messages::watch,
+        messages::publish,
+        messages::retained,
+        slow_consumers
+    ]
 }
 
 /// Bytes of a message, or their beginning.

@@ -13,9 +13,9 @@ use umbel_core::{
     access::{Area, Reach, Verb},
     ids::DeviceId,
 };
-use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::Context;
+use super::routes::{Route, routes};
 use crate::{
     guard::{Asker, Scope},
     problem::{Kind, Problem},
@@ -23,10 +23,8 @@ use crate::{
 
 const DEVICE_ID: &str = "x-device-id";
 
-pub(super) fn routes() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(post::batch))
-        .routes(routes!(post::media))
+pub(super) fn routes() -> Vec<Route> {
+    routes![post::batch, post::media]
 }
 
 /// What is only another way to say something that the API describes.

@@ -8,21 +8,20 @@ mod series;
 mod targets;
 mod timeline;
 
-use utoipa_axum::{router::OpenApiRouter, routes};
+use super::routes::{Route, routes};
 
-use super::Context;
-
-pub(super) fn routes() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(series::of_device))
-        .routes(routes!(series::metrics_of_device))
-        .routes(routes!(series::of_fleet))
-        .routes(routes!(series::metrics_of_fleet))
-        .routes(routes!(export::download))
-        .routes(routes!(timeline::list))
-        .routes(routes!(presence::of_device))
-        .routes(routes!(presence::of_fleet))
-        .routes(routes!(presence::outages))
-        .routes(routes!(heartbeats::list))
-        .routes(routes!(heartbeats::daily))
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        series::of_device,
+        series::metrics_of_device,
+        series::of_fleet,
+        series::metrics_of_fleet,
+        export::download,
+        timeline::list,
+        presence::of_device,
+        presence::of_fleet,
+        presence::outages,
+        heartbeats::list,
+        heartbeats::daily
+    ]
 }

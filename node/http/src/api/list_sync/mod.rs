@@ -13,26 +13,30 @@ use umbel_core::{
     access::Verb,
     list_sync::{FACES, ListId, check_id, check_name},
 };
-use utoipa_axum::{router::OpenApiRouter, routes};
 
 pub(super) use self::status::is_in_dev_mode;
 use super::{
     Context,
     input::{Parameters, Segments, SitePath},
+    routes::{Route, routes},
 };
 use crate::{
     guard::Scope,
     problem::{Kind, Problem},
 };
 
-pub(super) fn routes() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(entries::list, entries::change))
-        .routes(routes!(entries::get, entries::put, entries::delete))
-        .routes(routes!(sync::sync))
-        .routes(routes!(status::of_device))
-        .routes(routes!(status::of_site))
-        .routes(routes!(publish::publish))
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        entries::list,
+        entries::change,
+        entries::get,
+        entries::put,
+        entries::delete,
+        sync::sync,
+        status::of_device,
+        status::of_site,
+        publish::publish
+    ]
 }
 
 /// Which list.

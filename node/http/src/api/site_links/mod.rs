@@ -11,24 +11,28 @@ use axum::{
     routing::post,
 };
 use bytes::Bytes;
-use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::{
     Context,
     input::{Segments, SitePath},
+    routes::{Route, routes},
 };
 use crate::{
     problem::{Kind, Problem},
     sites::{LinkError, SiteLinks, exchange_path},
 };
 
-pub(super) fn routes() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(links::list, links::join))
-        .routes(routes!(links::get, links::set, links::unlink))
-        .routes(routes!(links::invite))
-        .routes(routes!(links::sync))
-        .routes(routes!(conflicts::list))
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        links::list,
+        links::join,
+        links::get,
+        links::set,
+        links::unlink,
+        links::invite,
+        links::sync,
+        conflicts::list
+    ]
 }
 
 /// Not behind the guard and not described: only a site's own secret opens it, and what it carries is no JSON.

@@ -8,24 +8,21 @@ use std::collections::BTreeMap;
 use axum::{Json, extract::State};
 use serde::Serialize;
 use utoipa::ToSchema;
-use utoipa_axum::{router::OpenApiRouter, routes};
 
 pub(super) use self::trial::{decode_frame, payload as trial_payload};
 use super::{
     Context,
     docs::OnDevice,
     input::{DevicePath, Segments},
+    routes::{Route, routes},
 };
 use crate::{
     model::{LatestValue, latest_values},
     problem::Problem,
 };
 
-pub(super) fn routes() -> OpenApiRouter<Context> {
-    OpenApiRouter::new()
-        .routes(routes!(latest))
-        .routes(routes!(status::list))
-        .routes(routes!(trial::attempt))
+pub(super) fn routes() -> Vec<Route> {
+    routes![latest, status::list, trial::attempt]
 }
 
 /// What a device measured last.

@@ -1,6 +1,6 @@
 //! Out of files.
 
-use std::{fs, io::Read, net::TcpStream, time::Duration};
+use std::{env, fs, io::Read, net::TcpStream, process::Command, thread, time::Duration};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -26,10 +26,26 @@ fn cpu_ticks() -> u64 {
         .sum()
 }
 
-/// Changes a limit of the whole process: only where each test has its own.
+/// Runs the current test again in a process of its own, and returns false. Returns true in that process.
+fn is_own_process() -> bool {
+    const MARKER: &str = "UMBEL_TEST_OWN_PROCESS";
+    if env::var_os(MARKER).is_some() {
+        return true;
+    }
+    let thread = thread::current();
+    let name = thread.name().expect("the test harness names its threads");
+    let mut command = Command::new(env::current_exe().expect("the test binary"));
+    let output = command.args(["--exact", name]).env(MARKER, "1").output();
+    let output = output.expect("the test binary starts");
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(report.contains(" 1 passed"), "{report}");
+    false
+}
+
+/// Lowers a limit of the whole process, which would break other tests.
 #[tokio::test]
 async fn without_files_the_loop_waits_refuses_and_recovers() {
-    if std::env::var_os("NEXTEST").is_none() {
+    if !is_own_process() {
         return;
     }
     let running = run(Wire::Tcp, false, Limits::default());

@@ -1,0 +1,222 @@
+//! The catalog in company: known everywhere, and kept when the node that decides dies.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::timeout;
+use umbel_cluster::meta::{CatalogError, CatalogStore, MetaError};
+use umbel_core::{
+    catalog::{Catalog, Change, Conditions, Kind, Name, Outcome, Rejected, Verb},
+    ids::{NodeId, ShardId},
+};
+
+use crate::meta::world::{World, until};
+
+fn name(text: &str) -> Name {
+    Name::parse(text).expect(text)
+}
+
+fn change(of: &str, verb: Verb) -> Change {
+    Change {
+        kind: Kind::Group,
+        name: name(of),
+        verb,
+        conditions: Conditions::default(),
+        by: "test".to_owned(),
+    }
+}
+
+fn described(text: &str) -> Verb {
+    Verb::Replace(format!(r#"{{"description":"{text}"}}"#))
+}
+
+fn spec(catalog: &CatalogStore, of: &str) -> Option<String> {
+    catalog.read(|catalog| {
+        let found = catalog.get(Kind::Group, &name(of));
+        found.map(|found| found.spec.clone())
+    })
+}
+
+pub(crate) async fn three() -> (World, [NodeId; 3]) {
+    let mut world = World::founded_by(env!("CARGO_PKG_VERSION")).await;
+    let all = [NodeId(1), world.join(2).await, world.join(3).await];
+    until("three vote", || {
+        let voters = world.voters(ShardId::META);
+        voters.is_some_and(|voters| voters.len() == 3)
+    })
+    .await;
+    (world, all)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_made_on_one_node_is_known_on_all_and_its_older_revisions_too() {
+    let (mut world, all) = three().await;
+    let catalogs = all.map(|id| world.at(id).meta.catalog());
+    let [one, two, three] = &catalogs;
+    let made = one.change(change("a", described("1"))).await.unwrap();
+    let Outcome::Created(first) = made else {
+        panic!("{made:?}");
+    };
+    assert!(spec(one, "a").is_some(), "who asked knows it at once");
+    let mut heard = three.watch();
+    let known = heard.wait_for(|revision| *revision >= first);
+    timeout(Duration::from_secs(10), known)
+        .await
+        .unwrap()
+        .unwrap();
+    let changed = two.change(change("a", described("2"))).await.unwrap();
+    assert_eq!(changed, Outcome::Changed(first + 1));
+    let again = three.change(change("a", described("2"))).await.unwrap();
+    assert_eq!(again, Outcome::Unchanged(first + 1));
+    for catalog in &catalogs {
+        until("all know it", || {
+            spec(catalog, "a").is_some_and(|spec| spec.contains('2'))
+        })
+        .await;
+        let older = catalog.older(Kind::Group, &name("a")).unwrap().unwrap();
+        let older: Vec<_> = older.iter().map(|older| older.revision).collect();
+        assert_eq!(older, [first]);
+    }
+    let refused = two.change(change("b", Verb::Delete)).await;
+    assert!(matches!(
+        refused,
+        Err(CatalogError::Rejected(Rejected::NotFound(..)))
+    ));
+    // A node that comes later reads everything at once.
+    let late = world.join(4).await;
+    let late = world.at(late).meta.catalog();
+    until("a newcomer knows it", || spec(&late, "a").is_some()).await;
+    three.change(change("a", Verb::Delete)).await.unwrap();
+    for catalog in catalogs.iter().chain([&late]) {
+        until("it is gone everywhere", || spec(catalog, "a").is_none()).await;
+        assert!(catalog.older(Kind::Group, &name("a")).unwrap().is_none());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_asks_the_leader_first_knows_all_that_was_confirmed_anywhere() {
+    let (mut world, all) = three().await;
+    let [one, two, three] = all.map(|id| world.at(id).meta.catalog());
+    for number in 0..50 {
+        let of = number.to_string();
+        let made = one.change(change(&of, described("x"))).await.unwrap();
+        for other in [&two, &three] {
+            let known = other.catch_up().await.unwrap();
+            assert!(
+                known >= made.revision() && spec(other, &of).is_some(),
+                "{of}"
+            );
+        }
+    }
+    let late = world.join(4).await;
+    let late = world.at(late).meta.catalog();
+    late.catch_up().await.unwrap();
+    assert_eq!(late.read(Catalog::len), 50, "a newcomer waits for its copy");
+    for id in all {
+        world.kill(id).await;
+    }
+    let alone = late.catch_up().await;
+    assert!(matches!(
+        alone,
+        Err(MetaError::NoQuorum | MetaError::Unknown)
+    ));
+}
+
+/// G1: what was confirmed is there, whoever decided it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_that_were_confirmed_outlive_the_leader_that_made_them() {
+    const CHANGES: usize = 500;
+    let (mut world, all) = three().await;
+    until("somebody leads", || world.leader().is_some()).await;
+    let leader = world.leader().unwrap();
+    let asker = all.into_iter().find(|id| *id != leader).unwrap();
+    let catalog = Arc::new(world.at(asker).meta.catalog());
+    let asking = Arc::clone(&catalog);
+    let applying = tokio::spawn(async move {
+        let mut confirmed = Vec::new();
+        for number in 0..CHANGES {
+            match asking
+                .change(change(&number.to_string(), described("x")))
+                .await
+            {
+                Ok(Outcome::Created(_)) => confirmed.push(number),
+                // A second attempt found what the first had done, and is told what that was.
+                Ok(other) => panic!("{number}: {other:?}"),
+                Err(CatalogError::Meta(MetaError::NoQuorum | MetaError::Unknown)) => {},
+                Err(error) => panic!("{number}: {error}"),
+            }
+        }
+        confirmed
+    });
+    until("it is under way", || catalog.read(|known| known.len() > 50)).await;
+    assert!(!applying.is_finished());
+    world.kill(leader).await;
+    let confirmed = applying.await.unwrap();
+    assert!(confirmed.len() > CHANGES / 2, "only {}", confirmed.len());
+    let rest: Vec<_> = all.into_iter().filter(|id| *id != leader).collect();
+    for id in rest {
+        let known = world.at(id).meta.catalog();
+        until("nothing that was confirmed is lost", || {
+            let is_there = |number: &usize| spec(&known, &number.to_string()).is_some();
+            confirmed.iter().all(is_there)
+        })
+        .await;
+    }
+    for number in 0..CHANGES {
+        let again = catalog.change(change(&number.to_string(), described("x")));
+        again.await.unwrap();
+    }
+    assert_eq!(catalog.read(Catalog::len), CHANGES);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_goes_with_a_user_goes_everywhere_in_one_change() {
+    let (world, all) = three().await;
+    let [one, two, three] = all.map(|id| world.at(id).meta.catalog());
+    let make = |kind, of: &str, spec: &str| Change {
+        kind,
+        verb: Verb::Create(spec.to_owned()),
+        ..change(of, Verb::Delete)
+    };
+    one.change(make(Kind::User, "anna", "{}")).await.unwrap();
+    for token in ["a", "b", "c"] {
+        let token = make(Kind::Token, token, r#"{"user":"anna"}"#);
+        one.change(token).await.unwrap();
+    }
+    let gone = Change {
+        kind: Kind::User,
+        ..change("anna", Verb::Delete)
+    };
+    let Ok(Outcome::Deleted(revision)) = two.change(gone).await else {
+        panic!("it is there");
+    };
+    for catalog in [&one, &two, &three] {
+        until("nothing is left", || catalog.read(Catalog::is_empty)).await;
+    }
+    // Their numbers follow that of the user.
+    let next = three.change(change("a", described("1"))).await.unwrap();
+    assert_eq!(next, Outcome::Created(revision + 4));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_has_one_sealing_key_which_newcomers_get_and_survivors_keep() {
+    let (mut world, all) = three().await;
+    let [one, two, three] = all.map(|id| world.at(id).meta.catalog());
+    assert!(one.known_sealing_key().is_none(), "nobody needed it yet");
+    let (first, second, third) =
+        tokio::join!(one.sealing_key(), two.sealing_key(), three.sealing_key());
+    let key = first.unwrap();
+    assert_eq!(key.expose().len(), 32);
+    assert_eq!(
+        (second.unwrap(), third.unwrap()),
+        (key.clone(), key.clone())
+    );
+    let late = world.join(4).await;
+    let late = world.at(late).meta.catalog();
+    until("a newcomer knows it", || {
+        late.known_sealing_key().as_ref() == Some(&key)
+    })
+    .await;
+    let leader = world.leader().unwrap();
+    world.kill(leader).await;
+    assert_eq!(late.sealing_key().await.unwrap(), key);
+}

@@ -1,0 +1,165 @@
+//! What replicas are for: what was acknowledged stays, whoever dies.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::Instant;
+use umbel_cluster::Config;
+use umbel_storage::{Ledger, Table, Write};
+
+use crate::replicated::world::{SHARD, World, node, set, until};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn g1_an_acknowledged_write_is_on_every_replica() {
+    let world = World::of(3, 2).await;
+    world.put(SHARD, "a", "1").await;
+    for id in [1, 2, 3] {
+        world.has(id, SHARD, "a", "1").await;
+    }
+    let members = world.at(1).shards.members(SHARD).expect("members");
+    assert_eq!(members.voters, set(&[1, 2, 3]));
+    assert!(!members.joint && members.learners.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f1_what_a_killed_owner_acknowledged_is_with_the_next() {
+    let mut world = World::of(3, 1).await;
+    for round in 0..3 {
+        let (owner, term) = world.served(SHARD).await;
+        world.put(SHARD, "a", &round.to_string()).await;
+        world.kill(owner).await;
+        let begun = Instant::now();
+        let (next, later) = world.served(SHARD).await;
+        println!("failover took {:?}", begun.elapsed());
+        assert!(later > term, "terms rise");
+        assert_ne!(next, owner);
+        assert_eq!(
+            world.get(next, SHARD, "a"),
+            Some(round.to_string()),
+            "an owner has what was acknowledged before it"
+        );
+        world.boot(owner).await;
+        world.has(owner, SHARD, "a", &round.to_string()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f11_what_is_written_is_acknowledged_though_answers_take_longer_than_a_heartbeat() {
+    let world = World::of(3, 1).await;
+    let (owner, term) = world.served(SHARD).await;
+    let beat = Config::new(node(1), 1).heartbeat;
+    world.net.set_delay(beat * 2 / 3);
+    for count in 1..=5 {
+        world.put(SHARD, "slow", &count.to_string()).await;
+    }
+    assert_eq!(world.server(SHARD), Some((owner, term)), "no election");
+    world.net.set_delay(Duration::ZERO);
+    for id in [1, 2, 3] {
+        world.has(id, SHARD, "slow", "5").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f2_a_killed_follower_is_no_reason_for_errors_or_elections() {
+    let mut world = World::of(3, 1).await;
+    let (owner, term) = world.served(SHARD).await;
+    let follower = (1..=3).find(|id| *id != owner).expect("a follower");
+    world.kill(follower).await;
+    let begun = Instant::now();
+    let mut count = 0;
+    while begun.elapsed() < Duration::from_millis(2500) {
+        count += 1;
+        let writes = vec![Write::put(Table::Device, "k", count.to_string().into())];
+        let receipt = world.at(owner).shards.propose(SHARD, term, writes);
+        assert_eq!(receipt.await, Ok(()), "write {count}");
+    }
+    assert_eq!(world.server(SHARD), Some((owner, term)), "no election");
+    world.boot(follower).await;
+    world.has(follower, SHARD, "k", &count.to_string()).await;
+    assert_eq!(world.server(SHARD), Some((owner, term)), "no election");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_of_which_every_node_was_stopped_goes_on_where_it_was() {
+    let mut world = World::of(3, 2).await;
+    world.put(SHARD, "a", "1").await;
+    for id in [1, 2, 3] {
+        world.kill(id).await;
+    }
+    for id in [3, 1, 2] {
+        world.boot(id).await;
+    }
+    let (owner, _) = world.served(SHARD).await;
+    assert_eq!(world.get(owner, SHARD, "a").as_deref(), Some("1"));
+    let members = world.at(owner).shards.members(SHARD).expect("members");
+    assert_eq!(members.voters, set(&[1, 2, 3]));
+    until("everybody knows the owner", || {
+        let known = |id| Some(world.at(id).shards.leader(SHARD)?.0 == owner);
+        (known(1)? && known(2)? && known(3)?).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f12_an_owner_whose_disk_is_full_leaves_its_shards_to_who_has_room() {
+    let mut world = World::of(3, 2).await;
+    world.put(SHARD, "a", "1").await;
+    let (owner, _) = world.served(SHARD).await;
+    let log = Arc::clone(&world.disk(owner).log);
+    log.set_full(true);
+    until("another owns the shard", || {
+        world.server(SHARD).filter(|(id, _)| *id != owner)
+    })
+    .await;
+    world.put(SHARD, "a", "2").await;
+    log.set_full(false);
+    world.has(owner, SHARD, "a", "2").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f12_a_follower_whose_disk_is_full_takes_no_entries_goes_on_following_and_catches_up() {
+    let mut world = World::of(3, 1).await;
+    let (owner, _) = world.served(SHARD).await;
+    let follower = if owner == 3 { 2 } else { 3 };
+    world.put(SHARD, "a", "0").await;
+    world.has(follower, SHARD, "a", "0").await;
+    let log = Arc::clone(&world.disk(follower).log);
+    log.set_full(true);
+    // Longer than it would know of an owner that it does not hear.
+    let until_forgotten = Config::new(node(1), 1).election_max * 3;
+    let begun = Instant::now();
+    while begun.elapsed() < until_forgotten {
+        world.put(SHARD, "a", "1").await;
+    }
+    let known = world.at(follower).shards.leader(SHARD);
+    assert_eq!(known, Some(node(world.served(SHARD).await.0)));
+    assert_eq!(world.get(follower, SHARD, "a").as_deref(), Some("0"));
+    log.set_full(false);
+    world.has(follower, SHARD, "a", "1").await;
+}
+
+/// Settings that differ, as while an operator changes them node by node.
+#[tokio::test(flavor = "multi_thread")]
+async fn g2_an_owner_relies_on_its_lease_no_longer_than_the_others_promise() {
+    let patient = |config: &mut Config| {
+        let (min, max) = if config.node == node(1) {
+            (1000, 3000)
+        } else {
+            (200, 300)
+        };
+        config.heartbeat = Duration::from_millis(50);
+        config.election_min = Duration::from_millis(min);
+        config.election_max = Duration::from_millis(max);
+    };
+    let world = World::with(3, 1, patient).await;
+    world.put(SHARD, "a", "1").await;
+    // On a busy machine another one may have taken over already.
+    while let (owner @ 2.., _) = world.served(SHARD).await {
+        drop(world.at(owner).shards.transfer(SHARD, node(1)).await);
+    }
+    world.net.partition(&[&[node(1)], &[node(2), node(3)]]);
+    // Looking finds out if two serve at the same time.
+    until("another serves", || {
+        world.server(SHARD).filter(|(id, _)| *id != 1)
+    })
+    .await;
+}

@@ -1,0 +1,9 @@
+//! Short runs of each `umbel-loadtest` command.
+
+mod cameras;
+mod compare;
+mod enrol;
+mod fleet;
+mod ingest;
+mod million;
+mod run;

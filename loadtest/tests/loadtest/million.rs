@@ -1,0 +1,91 @@
+//! `umbel-loadtest million`, one hundredth of it: a real cluster, ten thousand connections, and nodes that die.
+
+use std::{
+    io::{BufRead as _, BufReader},
+    process::{Command, Stdio},
+};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+/// Findings that depend on how busy the machine is: times, and connects that are refused as too many and nevertheless take
+/// over the next connection of their device.
+const BUSY: [&str; 3] = [
+    "how late, by their keep-alive",
+    "shards of a killed owner have another",
+    "connections of other gateways lost",
+];
+
+#[test]
+#[ignore = "system: a load test that needs both cores"]
+fn ten_thousand_devices_outlive_a_gateway_and_an_owner_and_only_the_silent_are_offline() {
+    let folder = tempfile::tempdir().unwrap();
+    let (report, page) = (
+        folder.path().join("report.json"),
+        folder.path().join("page.html"),
+    );
+    let data = folder.path().join("data");
+    let program = env!("CARGO_BIN_EXE_umbel-loadtest");
+    let output = Command::new(program)
+        .args(["million", "--scale", "0.01", "--shards", "8"])
+        .args(["--hold", "2s", "--heartbeat", "5s"])
+        // As long as the run waits for them: how soon an unoptimised build has five thousand back says nothing.
+        .args(["--grace", "3m"])
+        .arg("--folder")
+        .arg(&data)
+        .arg("--json")
+        .arg(&report)
+        .arg("--html")
+        .arg(&page)
+        .stdin(Stdio::null())
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    let report = std::fs::read(&report).unwrap_or_else(|_| panic!("no report: {said}"));
+    let report: Value = serde_json::from_slice(&report).unwrap();
+    let findings = report["findings"].as_array().unwrap();
+    let broken: Vec<_> = findings
+        .iter()
+        .filter(|one| one["kept"] == false && !BUSY.contains(&one["what"].as_str().unwrap()))
+        .collect();
+    let (phases, failures) = (&report["phases"], &report["failures"]);
+    assert!(
+        broken.is_empty(),
+        "{broken:#?}\n{phases:#}\n{failures:#}\n{said}"
+    );
+    let counts = &report["counts"];
+    assert_eq!(counts["silenced"], 100, "{report:#}");
+    assert_eq!(counts["declared_offline"], 100, "{report:#}");
+    assert_eq!(counts["followed"], 100, "{report:#}");
+    assert!(
+        counts["connections_lost"].as_u64() > Some(4000),
+        "{report:#}"
+    );
+    let page = std::fs::read_to_string(page).unwrap();
+    assert!(page.contains("gateway killed"), "{page}");
+}
+
+#[test]
+fn a_run_that_is_interrupted_reports_what_it_has_and_that_it_is_not_whole() {
+    let folder = tempfile::tempdir().unwrap();
+    let report = folder.path().join("report.json");
+    let mut program = Command::new(env!("CARGO_BIN_EXE_umbel-loadtest"))
+        .args(["million", "--scale", "0.0001", "--shards", "3", "--json"])
+        .arg(&report)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut said = BufReader::new(program.stderr.take().unwrap()).lines();
+    assert!(said.any(|line| line.unwrap().ends_with(" s  hold")));
+    kill_process(Pid::from_child(&program), Signal::INT).unwrap();
+    let said: Vec<_> = said.collect();
+    assert_eq!(program.wait().unwrap().code(), Some(1), "{said:?}");
+    let report: Value = serde_json::from_slice(&std::fs::read(report).unwrap()).unwrap();
+    let findings = &report["findings"];
+    assert_eq!(findings[0]["what"], "the run", "{findings:#}");
+    assert_eq!(findings[0]["kept"], false, "{findings:#}");
+    assert_eq!(report["phases"][0]["name"], "hold", "{report:#}");
+    assert_eq!(report["connected"], 100, "{report:#}");
+}

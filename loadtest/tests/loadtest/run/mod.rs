@@ -1,0 +1,234 @@
+//! `umbel-loadtest run` against brokers that are known to be sound or known to be wrong: what it says has to be true.
+#![expect(
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    reason = "a test fails by panicking"
+)]
+#![expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "a broker passes over packets that no client sends"
+)]
+
+mod shapes;
+mod stub;
+
+use std::{
+    fs,
+    process::{Child, Command, Output, Stdio},
+    thread,
+    time::Duration,
+};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use crate::run::stub::{Fault, Stub};
+
+/// Twenty devices that say something five times a second.
+const TELEMETRY: &str = r#"
+    devices = 20
+    connect_rate = 500.0
+    duration = "2s"
+    [telemetry]
+    every = "200ms"
+"#;
+
+/// Plays a shape and returns how the program ended and its report.
+fn play(stub: &Stub, shape: &str, options: &[&str]) -> (Output, Value) {
+    play_beside(stub, shape, options, |_| {})
+}
+
+/// The same, and does something with the program while it runs.
+fn play_beside(
+    stub: &Stub,
+    shape: &str,
+    options: &[&str],
+    meanwhile: impl FnOnce(&Child),
+) -> (Output, Value) {
+    let folder = tempfile::tempdir().unwrap();
+    let (file, report) = (
+        folder.path().join("own.toml"),
+        folder.path().join("report.json"),
+    );
+    // Where messages are lost on purpose, the whole of it is waited for.
+    let has_own = shape.contains("drain = ");
+    let drain = if has_own { "" } else { "drain = \"1s\"" };
+    fs::write(&file, format!("{drain}\n{shape}")).unwrap();
+    let program = Command::new(env!("CARGO_BIN_EXE_umbel-loadtest"))
+        .arg("run")
+        .arg(&file)
+        .args(["--server", &stub.address.to_string()])
+        .arg("--json")
+        .arg(&report)
+        .args(options)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    meanwhile(&program);
+    let output = program.wait_with_output().unwrap();
+    let report =
+        fs::read(&report).map_or(Value::Null, |text| serde_json::from_slice(&text).unwrap());
+    (output, report)
+}
+
+fn count(report: &Value, name: &str) -> u64 {
+    report["counts"][name].as_u64().unwrap_or_default()
+}
+
+#[test]
+fn a_sound_broker_is_found_sound() {
+    let stub = Stub::start(Fault::None);
+    let (output, report) = play(&stub, TELEMETRY, &[]);
+    assert!(output.status.success(), "{output:?}");
+    let sent = count(&report, "sent");
+    assert!((180..=220).contains(&sent), "{report:#}");
+    assert_eq!(sent, stub.messages());
+    assert_eq!(sent, count(&report, "received"));
+    assert_eq!(sent, count(&report, "acknowledged"));
+    for wrong in [
+        "lost",
+        "dropped",
+        "doubled",
+        "reordered",
+        "unanswered",
+        "overdue",
+    ] {
+        assert_eq!(count(&report, wrong), 0, "{wrong}: {report:#}");
+    }
+    assert_eq!(report["connected"], 20);
+}
+
+#[test]
+fn lost_doubled_and_reordered_messages_are_counted() {
+    let faults = [
+        (Fault::Loses, "lost"),
+        (Fault::Cuts, "lost"),
+        (Fault::Doubles, "doubled"),
+        (Fault::Swaps, "reordered"),
+    ];
+    for (fault, name) in faults {
+        let stub = Stub::start(fault);
+        let (output, report) = play(&stub, TELEMETRY, &[]);
+        assert!(stub.wrong() >= 15, "{fault:?}: {report:#}");
+        assert_eq!(count(&report, name), stub.wrong(), "{fault:?}: {report:#}");
+        assert_eq!(
+            output.status.success(),
+            name != "lost",
+            "{fault:?}: {output:?}"
+        );
+    }
+}
+
+#[test]
+fn messages_with_qos_0_that_do_not_arrive_are_counted_and_break_no_promise() {
+    let stub = Stub::start(Fault::Loses);
+    let (output, report) = play(&stub, &format!("{TELEMETRY}\nqos = 0"), &[]);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(count(&report, "dropped"), stub.wrong());
+    assert_eq!(count(&report, "acknowledged"), 0);
+}
+
+/// Who measures only what could be sent sees one slow message for each device here: one of a hundred.
+#[test]
+fn a_broker_that_stands_still_is_slow_for_every_message_that_was_due() {
+    let stub = Stub::start(Fault::None);
+    let shape = r#"
+        devices = 10
+        duration = "3s"
+        drain = "1m"
+        [telemetry]
+        every = "20ms"
+        jitter = 0.0
+    "#;
+    let report = thread::scope(|scope| {
+        let run = scope.spawn(|| play(&stub, shape, &[]).1);
+        while stub.messages() < 500 {
+            thread::park_timeout(Duration::from_millis(1));
+        }
+        stub.stand_still(Duration::from_secs(1));
+        run.join().unwrap()
+    });
+    let deliver = &report["latencies"]["deliver"];
+    // A third of all messages came due in that second, and waited half a second on average.
+    assert!(deliver["p90_ms"].as_f64().unwrap() > 500.0, "{report:#}");
+    assert!(deliver["max_ms"].as_f64().unwrap() > 900.0, "{report:#}");
+    // A machine that is too busy does not send all of them in time, and says how many it owes.
+    let due = count(&report, "sent") + count(&report, "overdue");
+    assert_eq!(due, 1500, "{report:#}");
+    assert_eq!(count(&report, "lost"), 0);
+}
+
+#[test]
+fn a_broker_that_lets_nobody_in_ends_the_run_with_its_reason() {
+    let stub = Stub::start(Fault::Refuses);
+    let (output, _) = play(&stub, "devices = 3", &[]);
+    assert!(!output.status.success());
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(said.contains("not authorised"), "{said}");
+}
+
+#[test]
+fn a_run_that_is_interrupted_while_devices_connect_says_how_many_have() {
+    let stub = Stub::start(Fault::None);
+    let shape = "devices = 1000\nconnect_rate = 50.0";
+    let (output, report) = play_beside(&stub, shape, &[], |program| {
+        let connected = || Ok((stub.connects() >= 10).then_some(()));
+        umbel_testbed::until(Duration::from_secs(30), "ten devices connect", connected).unwrap();
+        kill_process(Pid::from_child(program), Signal::INT).unwrap();
+    });
+    assert!(output.status.success(), "{output:?}");
+    let connected = report["connected"].as_u64().unwrap();
+    assert!((1..1000).contains(&connected), "{report:#}");
+}
+
+#[test]
+fn a_connection_takes_less_than_a_kilobyte() {
+    let stub = Stub::start(Fault::None);
+    let shape = r#"
+        devices = 5000
+        connect_rate = 5000.0
+        duration = "2s"
+        [telemetry]
+        every = "10s"
+    "#;
+    let (output, report) = play(&stub, shape, &[]);
+    assert_eq!(report["connected"], 5000, "{output:?}");
+    let bytes = report["own_bytes_per_device"].as_f64().unwrap();
+    assert!(bytes > 0.0 && bytes < 1024.0, "{report:#}");
+}
+
+#[test]
+fn the_page_with_charts_needs_nothing_from_elsewhere() {
+    let folder = tempfile::tempdir().unwrap();
+    let page = folder.path().join("report.html");
+    let stub = Stub::start(Fault::None);
+    play(&stub, TELEMETRY, &["--html", page.to_str().unwrap()]);
+    let page = fs::read_to_string(&page).unwrap();
+    assert!(
+        page.contains("Every acknowledged message arrived."),
+        "{page}"
+    );
+    assert!(page.matches("<polyline").count() >= 5, "{page}");
+    for foreign in ["://", "src=", "href=", "url(", "@import", "<script"] {
+        assert!(!page.contains(foreign), "{foreign}");
+    }
+}
+
+#[test]
+fn each_second_is_a_line_of_json() {
+    let stub = Stub::start(Fault::None);
+    let (output, _) = play(&stub, TELEMETRY, &["--lines", "-"]);
+    let said = String::from_utf8(output.stdout).unwrap();
+    let lines: Vec<Value> = said
+        .lines()
+        .filter(|line| line.starts_with('{'))
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
+    assert!(lines.len() >= 3, "{said}");
+    let last = lines.last().unwrap();
+    assert_eq!(last["stage"], "finishing");
+    assert_eq!(last["counts"]["sent"], stub.messages());
+}

@@ -1,0 +1,301 @@
+//! Each thing that a fleet can do, against a broker that does it wrong.
+
+use std::{sync::Arc, thread, time::Duration};
+
+use rcgen::{CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+use tokio_rustls::{
+    TlsAcceptor,
+    rustls::{ServerConfig, crypto::ring, pki_types::PrivateKeyDer},
+};
+
+use crate::run::{
+    count, play,
+    stub::{Fault, Stub},
+};
+
+#[test]
+fn heartbeats_are_packets_or_messages() {
+    let heartbeat = |by| {
+        let stub = Stub::start(Fault::None);
+        let shape =
+            format!("devices = 10\nduration = \"3s\"\n[heartbeat]\nevery = \"1s\"\nby = \"{by}\"");
+        let (_, report) = play(&stub, &shape, &[]);
+        (report, stub.messages())
+    };
+    let (report, messages) = heartbeat("ping");
+    assert!(
+        report["ping"]["count"].as_u64().unwrap() >= 20,
+        "{report:#}"
+    );
+    assert_eq!(messages, 0);
+    let (report, messages) = heartbeat("qos1");
+    assert_eq!(messages, 30, "{report:#}");
+    assert_eq!(count(&report, "acknowledged"), 30, "{report:#}");
+}
+
+#[test]
+fn a_shadow_update_without_an_answer_is_not_accepted() {
+    let shape = "devices = 50\nduration = \"2s\"\n[shadow]\nevery = \"500ms\"";
+    let sound = Stub::start(Fault::None);
+    let (_, report) = play(&sound, shape, &[]);
+    assert_eq!(count(&report, "updates_accepted"), 200, "{report:#}");
+    assert_eq!(report["update"]["count"], 200);
+
+    let wrong = Stub::start(Fault::Loses);
+    let (_, report) = play(&wrong, shape, &[]);
+    assert!(wrong.wrong() > 5);
+    assert_eq!(count(&report, "unanswered"), wrong.wrong(), "{report:#}");
+    let accepted = wrong.messages() - wrong.wrong();
+    assert_eq!(count(&report, "updates_accepted"), accepted, "{report:#}");
+}
+
+#[test]
+fn who_does_not_follow_a_change_is_left_behind() {
+    for via in ["topics", "shadow"] {
+        let shape = format!(
+            "devices = 60\nduration = \"1s\"\n[desired]\nafter = \"100ms\"\nvia = \"{via}\""
+        );
+        let sound = Stub::start(Fault::None);
+        let (output, report) = play(&sound, &shape, &[]);
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(count(&report, "followed"), 60, "{via}: {report:#}");
+
+        let wrong = Stub::start(Fault::Loses);
+        let (output, report) = play(&wrong, &shape, &[]);
+        assert!(!output.status.success(), "{output:?}");
+        assert!(wrong.wrong() >= 10);
+        assert_eq!(
+            count(&report, "left_behind"),
+            wrong.wrong(),
+            "{via}: {report:#}"
+        );
+        assert_eq!(
+            count(&report, "followed"),
+            60 - wrong.wrong(),
+            "{via}: {report:#}"
+        );
+    }
+}
+
+#[test]
+fn silent_devices_are_offline_when_their_keep_alive_is_over_and_not_before() {
+    let shape = r#"
+        devices = 40
+        duration = "5s"
+        keep_alive = "2s"
+        [heartbeat]
+        every = "1s"
+        [silence]
+        share = 0.5
+        after = "100ms"
+    "#;
+    let faults = [
+        (Fault::None, 20, 0),
+        (Fault::Loses, 18, 0),
+        (Fault::Hasty, 20, 20),
+    ];
+    for (fault, declared, falsely) in faults {
+        let stub = Stub::start(fault);
+        let (output, report) = play(&stub, shape, &[]);
+        let counts = ["silenced", "declared_offline", "falsely_offline"];
+        let counts = counts.map(|name| count(&report, name));
+        assert_eq!(counts, [20, declared, falsely], "{fault:?}: {report:#}");
+        assert_eq!(count(&report, "still_online"), 20 - declared, "{fault:?}");
+        assert_eq!(output.status.success(), declared == 20, "{output:?}");
+        assert_eq!(count(&report, "connections_lost"), 0, "{report:#}");
+        assert_eq!(report["latencies"]["offline"]["count"], declared);
+    }
+}
+
+#[test]
+fn the_will_of_a_broken_connection_is_timed_from_the_break() {
+    let stub = Stub::start(Fault::None);
+    let shape = "devices = 20\nduration = \"3s\"\n[heartbeat]\nevery = \"1s\"\n\
+                 [silence]\nshare = 1.0\nafter = \"100ms\"\ncut = true";
+    let (output, report) = play(&stub, shape, &[]);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(count(&report, "declared_offline"), 20, "{report:#}");
+    assert_eq!(count(&report, "falsely_offline"), 0, "{report:#}");
+    let offline = &report["latencies"]["offline"];
+    // The keep-alive is a minute.
+    assert!(offline["max_ms"].as_f64() < Some(10_000.0), "{report:#}");
+}
+
+#[test]
+fn no_more_connect_at_once_than_the_shape_allows() {
+    let stub = Stub::start(Fault::None);
+    stub.be_still(true);
+    let shape = "devices = 100\nconnecting_max = 5\nconnect_rate = 10000.0\nduration = \"1s\"";
+    let report = thread::scope(|scope| {
+        let run = scope.spawn(|| play(&stub, shape, &[]).1);
+        while stub.accepted() < 5 {
+            thread::park_timeout(Duration::from_millis(1));
+        }
+        // Those who wait would be here by now.
+        thread::park_timeout(Duration::from_millis(300));
+        assert_eq!(stub.accepted(), 5);
+        stub.be_still(false);
+        run.join().unwrap()
+    });
+    assert_eq!(report["connected"], 100, "{report:#}");
+}
+
+#[test]
+fn each_device_checks_what_is_sent_to_all() {
+    let shape = "devices = 30\nduration = \"2s\"\n[broadcast]\nevery = \"50ms\"";
+    let faults = [
+        (Fault::None, "received", 39),
+        (Fault::Loses, "lost", 3),
+        (Fault::Doubles, "doubled", 3),
+        (Fault::Swaps, "reordered", 1),
+    ];
+    for (fault, name, messages) in faults {
+        let stub = Stub::start(fault);
+        let (_, report) = play(&stub, shape, &[]);
+        assert_eq!(count(&report, name), 30 * messages, "{fault:?}: {report:#}");
+    }
+}
+
+#[test]
+fn devices_that_come_and_go_do_not_blur_what_the_others_measure() {
+    let stub = Stub::start(Fault::None);
+    let shape = r#"
+        devices = 50
+        duration = "3s"
+        [flapping]
+        share = 0.1
+        every = "200ms"
+        away = "200ms"
+        [telemetry]
+        every = "200ms"
+    "#;
+    let (output, report) = play(&stub, shape, &[]);
+    assert!(output.status.success(), "{output:?}");
+    let left = count(&report, "left");
+    assert!((15..=40).contains(&left), "{report:#}");
+    assert_eq!(count(&report, "sent"), count(&report, "received"));
+    // Only the 45 others report.
+    assert!((630..=720).contains(&count(&report, "sent")), "{report:#}");
+    assert_eq!(count(&report, "connections_lost"), 0);
+}
+
+#[test]
+fn a_storm_lasts_until_the_broker_lets_the_fleet_back_in() {
+    let stub = Stub::start(Fault::None);
+    let shape = "devices = 100\nduration = \"4s\"\n[storm]\nafter = \"300ms\"";
+    let report = thread::scope(|scope| {
+        let run = scope.spawn(|| play(&stub, shape, &[]).1);
+        // The first that comes back finds a broker that stands still.
+        while stub.connects() <= 100 {
+            thread::park_timeout(Duration::from_millis(1));
+        }
+        stub.stand_still(Duration::from_secs(1));
+        run.join().unwrap()
+    });
+    let back = &report["latencies"]["reconnect"];
+    assert_eq!(back["count"], 100, "{report:#}");
+    assert!(back["p50_ms"].as_f64().unwrap() > 1000.0, "{report:#}");
+    assert_eq!(report["connected"], 100);
+}
+
+#[test]
+fn slow_readers_leave_the_broker_with_what_they_do_not_read() {
+    let shape = |share: &str| {
+        format!(
+            "devices = 5\nduration = \"2s\"\n[broadcast]\nevery = \"10ms\"\nbytes = 65536\nqos = 0\n{share}"
+        )
+    };
+    let all_read = Stub::start(Fault::None);
+    play(&all_read, &shape(""), &[]);
+    let stub = Stub::start(Fault::None);
+    let (_, report) = play(&stub, &shape("[slow_readers]\nshare = 0.2"), &[]);
+    assert!(stub.behind() > 100, "{} packets waited", stub.behind());
+    assert!(
+        all_read.behind() < 100,
+        "{} packets waited",
+        all_read.behind()
+    );
+    // The 4 others have everything.
+    assert_eq!(count(&report, "received"), 4 * count(&report, "sent"));
+    assert_eq!(count(&report, "dropped"), 0);
+}
+
+#[test]
+fn posted_messages_are_checked_like_others() {
+    let shape = r#"
+        devices = 20
+        duration = "2s"
+        [heartbeat]
+        by = "http"
+        [http]
+        [telemetry]
+        every = "200ms"
+    "#;
+    for (fault, lost) in [(Fault::None, false), (Fault::Loses, true)] {
+        let stub = Stub::start(fault);
+        let http = stub.http.to_string();
+        let (_, report) = play(&stub, shape, &["--http", &http]);
+        assert!(stub.messages() >= 180, "{report:#}");
+        assert_eq!(
+            count(&report, "acknowledged"),
+            stub.messages(),
+            "{report:#}"
+        );
+        assert_eq!(count(&report, "lost"), stub.wrong(), "{report:#}");
+        assert_eq!(stub.wrong() > 0, lost);
+    }
+}
+
+#[test]
+fn heartbeats_without_a_topic_are_posted_for_each_device_and_answered() {
+    let shape = r#"
+        devices = 20
+        duration = "3s"
+        [heartbeat]
+        every = "1s"
+        by = "http"
+        [http]
+        path = "/api/v1/devices/{device}/heartbeat"
+    "#;
+    let stub = Stub::start(Fault::None);
+    let http = stub.http.to_string();
+    let (_, report) = play(&stub, shape, &["--http", &http]);
+    assert!(stub.messages() >= 40, "{report:#}");
+    assert_eq!(count(&report, "acknowledged"), stub.messages());
+    assert_eq!(count(&report, "lost"), 0, "{report:#}");
+}
+
+#[test]
+fn devices_resume_their_own_sessions_and_only_if_the_shape_says_so() {
+    let folder = tempfile::tempdir().unwrap();
+    let ca = folder.path().join("ca.pem");
+    let mut params = CertificateParams::new(Vec::new()).unwrap();
+    params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    std::fs::write(&ca, issuer.pem()).unwrap();
+    let key = KeyPair::generate().unwrap();
+    let params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
+    let certificate = params.signed_by(&key, &issuer).unwrap();
+    let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
+    #[expect(deprecated, reason = "a peer without post-quantum key exchange")]
+    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate.der().clone()], key)
+        .unwrap();
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+
+    for resume in [true, false] {
+        let stub = Stub::start_with(Fault::None, Some(acceptor.clone()));
+        let shape = format!(
+            "devices = 20\nduration = \"4s\"\n[tls]\nrequired = true\nresume = {resume}\n[storm]\nafter = \"200ms\""
+        );
+        let (output, report) = play(&stub, &shape, &["--ca", ca.to_str().unwrap()]);
+        let returned = count(&report, "connects") - 20;
+        assert!(returned > 0, "{output:?}");
+        // A device has nothing to resume at its first connection.
+        let due = if resume { returned } else { 0 };
+        assert_eq!(count(&report, "resumed"), due, "{report:#}");
+    }
+}

@@ -1,0 +1,330 @@
+//! A broker that can be told to fail in ways that a measurement has to notice. It counts what it did wrong.
+
+mod http;
+mod shadow;
+
+use std::{
+    collections::HashMap,
+    net::SocketAddr,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use bytes::BytesMut;
+use rumqttc::mqttbytes::{
+    QoS, matches,
+    v4::{
+        ConnAck, ConnectReturnCode, Packet, PingResp, PubAck, Publish, SubAck, SubscribeReasonCode,
+    },
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split},
+    net::TcpListener,
+    runtime::Runtime,
+    sync::mpsc,
+    time::timeout,
+};
+use tokio_rustls::TlsAcceptor;
+
+/// Packets that wait for one client.
+const QUEUE: usize = 100_000;
+const PACKET_MAX: usize = 1 << 20;
+
+/// What the broker does wrong with messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fault {
+    /// Nothing.
+    None,
+    /// Acknowledges every tenth message and delivers it to nobody.
+    Loses,
+    /// Delivers every tenth message twice.
+    Doubles,
+    /// Delivers the second message of each topic after the third.
+    Swaps,
+    /// Delivers every tenth message without its last byte.
+    Cuts,
+    /// Lets nobody in.
+    Refuses,
+    /// Gives silent clients up after their keep-alive, and not after 1.5 times that.
+    Hasty,
+}
+
+/// A running broker; it ends when this is dropped.
+pub(crate) struct Stub {
+    pub(crate) address: SocketAddr,
+    /// Where messages can be posted.
+    pub(crate) http: SocketAddr,
+    shared: Arc<Shared>,
+    _runtime: Runtime,
+}
+
+struct Shared {
+    fault: Fault,
+    /// How many messages it did wrong.
+    wrong: AtomicU64,
+    messages: AtomicU64,
+    connects: AtomicU64,
+    accepted: AtomicU64,
+    /// Most packets that waited for a client.
+    behind: AtomicUsize,
+    /// While it stands still nothing is read and nothing delivered.
+    is_still: AtomicBool,
+    subscribers: Mutex<Vec<(String, mpsc::Sender<Packet>)>>,
+    topics: Mutex<HashMap<String, Topic>>,
+}
+
+#[derive(Default)]
+struct Topic {
+    messages: u32,
+    held_back: Option<Publish>,
+}
+
+impl Stub {
+    pub(crate) fn start(fault: Fault) -> Self {
+        Self::start_with(fault, None)
+    }
+
+    /// With TLS, if there is an acceptor.
+    pub(crate) fn start_with(fault: Fault, tls: Option<TlsAcceptor>) -> Self {
+        umbel_testbed::raise_file_limit().unwrap();
+        let runtime = Runtime::new().unwrap();
+        let bind = || runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+        let (listener, posts) = (bind(), bind());
+        let address = listener.local_addr().unwrap();
+        let http = posts.local_addr().unwrap();
+        let shared = Arc::new(Shared {
+            fault,
+            wrong: AtomicU64::new(0),
+            messages: AtomicU64::new(0),
+            connects: AtomicU64::new(0),
+            accepted: AtomicU64::new(0),
+            behind: AtomicUsize::new(0),
+            is_still: AtomicBool::new(false),
+            subscribers: Mutex::default(),
+            topics: Mutex::default(),
+        });
+        let all = Arc::clone(&shared);
+        runtime.spawn(async move {
+            loop {
+                let (stream, _) = listener.accept().await.unwrap();
+                all.accepted.fetch_add(1, Ordering::Relaxed);
+                let (all, tls) = (Arc::clone(&all), tls.clone());
+                tokio::spawn(async move {
+                    match tls {
+                        None => serve(stream, all).await,
+                        Some(tls) => {
+                            if let Ok(stream) = tls.accept(stream).await {
+                                serve(stream, all).await;
+                            }
+                        },
+                    }
+                });
+            }
+        });
+        let all = Arc::clone(&shared);
+        runtime.spawn(async move {
+            loop {
+                let (stream, _) = posts.accept().await.unwrap();
+                tokio::spawn(http::serve(stream, Arc::clone(&all)));
+            }
+        });
+        Self {
+            address,
+            http,
+            shared,
+            _runtime: runtime,
+        }
+    }
+
+    /// How many messages the broker did wrong.
+    pub(crate) fn wrong(&self) -> u64 {
+        self.shared.wrong.load(Ordering::Relaxed)
+    }
+
+    /// How many messages came.
+    pub(crate) fn messages(&self) -> u64 {
+        self.shared.messages.load(Ordering::Relaxed)
+    }
+
+    /// How many clients have connected, each time counted.
+    pub(crate) fn connects(&self) -> u64 {
+        self.shared.connects.load(Ordering::Relaxed)
+    }
+
+    /// How many connections were accepted, with or without a CONNECT.
+    pub(crate) fn accepted(&self) -> u64 {
+        self.shared.accepted.load(Ordering::Relaxed)
+    }
+
+    /// Most packets that waited for a client.
+    pub(crate) fn behind(&self) -> usize {
+        self.shared.behind.load(Ordering::Relaxed)
+    }
+
+    /// Stands still for so long.
+    pub(crate) fn stand_still(&self, span: Duration) {
+        let began = Instant::now();
+        self.be_still(true);
+        while began.elapsed() < span {
+            thread::park_timeout(span.saturating_sub(began.elapsed()));
+        }
+        self.be_still(false);
+    }
+
+    /// Stands still, or goes on.
+    pub(crate) fn be_still(&self, is_still: bool) {
+        self.shared.is_still.store(is_still, Ordering::Relaxed);
+    }
+}
+
+async fn serve(stream: impl AsyncRead + AsyncWrite + Send + 'static, shared: Arc<Shared>) {
+    let (mut reader, mut writer) = split(stream);
+    let (sender, mut queue) = mpsc::channel::<Packet>(QUEUE);
+    tokio::spawn(async move {
+        let mut out = BytesMut::new();
+        while let Some(packet) = queue.recv().await {
+            out.clear();
+            write(&packet, &mut out);
+            if writer.write_all(&out).await.is_err() || writer.flush().await.is_err() {
+                return;
+            }
+        }
+    });
+    let mut bytes = BytesMut::new();
+    // Until the client says otherwise.
+    let (mut patience, mut will) = (Duration::from_mins(10), None);
+    while let Ok(Some(packet)) = timeout(patience, read(&mut reader, &mut bytes)).await {
+        shared.rest().await;
+        match packet {
+            Packet::Connect(connect) => {
+                patience = Duration::from_millis(u64::from(connect.keep_alive) * 1500);
+                if shared.fault == Fault::Hasty {
+                    patience = patience * 2 / 3;
+                }
+                will = connect.last_will;
+                shared.connects.fetch_add(1, Ordering::Relaxed);
+                let code = match shared.fault {
+                    Fault::Refuses => ConnectReturnCode::NotAuthorized,
+                    _ => ConnectReturnCode::Success,
+                };
+                shared.send(&sender, Packet::ConnAck(ConnAck::new(code, false)));
+            },
+            Packet::Subscribe(subscribe) => {
+                let code = SubscribeReasonCode::Success(QoS::AtLeastOnce);
+                let codes = vec![code; subscribe.filters.len()];
+                {
+                    let mut subscribers = shared.subscribers.lock().unwrap();
+                    let filters = subscribe.filters.into_iter();
+                    subscribers.extend(filters.map(|filter| (filter.path, sender.clone())));
+                }
+                shared.send(&sender, Packet::SubAck(SubAck::new(subscribe.pkid, codes)));
+            },
+            Packet::PingReq => shared.send(&sender, Packet::PingResp),
+            Packet::Publish(publish) => {
+                if publish.qos == QoS::AtLeastOnce {
+                    shared.send(&sender, Packet::PubAck(PubAck::new(publish.pkid)));
+                }
+                shared.publish(publish);
+            },
+            Packet::Disconnect => return,
+            _ => {},
+        }
+    }
+    if let Some(will) = will {
+        shared.publish(Publish::from_bytes(will.topic, will.qos, will.message));
+    }
+}
+
+impl Shared {
+    async fn rest(&self) {
+        while self.is_still.load(Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    fn publish(&self, publish: Publish) {
+        let nth = 1 + self.messages.fetch_add(1, Ordering::Relaxed);
+        let is_wrong = nth.is_multiple_of(10);
+        match self.fault {
+            Fault::Loses if is_wrong => self.did_wrong(),
+            Fault::Doubles if is_wrong => {
+                self.did_wrong();
+                self.deliver(&publish);
+                self.deliver(&publish);
+            },
+            Fault::Cuts if is_wrong => {
+                self.did_wrong();
+                let mut cut = publish;
+                cut.payload.truncate(cut.payload.len() - 1);
+                self.deliver(&cut);
+            },
+            Fault::Swaps => {
+                let mut topics = self.topics.lock().unwrap();
+                let topic = topics.entry(publish.topic.clone()).or_default();
+                topic.messages += 1;
+                if topic.messages == 2 {
+                    topic.held_back = Some(publish);
+                    return;
+                }
+                self.deliver(&publish);
+                if let Some(late) = topic.held_back.take() {
+                    self.did_wrong();
+                    self.deliver(&late);
+                }
+            },
+            _ => self.deliver(&publish),
+        }
+    }
+
+    fn did_wrong(&self) {
+        self.wrong.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn deliver(&self, publish: &Publish) {
+        for answer in shadow::answers(publish) {
+            self.deliver(&answer);
+        }
+        for (filter, subscriber) in &*self.subscribers.lock().unwrap() {
+            // The library's wildcards stop at topics with `$`, and so does its equality.
+            if publish.topic == *filter || matches(&publish.topic, filter) {
+                let mut copy = publish.clone();
+                copy.pkid = 1;
+                self.send(subscriber, Packet::Publish(copy));
+            }
+        }
+    }
+
+    /// A client that is gone gets nothing.
+    fn send(&self, client: &mpsc::Sender<Packet>, packet: Packet) {
+        let _gone = client.try_send(packet);
+        let behind = QUEUE - client.capacity();
+        self.behind.fetch_max(behind, Ordering::Relaxed);
+    }
+}
+
+async fn read(reader: &mut (impl AsyncRead + Unpin), bytes: &mut BytesMut) -> Option<Packet> {
+    loop {
+        if let Ok(packet) = Packet::read(bytes, PACKET_MAX) {
+            return Some(packet);
+        }
+        if reader.read_buf(bytes).await.ok()? == 0 {
+            return None;
+        }
+    }
+}
+
+fn write(packet: &Packet, out: &mut BytesMut) {
+    let written = match packet {
+        Packet::ConnAck(packet) => packet.write(out),
+        Packet::SubAck(packet) => packet.write(out),
+        Packet::PubAck(packet) => packet.write(out),
+        Packet::Publish(packet) => packet.write(out),
+        Packet::PingResp => PingResp.write(out),
+        other => panic!("a broker does not send {other:?}"),
+    };
+    written.unwrap();
+}

@@ -1,0 +1,245 @@
+//! `umbel ca`: authorities from the command line, in a folder and in the catalog.
+
+mod args;
+mod bulk;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
+
+use anyhow::{Context, Result, bail};
+use serde_json::json;
+use umbel_core::{certificate::KeyKind, ids::DeviceId};
+use umbel_pki::{Authority, CERTIFICATE_FILE, Issued, KEY_FILE, NewKey, Signer, SigningRequest};
+
+pub use self::args::CaArgs;
+use self::args::{CaCommand, NamedAuthority};
+use crate::{
+    Exit, clock, commands,
+    output::{complain, error_chain, say},
+    ownership::{Reader, create_folder, leave_to},
+};
+
+/// Runs one command.
+pub fn run(args: CaArgs) -> Exit<'static> {
+    Box::pin(async move {
+        let folder = args.dir;
+        match args.command {
+            CaCommand::Create { name, named } => {
+                let now = clock::now();
+                let made = Signer::create(&format!("Umbel authority {name}"), now);
+                let made = made.map(|made| (made.certificate().pem.clone(), Some(made.key())));
+                put(&name, made.map_err(Into::into), &named).await
+            },
+            CaCommand::Import {
+                name,
+                certificate,
+                key,
+                named,
+            } => {
+                let read = |path: Option<PathBuf>, file| {
+                    let path = path.unwrap_or_else(|| folder.join(file));
+                    crate::text_file::read(&path).with_context(|| path.display().to_string())
+                };
+                let pair = if certificate.is_none() && key.is_none() {
+                    // Its file may have others that are trusted.
+                    load(&folder).map(|own| {
+                        let signer = own.signer();
+                        (signer.certificate().pem.clone(), Some(signer.key()))
+                    })
+                } else {
+                    let is_foreign = key.is_none() && named.newcomers.is_some();
+                    let key = (!is_foreign).then(|| read(key, KEY_FILE)).transpose();
+                    read(certificate, CERTIFICATE_FILE).and_then(|one| Ok((one, key?)))
+                };
+                put(&name, pair, &named).await
+            },
+            CaCommand::Issue {
+                from: Some(list),
+                dry_run,
+                out,
+                connection,
+                key_type,
+                ..
+            } => {
+                let out = out.unwrap_or_else(|| devices_of(&folder));
+                let keys = bulk::Keys { out, key_type };
+                ended(bulk::issue(&list, &keys, &connection, dry_run).await)
+            },
+            command @ (CaCommand::Init { .. }
+            | CaCommand::Issue { .. }
+            | CaCommand::Sign { .. }
+            | CaCommand::Intermediate { .. }
+            | CaCommand::Server { .. }) => ended(in_folder(folder, command).await.and_then(say)),
+        }
+    })
+}
+
+fn ended(done: Result<()>) -> ExitCode {
+    match done {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            complain(error_chain(&error));
+            ExitCode::FAILURE
+        },
+    }
+}
+
+/// Puts an authority into the catalog.
+async fn put(
+    name: &str,
+    pair: Result<(String, Option<String>)>,
+    named: &NamedAuthority,
+) -> ExitCode {
+    match pair {
+        Ok((certificate, key)) => {
+            let spec = json!({
+                "certificate": certificate,
+                "key": key,
+                "site": named.site,
+                "bootstrap": named.bootstrap.then_some(true),
+                "device_keys": named.device_keys.map(KeyKind::word),
+                "newcomers": named.newcomers,
+                "template": named.template,
+                "description": named.description,
+            });
+            commands::people::put_authority(&named.asker, name, &spec).await
+        },
+        Err(error) => {
+            complain(error_chain(&error));
+            ExitCode::FAILURE
+        },
+    }
+}
+
+async fn in_folder(folder: PathBuf, command: CaCommand) -> Result<String> {
+    let now = clock::now();
+    match command {
+        CaCommand::Init { name, key_type } => {
+            create_folder(&folder).with_context(|| folder.display().to_string())?;
+            Authority::create_with(&folder, &name, key_type, now)?;
+            leave_to(Reader::Server, &folder.join(CERTIFICATE_FILE))?;
+            leave_to(Reader::Owner, &folder.join(KEY_FILE))?;
+            Ok(format!(
+                "authority: {}",
+                folder.join(CERTIFICATE_FILE).display()
+            ))
+        },
+        CaCommand::Issue {
+            device,
+            out,
+            connection,
+            key_type,
+            ..
+        } => {
+            let device = device.unwrap_or_default();
+            let device = DeviceId::parse(&device).with_context(|| format!("`{device}`"))?;
+            let out = out.unwrap_or_else(|| devices_of(&folder));
+            let issued = issued(&load(&folder)?, &device, key_type)?;
+            let written = write(&issued, &out, device.as_str(), Reader::Owner)?;
+            Ok(
+                match commands::register(&connection, &issued.certificate).await {
+                    None => written,
+                    Some(Ok(id)) => format!("{written}\non record: {id}"),
+                    // The device may come all the same.
+                    Some(Err(why)) => format!("{written}\nnot on record: {why}"),
+                },
+            )
+        },
+        CaCommand::Sign { device, csr, out } => {
+            let device = DeviceId::parse(&device).with_context(|| format!("`{device}`"))?;
+            let out = out.unwrap_or_else(|| devices_of(&folder));
+            let shown = || csr.display().to_string();
+            let request = SigningRequest::read(&fs::read(&csr).with_context(shown)?);
+            let request = request.with_context(shown)?;
+            let signed = load(&folder)?.sign_device(&device, &request, now)?;
+            create_folder(&out).with_context(|| out.display().to_string())?;
+            let path = signed.write(&out, device.as_str())?;
+            leave_to(Reader::Server, &path)?;
+            Ok(format!("certificate: {}", path.display()))
+        },
+        CaCommand::Intermediate { name, out } => {
+            let above = load(&folder)?;
+            create_folder(&out).with_context(|| out.display().to_string())?;
+            above.intermediate(&out, &name, now)?;
+            leave_to(Reader::Server, &out.join(CERTIFICATE_FILE))?;
+            leave_to(Reader::Owner, &out.join(KEY_FILE))?;
+            Ok(format!(
+                "authority: {}",
+                out.join(CERTIFICATE_FILE).display()
+            ))
+        },
+        CaCommand::Create { .. } | CaCommand::Import { .. } => {
+            bail!("the catalog is no folder")
+        },
+        CaCommand::Server {
+            names,
+            out,
+            key_type,
+        } => {
+            let issued = load(&folder)?.issue_server_with(&names, key_type, now)?;
+            write(&issued, &out.unwrap_or(folder), "server", Reader::Server)
+        },
+    }
+}
+
+fn issued(authority: &Authority, device: &DeviceId, key_type: KeyKind) -> Result<Issued> {
+    let key = NewKey::make(key_type)?;
+    let now = clock::now();
+    Ok(Issued {
+        certificate: authority.sign_device(device, &key.request()?, now)?.pem,
+        key: key.pem(),
+    })
+}
+
+fn write(issued: &Issued, folder: &Path, name: &str, reader: Reader) -> Result<String> {
+    create_folder(folder).with_context(|| folder.display().to_string())?;
+    let (certificate, key) = issued.write(folder, name)?;
+    leave_to(Reader::Server, &certificate)?;
+    leave_to(reader, &key)?;
+    let (certificate, key) = (certificate.display(), key.display());
+    Ok(format!("certificate: {certificate}\nkey: {key}"))
+}
+
+fn load(folder: &Path) -> Result<Authority> {
+    Authority::load(folder).with_context(|| {
+        format!(
+            "no authority in {}; `umbel ca init` makes one",
+            folder.display()
+        )
+    })
+}
+
+/// Where certificates of devices go: beside a folder that is the authority's alone, as `umbel dev` makes it, and within
+/// any other, which is somebody's `/etc/umbel`.
+fn devices_of(authority: &Path) -> PathBuf {
+    match authority.parent() {
+        Some(parent) if authority.ends_with("ca") => parent.join("devices"),
+        Some(_) | None => authority.join("devices"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificates_of_devices_stay_near_their_authority() {
+        for (authority, devices) in [
+            ("umbel-data/ca", "umbel-data/devices"),
+            ("ca", "devices"),
+            ("./ca/", "./devices"),
+            ("/srv/ca", "/srv/devices"),
+            ("/etc/umbel", "/etc/umbel/devices"),
+            ("/etc/umbel/", "/etc/umbel/devices"),
+            ("authority", "authority/devices"),
+            (".", "./devices"),
+            ("..", "../devices"),
+            ("/", "/devices"),
+        ] {
+            assert_eq!(devices_of(Path::new(authority)), Path::new(devices));
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Who changed what.
+
+use clap::Args;
+use serde_json::{Map, Value};
+use umbel_core::time::Timestamp;
+
+use super::{
+    Printed, args,
+    client::Client,
+    failure::Failure,
+    list,
+    show::{Style, cell, items, text},
+    table::{Cell, Color, columns},
+    wanted,
+};
+use crate::clock;
+
+/// Which entries of the audit log.
+#[derive(Clone, Debug, Args)]
+pub struct AuditFilter {
+    /// Only what this one did: a person, token:NAME, local.
+    #[arg(long, value_name = "NAME")]
+    by: Option<String>,
+    /// Only what was done to this kind of thing: device, shadow, client, node, site, group …
+    #[arg(long)]
+    kind: Option<String>,
+    /// Only what was done to something of this name.
+    #[arg(long)]
+    name: Option<String>,
+    /// Only what was done to this device, and to what belongs to it.
+    #[arg(long)]
+    device: Option<String>,
+    /// Not before this: 2h or 7d ago, or 2026-11-20T17:14:33Z.
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    since: Option<Timestamp>,
+    /// Before this.
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    until: Option<Timestamp>,
+    /// Most entries to list.
+    #[arg(long, default_value_t = 100, value_parser = args::limit)]
+    limit: usize,
+    /// List all of them.
+    #[arg(long)]
+    all: bool,
+}
+
+pub(super) async fn run(
+    client: &Client,
+    filter: AuditFilter,
+    style: Style,
+) -> Result<Printed, Failure> {
+    entries(client, &["api", "v1", "audit"], filter, style, show).await
+}
+
+/// Lists the audit log, or a part of it that has a path of its own.
+pub(super) async fn entries(
+    client: &Client,
+    path: &[&str],
+    filter: AuditFilter,
+    style: Style,
+    show: fn(&Value, Style) -> String,
+) -> Result<Printed, Failure> {
+    let time = |moment: Option<Timestamp>| moment.map(Timestamp::rfc3339);
+    let texts = [
+        ("by", filter.by),
+        ("kind", filter.kind),
+        ("name", filter.name),
+        ("device", filter.device),
+        ("since", time(filter.since)),
+        ("until", time(filter.until)),
+    ];
+    let query = texts
+        .into_iter()
+        .filter_map(|(name, text)| Some((name, text?)));
+    let limit = wanted(filter.limit, filter.all);
+    let page = list(client, path, query.collect(), limit).await?;
+    Ok(page.print(style, show))
+}
+
+/// A time, or how long ago it was.
+fn time(text: &str) -> Result<Timestamp, String> {
+    if let Some(ago) = umbel_core::time::parse_span(text) {
+        let ago = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
+        let now = clock::now().millis();
+        return Ok(Timestamp::from_millis(now.saturating_sub(ago)));
+    }
+    clock::parse(text).ok_or_else(|| "write 2h, 7d, 2026-11-20 or 2026-11-20T17:14:33Z".to_owned())
+}
+
+fn show(body: &Value, style: Style) -> String {
+    let head = [
+        "AT", "BY", "DID", "TO", "NAME", "DEVICE", "STATUS", "FROM", "CHANGE",
+    ];
+    let rows = items(body, "items").map(|entry| {
+        let status = entry["status"].as_u64().unwrap_or_default();
+        let times = match entry["count"].as_u64() {
+            Some(count) if count > 1 => format!("{status} ({count} times)"),
+            _ => status.to_string(),
+        };
+        let color = if status < 400 {
+            Color::None
+        } else {
+            Color::Bad
+        };
+        vec![
+            cell(entry, "at"),
+            cell(entry, "by"),
+            cell(entry, "verb"),
+            cell(entry, "kind"),
+            cell(entry, "name"),
+            cell(entry, "device"),
+            Cell::new(&times).colored(color),
+            cell(entry, "address"),
+            Cell::new(&change(entry)),
+        ]
+    });
+    columns(&head, rows.collect(), style.is_colored)
+}
+
+/// What changed, in one line: `address: "old" → "new"`.
+fn change(entry: &Value) -> String {
+    const LONGEST: usize = 100;
+    let nothing = Map::new();
+    let part = |name: &str| entry[name].as_object().unwrap_or(&nothing);
+    let (before, after) = (part("before"), part("after"));
+    let mut names: Vec<_> = before.keys().chain(after.keys()).collect();
+    names.sort();
+    names.dedup();
+    let shown = |value: Option<&Value>| value.map_or_else(|| "-".to_owned(), text);
+    let changes = names
+        .into_iter()
+        .map(|name| match (before.get(name), after.get(name)) {
+            (None, after) => format!("{name}: {}", shown(after)),
+            (before, after) => format!("{name}: {} → {}", shown(before), shown(after)),
+        });
+    let line = changes.collect::<Vec<_>>().join(", ");
+    match line.char_indices().nth(LONGEST) {
+        Some((end, _)) => format!("{}…", line.get(..end).unwrap_or_default()),
+        None => line,
+    }
+}

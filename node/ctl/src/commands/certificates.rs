@@ -1,0 +1,390 @@
+//! Certificates of devices: which are known, when they end, and who is thrown out.
+
+use std::path::Path;
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use umbel_core::{certificate::CertificateId, time::Timestamp};
+
+use super::{
+    Printed, args,
+    client::{Client, Method},
+    cluster::post,
+    failure::Failure,
+    list, noted, print,
+    show::{Style, cell, items, text},
+    table::{Cell, Color, columns, pairs},
+    target::Connection,
+    wanted,
+};
+use crate::clock;
+
+/// Which certificates.
+#[derive(Clone, Debug, Args)]
+pub struct CertificateFilter {
+    /// Only with this status: active, inactive, revoked, `pending_activation`. May be repeated.
+    #[arg(long)]
+    status: Vec<String>,
+    /// Only those of this device.
+    #[arg(long)]
+    device: Option<String>,
+    /// Only those that this authority signed: the id of its certificate.
+    #[arg(long, value_name = "ID")]
+    issuer: Option<String>,
+    /// Only those that end within this time: 30d, or before 2027-03-01.
+    #[arg(long, value_name = "TIME", value_parser = later)]
+    ends_within: Option<Timestamp>,
+    /// Only those that have this policy.
+    #[arg(long, value_name = "NAME")]
+    policy: Option<String>,
+    /// Count them by the month in which they end.
+    #[arg(long, conflicts_with_all = ["limit", "all"])]
+    by_month: bool,
+    /// Most certificates to list.
+    #[arg(long, default_value_t = 100, value_parser = args::limit)]
+    limit: usize,
+    /// List all of them.
+    #[arg(long)]
+    all: bool,
+}
+
+/// What to do with a certificate.
+#[derive(Clone, Debug, Subcommand)]
+pub enum CertificateCommand {
+    /// Show what is known of it.
+    Show {
+        /// Its id, or a file with it (PEM).
+        #[arg(value_name = "ID|FILE")]
+        id: String,
+    },
+    /// Have a certificate be known that was made elsewhere.
+    Add {
+        /// A file with it (PEM).
+        file: String,
+        /// The device it is for, if its common name does not say so.
+        #[arg(long)]
+        device: Option<String>,
+    },
+    /// Refuse it for ever, on all nodes within a second, and end its connections. Of a device, all that are known.
+    Revoke {
+        /// What.
+        #[command(flatten)]
+        which: Which,
+        /// Refuse the device until then with whatever certificate that was made before now, also if nobody has it: 30d, or
+        /// 2027-03-01.
+        #[arg(long, value_name = "TIME", value_parser = later, requires = "device")]
+        until: Option<Timestamp>,
+    },
+    /// Refuse it until it is activated again, and end its connections.
+    Deactivate {
+        /// Its id, or a file with it (PEM).
+        #[arg(value_name = "ID|FILE")]
+        id: String,
+    },
+    /// Let its device in, for the first time or again. Of a device that was refused until a time, end that.
+    Activate {
+        /// What.
+        #[command(flatten)]
+        which: Which,
+    },
+    /// Give it a policy: its device may do what its policies allow together, and nothing else.
+    Attach {
+        /// Its id, or a file with it (PEM).
+        #[arg(value_name = "ID|FILE")]
+        id: String,
+        /// The name of the policy.
+        policy: String,
+    },
+    /// Take a policy from it. Without any its device may do what all devices may.
+    Detach {
+        /// Its id, or a file with it (PEM).
+        #[arg(value_name = "ID|FILE")]
+        id: String,
+        /// The name of the policy.
+        policy: String,
+    },
+    /// Forget one that is not active. Until its end it stays refused.
+    Delete {
+        /// Its id, or a file with it (PEM).
+        #[arg(value_name = "ID|FILE")]
+        id: String,
+    },
+}
+
+/// One certificate, or what a device has.
+#[derive(Clone, Debug, Args)]
+#[group(required = true, multiple = false)]
+pub struct Which {
+    /// Its id, or a file with it (PEM).
+    #[arg(value_name = "ID|FILE")]
+    id: Option<String>,
+    /// A device.
+    #[arg(long, value_name = "NAME")]
+    device: Option<String>,
+}
+
+const CERTIFICATES: [&str; 3] = ["api", "v1", "certificates"];
+
+pub(super) async fn list_all(
+    client: &Client,
+    filter: CertificateFilter,
+    style: Style,
+) -> Result<Printed, Failure> {
+    let texts = [
+        ("device", filter.device),
+        ("issuer", filter.issuer),
+        ("ends_before", filter.ends_within.map(Timestamp::rfc3339)),
+        ("policy", filter.policy),
+    ];
+    let texts = texts
+        .into_iter()
+        .filter_map(|(name, text)| Some((name, text?)));
+    let statuses = filter.status.into_iter().map(|status| ("status", status));
+    let query: Vec<_> = texts.chain(statuses).collect();
+    if filter.by_month {
+        let counted = client.get(&["api", "v1", "certificates", "expiry"], &query);
+        return Ok(print(style.value(&counted.await?, months)));
+    }
+    let limit = wanted(filter.limit, filter.all);
+    let page = list(client, &CERTIFICATES, query, limit).await?;
+    Ok(page.print(style, certificates))
+}
+
+pub(super) async fn run(
+    client: &Client,
+    command: CertificateCommand,
+    style: Style,
+) -> Result<Printed, Failure> {
+    match command {
+        CertificateCommand::Show { id } => {
+            let path = ["api", "v1", "certificates", &named(&id)?];
+            Ok(print(
+                style.value(&client.get(&path, &[]).await?, certificate),
+            ))
+        },
+        CertificateCommand::Add { file, device } => {
+            let mut body = json!({ "pem": read(&file)?, "origin": "ctl" });
+            if let (Some(device), Some(body)) = (device, body.as_object_mut()) {
+                body.insert("device".to_owned(), json!(device));
+            }
+            let known = post(client, &CERTIFICATES, body).await?;
+            Ok(print(style.value(&known, certificate)))
+        },
+        CertificateCommand::Revoke { which, until } => {
+            let done = if let Some(device) = &which.device {
+                let path = ["api", "v1", "devices", device, "certificates", "revoke"];
+                let until = until.map(Timestamp::rfc3339);
+                post(client, &path, json!({ "until": until })).await?
+            } else {
+                change(client, which.id.as_deref(), "revoke").await?
+            };
+            Ok(thrown_out(&done, style))
+        },
+        CertificateCommand::Deactivate { id } => {
+            let done = change(client, Some(&id), "deactivate").await?;
+            Ok(thrown_out(&done, style))
+        },
+        CertificateCommand::Activate { which } => {
+            if let Some(device) = &which.device {
+                let path = ["api", "v1", "devices", device, "certificates", "readmit"];
+                post(client, &path, json!({})).await?;
+                return Ok(noted(format!(
+                    "{device} may come again with what is not revoked itself\n"
+                )));
+            }
+            let done = change(client, which.id.as_deref(), "activate").await?;
+            Ok(thrown_out(&done, style))
+        },
+        CertificateCommand::Attach { id, policy } => {
+            govern(client, (&id, &policy), Method::PUT, style).await
+        },
+        CertificateCommand::Detach { id, policy } => {
+            govern(client, (&id, &policy), Method::DELETE, style).await
+        },
+        CertificateCommand::Delete { id } => {
+            let id = named(&id)?;
+            let path = ["api", "v1", "certificates", &id];
+            client.send(Method::DELETE, &path, &[], None, None).await?;
+            Ok(noted(format!(
+                "nothing is known of {id} any more; it stays refused\n"
+            )))
+        },
+    }
+}
+
+/// Puts a certificate that was just issued on record, if a cluster is named: its id, or why it is not.
+pub(crate) async fn register(to: &Connection, pem: &str) -> Option<Result<String, Failure>> {
+    to.server.as_ref()?;
+    let known = async {
+        let client = Client::of(to)?;
+        let body = json!({ "pem": pem, "origin": "ca" });
+        let known = post(&client, &CERTIFICATES, body).await?;
+        Ok(known.get("id").map(text).unwrap_or_default())
+    };
+    Some(known.await)
+}
+
+/// The id of a certificate. Of one that is at hand as a file more is known than its name, so it is told first.
+async fn introduced(client: &Client, id: &str) -> Result<String, Failure> {
+    let name = named(id)?;
+    if id.parse::<CertificateId>().is_err() {
+        let known = client.get(&["api", "v1", "certificates", &name], &[]).await;
+        if matches!(known, Err(Failure::Refused { status: 404, .. })) {
+            let body = json!({ "pem": read(id)?, "origin": "ctl" });
+            post(client, &CERTIFICATES, body).await?;
+        }
+    }
+    Ok(name)
+}
+
+/// Does something to one certificate.
+async fn change(client: &Client, id: Option<&str>, verb: &str) -> Result<Value, Failure> {
+    let name = introduced(client, id.unwrap_or_default()).await?;
+    post(
+        client,
+        &["api", "v1", "certificates", &name, verb],
+        json!({}),
+    )
+    .await
+}
+
+/// Gives a policy to a certificate, or takes it away. One that is at hand as a file is known from then on.
+async fn govern(
+    client: &Client,
+    (id, policy): (&str, &str),
+    method: Method,
+    style: Style,
+) -> Result<Printed, Failure> {
+    let name = introduced(client, id).await?;
+    let path = ["api", "v1", "certificates", &name, "policies", policy];
+    let known = client.send(method, &path, &[], None, None).await?;
+    Ok(print(style.value(&known, certificate)))
+}
+
+/// The id that somebody means: itself, or that of a certificate in a file.
+fn named(id: &str) -> Result<String, Failure> {
+    if let Ok(id) = id.parse::<CertificateId>() {
+        return Ok(id.to_string());
+    }
+    let certificates = umbel_pki::load_certificates(Path::new(id));
+    let first = certificates.ok().and_then(|all| all.into_iter().next());
+    let first = first.ok_or_else(|| {
+        Failure::Usage(format!(
+            "{id}: neither the id of a certificate (64 hexadecimal digits) nor a file with one"
+        ))
+    })?;
+    Ok(umbel_pki::certificate_id(&first).to_string())
+}
+
+/// The first certificate of a file: what follows is its authority's.
+fn read(file: &str) -> Result<String, Failure> {
+    const END: &str = "-----END CERTIFICATE-----";
+    let text = crate::text_file::read(file);
+    let text = text.map_err(|error| Failure::Usage(format!("{file}: {error}")))?;
+    let end = text.find(END).map(|at| at + END.len());
+    let begin = text.find("-----BEGIN CERTIFICATE-----");
+    let part = begin.zip(end).and_then(|(begin, end)| text.get(begin..end));
+    let part = part.ok_or_else(|| Failure::Usage(format!("{file}: it holds no certificate")))?;
+    Ok(format!("{part}\n"))
+}
+
+/// A time to come, or how far off it is.
+fn later(text: &str) -> Result<Timestamp, String> {
+    if let Some(span) = umbel_core::time::parse_span(text) {
+        return Ok(clock::now() + span);
+    }
+    clock::parse(text).ok_or_else(|| "write 7d, 2027-03-01 or 2027-03-01T12:00:00Z".to_owned())
+}
+
+fn certificates(body: &Value, style: Style) -> String {
+    let head = [
+        "ID",
+        "STATUS",
+        "DEVICE",
+        "ENDS",
+        "LAST USED",
+        "ORIGIN",
+        "KNOWN SINCE",
+    ];
+    let rows = items(body, "items").map(|one| {
+        vec![
+            cell(one, "id"),
+            status(one),
+            cell(one, "device"),
+            cell(one, "not_after"),
+            cell(one, "last_used"),
+            cell(one, "origin"),
+            cell(one, "made_at"),
+        ]
+    });
+    columns(&head, rows.collect(), style.is_colored)
+}
+
+fn certificate(one: &Value, style: Style) -> String {
+    let policies = one["policies"].as_array().into_iter().flatten();
+    let policies: Vec<_> = policies.map(text).collect();
+    let rows = vec![
+        ("id", cell(one, "id")),
+        ("status", status(one)),
+        ("device", cell(one, "device")),
+        ("policies", Cell::new(&policies.join(", "))),
+        ("common name", cell(one, "common_name")),
+        ("serial", cell(one, "serial")),
+        ("issuer", cell(one, "issuer")),
+        ("good from", cell(one, "not_before")),
+        ("ends", cell(one, "not_after")),
+        ("origin", cell(one, "origin")),
+        ("known since", cell(one, "made_at")),
+        ("last change", cell(one, "changed_at")),
+        ("last used", cell(one, "last_used")),
+    ];
+    pairs(rows, style.is_colored)
+}
+
+fn status(one: &Value) -> Cell {
+    let color = match one["status"].as_str() {
+        Some("active") => Color::Good,
+        Some("revoked" | "inactive") => Color::Bad,
+        _ => Color::None,
+    };
+    cell(one, "status").colored(color)
+}
+
+fn months(body: &Value, style: Style) -> String {
+    let months = body["months"].as_object().into_iter().flatten();
+    let rows = months.map(|(month, count)| vec![Cell::new(month), Cell::new(&text(count))]);
+    columns(
+        &["MONTH", "CERTIFICATES THAT END"],
+        rows.collect(),
+        style.is_colored,
+    )
+}
+
+/// What came of a change: what it was done to, and who went.
+fn thrown_out(done: &Value, style: Style) -> Printed {
+    let names = |member: &str| -> Vec<String> {
+        let names = done[member].as_array().into_iter().flatten();
+        names.map(text).collect()
+    };
+    let certificates = done["certificates"].as_array().into_iter().flatten();
+    let mut lines: Vec<_> = certificates
+        .map(|one| format!("{} is {}", text(&one["id"]), text(&one["status"])))
+        .collect();
+    let (gone, left) = (names("disconnected"), names("remaining"));
+    if !gone.is_empty() {
+        lines.push(format!("thrown out: {}", gone.join(", ")));
+    }
+    if !left.is_empty() {
+        let left = left.join(", ");
+        lines.push(format!(
+            "still connected, because their node does not answer: {left}"
+        ));
+    }
+    let note = lines.into_iter().map(|line| line + "\n").collect();
+    let out = if style.is_json {
+        style.value(done, |_, _| String::new())
+    } else {
+        String::new()
+    };
+    Printed { out, note }
+}

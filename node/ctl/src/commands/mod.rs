@@ -1,0 +1,452 @@
+//! `umbel ctl`: the API of a node on the command line.
+//!
+//! Results go to standard output, everything else to standard error. Exit codes: 0 it was done; 1 it could not be
+//! done (no answer, or a fault or overload of the server); 2 it was asked wrongly; 3 there is no such thing, or it is not in
+//! the state that was asked for.
+
+use std::{
+    collections::BTreeSet,
+    fmt::Display,
+    io::{IsTerminal, Read, Write, stderr, stdin, stdout},
+    process::ExitCode,
+};
+
+mod alerts;
+mod args;
+mod audit;
+mod catalog;
+mod certificates;
+pub mod client;
+mod cluster;
+mod config;
+mod controllers;
+mod counts;
+mod events;
+pub mod failure;
+mod history;
+mod list_sync;
+mod login;
+pub mod people;
+pub mod profiles;
+mod provisioning;
+mod rollouts;
+mod settings;
+mod show;
+mod show_cluster;
+mod sinks;
+mod sites;
+mod streams;
+mod table;
+pub(crate) mod target;
+mod trace;
+
+pub(crate) use certificates::register;
+
+pub use args::{Asker, Command, CtlArgs, Files, Output, Selection, ShadowCommand, TokenCommand};
+pub use config::{ConfigArgs, ConfigCommand};
+pub use target::Connection;
+
+use args::{DeviceFilter, ShadowText};
+use client::{Client, Method, Reply, read_json};
+use failure::Failure;
+use serde_json::{Value, json};
+use show::Style;
+use umbel_core::{
+    json::{Json, Members, write_value},
+    text,
+};
+
+use crate::{Exit, output, terminal::plain_lines};
+
+/// Entries of a page, the most the API gives.
+const PAGE: usize = 1000;
+
+/// How often `--watch` looks again.
+const WATCH_EVERY: std::time::Duration = std::time::Duration::from_secs(2);
+
+/// What a command comes to.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Printed {
+    /// For standard output.
+    out: String,
+    /// For standard error.
+    note: String,
+}
+
+/// Runs one command and tells how it went.
+pub fn run(args: CtlArgs) -> Exit<'static> {
+    Box::pin(async move {
+        let style = Style {
+            is_json: args.asker.output == Output::Json,
+            is_colored: args.no_color.as_deref().unwrap_or_default().is_empty()
+                && stdout().is_terminal(),
+        };
+        let mut done = execute(&args, style).await;
+        while args.command.is_watched() && done.is_ok() {
+            if !redraw(&mut done, style) {
+                break;
+            }
+            tokio::time::sleep(WATCH_EVERY).await;
+            done = execute(&args, style).await;
+        }
+        let (printed, code) = match done {
+            Ok(printed) => (printed, 0),
+            Err(failure) => {
+                let note = format!("umbel ctl: {failure}\n");
+                (
+                    Printed {
+                        out: failure.shown().to_owned(),
+                        note,
+                    },
+                    failure.exit_code(),
+                )
+            },
+        };
+        let written = output::print(&printed.out);
+        drop(stderr().write_all(plain_lines(&printed.note).as_bytes()));
+        if let Err(error) = written {
+            output::complain(format_args!("{error:#}"));
+            return ExitCode::FAILURE;
+        }
+        ExitCode::from(code)
+    })
+}
+
+/// Shows a result in place of the one before; false when nobody looks any more.
+fn redraw(done: &mut Result<Printed, Failure>, style: Style) -> bool {
+    let Ok(printed) = done else { return false };
+    // Home and clear below: no flicker, and nothing of a longer page is left.
+    let clear = if stdout().is_terminal() && !style.is_json {
+        "\x1b[H\x1b[2J"
+    } else {
+        ""
+    };
+    let text = format!("{clear}{}", std::mem::take(&mut printed.out));
+    let shown = stdout().write_all(text.as_bytes());
+    shown.and_then(|()| stdout().flush()).is_ok()
+}
+
+async fn execute(args: &CtlArgs, style: Style) -> Result<Printed, Failure> {
+    let said = &args.asker.connection;
+    if let Some(done) = login::run(said, &args.command, style).await {
+        return done;
+    }
+    if let Command::Profile { command } = &args.command
+        && let Some(done) = profiles::run_here(command)
+    {
+        return done;
+    }
+    ask(&Client::of(said)?, args.command.clone(), style).await
+}
+
+#[expect(
+    clippy::cognitive_complexity,
+    reason = "a table: one arm for each command"
+)]
+async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed, Failure> {
+    match command {
+        // They need no server, or another one.
+        Command::Login(_) | Command::Logout | Command::Context { .. } => Ok(Printed::default()),
+        Command::Status => status(client, style).await,
+        Command::Devices(filter) => devices(client, &filter, style).await,
+        Command::Device { id } => {
+            let device = client.get(&["api", "v1", "devices", &id], &[]).await?;
+            Ok(print(style.value(&device, show::device)))
+        },
+        Command::Delete {
+            id: kind,
+            name: Some(name),
+            ..
+        } => catalog::delete(client, &kind, &name).await,
+        Command::Get(selection) => catalog::get(client, &selection, style).await,
+        Command::Apply(files) => catalog::apply(client, &files, style).await,
+        Command::Diff(files) => catalog::diff(client, &files).await,
+        Command::Delete {
+            id,
+            name: None,
+            shadows,
+        } => {
+            let query = [("shadows", shadows.to_string())];
+            let path = ["api", "v1", "devices", &id];
+            client
+                .send(Method::DELETE, &path, &query, None, None)
+                .await?;
+            Ok(noted(format!("{id} is forgotten\n")))
+        },
+        Command::Shadow { command } => shadow(client, command, style).await,
+        command @ (Command::Nodes { .. }
+        | Command::Shards { .. }
+        | Command::Drain { .. }
+        | Command::Undrain { .. }
+        | Command::Remove { .. }
+        | Command::Transfer { .. }
+        | Command::RotateGossipKey { .. }
+        | Command::ReplaceAfter { .. }
+        | Command::Token { .. }) => cluster::run(client, command, style).await,
+        Command::Sink { command } => sinks::run(client, command, style).await,
+        Command::Alerting(command) => alerts::run(client, command, style).await,
+        Command::Audit(filter) => audit::run(client, filter, style).await,
+        Command::History(command) => Box::pin(history::run(client, command, style)).await,
+        Command::Controllers { command } => {
+            Box::pin(controllers::run(client, command, style)).await
+        },
+        Command::Enrollments(args) => list_sync::run(client, args, style).await,
+        Command::Profile { command } => profiles::run(client, command, style).await,
+        Command::Events(args) => Box::pin(events::run(client, args, style)).await,
+        Command::Stream { command } => streams::run(client, command, style).await,
+        Command::Trace(args) => Box::pin(trace::run(client, args, style)).await,
+        Command::Sites(args) => Box::pin(sites::run(client, args, style)).await,
+        Command::Zones { site } => counts::zones(client, &site, style).await,
+        Command::Config(args) => config::run(client, args, style).await,
+        Command::Fleet(command) => Box::pin(rollouts::run(client, command, style)).await,
+        Command::Certificates(filter) => certificates::list_all(client, filter, style).await,
+        Command::Certificate { command } => certificates::run(client, command, style).await,
+        Command::Provisioning { command } => provisioning::run(client, command, style).await,
+        Command::Clients { limit, all } => {
+            let path = ["api", "v1", "clients"];
+            let page = list(client, &path, Vec::new(), wanted(limit, all)).await?;
+            Ok(page.print(style, show::clients))
+        },
+        Command::Kick {
+            id,
+            clean_session,
+            prevent_will,
+        } => kick(client, &id, clean_session, prevent_will).await,
+    }
+}
+
+async fn kick(
+    client: &Client,
+    id: &str,
+    clean_session: bool,
+    prevent_will: bool,
+) -> Result<Printed, Failure> {
+    let query = [
+        ("clean_session", clean_session.to_string()),
+        ("prevent_will", prevent_will.to_string()),
+    ];
+    let path = ["api", "v1", "clients", id];
+    client
+        .send(Method::DELETE, &path, &query, None, None)
+        .await?;
+    Ok(noted(format!("kicked {id}\n")))
+}
+
+async fn status(client: &Client, style: Style) -> Result<Printed, Failure> {
+    let query = [("verbose", "true".to_owned())];
+    let Reply { status, body, .. } = client
+        .ask(Method::GET, &["readyz"], &query, None, None)
+        .await?;
+    let is_report = body.get("checks").is_some();
+    if !is_report {
+        return Err(Failure::of_answer(status, &body));
+    }
+    let shown = style.value(&body, show::status);
+    if status == 200 {
+        Ok(print(shown))
+    } else {
+        Err(Failure::NotReady { shown })
+    }
+}
+
+async fn devices(client: &Client, filter: &DeviceFilter, style: Style) -> Result<Printed, Failure> {
+    let mut query = Vec::new();
+    query.extend(filter.state.iter().map(|state| ("state", state.clone())));
+    query.extend(filter.tag.iter().map(|tag| ("tag", tag.clone())));
+    let texts = [
+        ("q", &filter.query),
+        ("q", &filter.wanted),
+        ("type", &filter.kind),
+        ("site", &filter.site),
+        ("region", &filter.region),
+    ];
+    for (name, text) in texts {
+        query.extend(text.iter().map(|text| (name, text.clone())));
+    }
+    if filter.count || filter.by.is_some() {
+        return counts::run(client, filter, query, style).await;
+    }
+    let limit = wanted(filter.limit, filter.all);
+    let page = list(client, &["api", "v1", "devices"], query, limit).await?;
+    Ok(page.print(style, show::devices))
+}
+
+async fn shadow(client: &Client, command: ShadowCommand, style: Style) -> Result<Printed, Failure> {
+    match command {
+        ShadowCommand::Get { device, name } => {
+            let path = ["api", "v1", "devices", &device, "shadows", &name];
+            let shadow = client.document(&path, &[]).await?;
+            Ok(print(show::shadow(&shadow, style)))
+        },
+        ShadowCommand::List { device } => {
+            let path = ["api", "v1", "devices", &device, "shadows"];
+            let page = list(client, &path, Vec::new(), usize::MAX).await?;
+            Ok(page.print(style, show::shadows))
+        },
+        ShadowCommand::Delete { device, name } => {
+            let path = ["api", "v1", "devices", &device, "shadows", &name];
+            client.send(Method::DELETE, &path, &[], None, None).await?;
+            Ok(noted(format!("the shadow {name} of {device} is deleted\n")))
+        },
+        ShadowCommand::Set {
+            device,
+            name,
+            desired,
+            reported,
+            if_version,
+            replace,
+        } => {
+            let path = ["api", "v1", "devices", &device, "shadows", &name];
+            let mut sections = Members::default();
+            for (section, text) in [("desired", desired), ("reported", reported)] {
+                if let Some(text) = text {
+                    sections.insert(section, text.read(section)?);
+                }
+            }
+            let method = if replace { Method::PUT } else { Method::PATCH };
+            let mut body = String::new();
+            write_value(&mut body, &Json::Object(sections));
+            let written = client
+                .send(method, &path, &[], Some(body), if_version)
+                .await?;
+            let note = unlisted(client, &device, &name).await;
+            let out = style.value(&written, show::written);
+            Ok(Printed { out, note })
+        },
+    }
+}
+
+/// What to say of a shadow that was written for a device nobody knows: it may come, or its name was mistyped.
+async fn unlisted(client: &Client, device: &str, name: &str) -> String {
+    match client.get(&["api", "v1", "devices", device], &[]).await {
+        Err(Failure::Refused { status: 404, .. }) => format!(
+            "there is no device {device} yet, and no list of devices shows it: the shadow waits for it; `umbel ctl shadow \
+             delete {device} '{name}'` takes it back\n"
+        ),
+        Ok(_) | Err(_) => String::new(),
+    }
+}
+
+impl ShadowText {
+    /// The JSON object that was given, in place or in a file.
+    fn read(&self, section: &str) -> Result<Json, Failure> {
+        let shown =
+            |place: &dyn Display, error: &dyn Display| Failure::Usage(format!("{place}: {error}"));
+        let bytes = match self {
+            Self::Json(text) => text.clone().into_bytes(),
+            Self::File(path) => {
+                std::fs::read(path).map_err(|error| shown(&path.display(), &error))?
+            },
+            Self::Input => {
+                let mut bytes = Vec::new();
+                let read = stdin().read_to_end(&mut bytes);
+                read.map_err(|error| shown(&"standard input", &error))?;
+                bytes
+            },
+        };
+        let text = text::decode(&bytes).map_err(|error| shown(&format!("--{section}"), &error))?;
+        match read_json(text.as_bytes()) {
+            Ok(value @ (Json::Object(_) | Json::Null)) => Ok(value),
+            Ok(_) => Err(Failure::Usage(format!(
+                "--{section} must be a JSON object or null"
+            ))),
+            Err(error) => Err(Failure::Usage(format!("--{section}: {error}"))),
+        }
+    }
+}
+
+/// Entries of a list, and whether there are more.
+struct Listed {
+    items: Vec<Value>,
+    is_more: bool,
+    /// Shards that nobody could read.
+    missing: BTreeSet<u64>,
+    /// What stands in the configuration of the node that was asked, and not in the catalog.
+    configured: Value,
+}
+
+impl Listed {
+    fn print(self, style: Style, show: impl Fn(&Value, Style) -> String) -> Printed {
+        let mut note = String::new();
+        let mut body = json!({ "items": self.items });
+        if self.is_more {
+            note.push_str("there are more: use --limit or --all\n");
+        }
+        note.push_str(&missing(&self.missing));
+        if let (Some(body), false) = (body.as_object_mut(), self.missing.is_empty()) {
+            body.insert("missing_shards".to_owned(), json!(self.missing));
+        }
+        if let (Some(body), false) = (body.as_object_mut(), self.configured.is_null()) {
+            body.insert("configured".to_owned(), self.configured);
+        }
+        let out = style.value(&body, show);
+        Printed { out, note }
+    }
+}
+
+/// What to say of shards that nobody could read.
+fn missing(shards: &BTreeSet<u64>) -> String {
+    if shards.is_empty() {
+        return String::new();
+    }
+    let shards: Vec<_> = shards.iter().map(u64::to_string).collect();
+    let shards = shards.join(", ");
+    format!("what these shards hold is missing, nobody can read them now: {shards}\n")
+}
+
+/// Most entries to list.
+const fn wanted(limit: usize, all: bool) -> usize {
+    if all { usize::MAX } else { limit }
+}
+
+/// Pages until `limit` entries are there.
+async fn list(
+    client: &Client,
+    path: &[&str],
+    filter: Vec<(&'static str, String)>,
+    limit: usize,
+) -> Result<Listed, Failure> {
+    let mut items = Vec::new();
+    let mut missing = BTreeSet::new();
+    let mut configured = Value::Null;
+    let mut cursor = None;
+    loop {
+        let mut query = filter.clone();
+        query.push(("limit", PAGE.min(limit - items.len()).to_string()));
+        query.extend(cursor.map(|cursor| ("cursor", cursor)));
+        let mut page = client.get(path, &query).await?;
+        if let Some(Value::Array(entries)) = page.get_mut("items").map(Value::take) {
+            items.extend(entries);
+        }
+        if let Some(of_page) = page.get_mut("configured") {
+            configured = of_page.take();
+        }
+        missing.extend(show::items(&page, "missing_shards").filter_map(Value::as_u64));
+        cursor = page.get("next").and_then(Value::as_str).map(str::to_owned);
+        if cursor.is_none() || items.len() >= limit {
+            return Ok(Listed {
+                items,
+                is_more: cursor.is_some(),
+                missing,
+                configured,
+            });
+        }
+    }
+}
+
+fn noted(note: String) -> Printed {
+    Printed {
+        note,
+        ..Printed::default()
+    }
+}
+
+fn print(out: String) -> Printed {
+    Printed {
+        out,
+        ..Printed::default()
+    }
+}
+
+#[cfg(test)]
+mod tests;

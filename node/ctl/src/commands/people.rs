@@ -1,0 +1,334 @@
+//! `umbel user` and `umbel token`: people and programs, one at a time.
+
+use std::{
+    io::{Write as _, stderr},
+    process::ExitCode,
+    time::Duration,
+};
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::{
+    Listed, Printed,
+    args::{Asker, Output},
+    client::{Client, Method},
+    failure::Failure,
+    list, login, noted,
+    show::{Style, cell, items, text},
+    table::{Cell, columns},
+};
+use crate::{Exit, clock, output, terminal::plain_lines};
+
+/// `umbel user`: who may log in.
+#[derive(Clone, Debug, Subcommand)]
+pub enum UserCommand {
+    /// Make a user. The password is read from standard input.
+    Add {
+        /// The name to log in with.
+        name: String,
+        /// `viewer`, `operator`, `admin`, or a role of your own. May be repeated.
+        #[arg(long = "role", value_name = "ROLE", default_value = "viewer")]
+        roles: Vec<String>,
+        /// What others call them.
+        #[arg(long, value_name = "TEXT")]
+        full_name: Option<String>,
+        /// Where mail reaches them.
+        #[arg(long, value_name = "ADDRESS")]
+        email: Option<String>,
+    },
+    /// Show all users.
+    List,
+    /// Give a user another password, read from standard input. Their sessions end.
+    Password {
+        /// Whose.
+        name: String,
+    },
+    /// Keep a user out: their sessions and tokens, too.
+    Disable {
+        /// Whom.
+        name: String,
+    },
+    /// Let a user in again.
+    Enable {
+        /// Whom.
+        name: String,
+    },
+    /// Take a user away, with their sessions and tokens.
+    Delete {
+        /// Whom.
+        name: String,
+    },
+}
+
+/// `umbel token`: what programs show.
+#[derive(Clone, Debug, Args)]
+pub struct TokenArgs {
+    /// Where to ask, and as whom.
+    #[command(flatten)]
+    pub asker: Asker,
+    /// What to do.
+    #[command(subcommand)]
+    pub command: TokenCommand,
+}
+
+/// What can be done with tokens.
+#[derive(Clone, Debug, Subcommand)]
+pub enum TokenCommand {
+    /// Make a token. It is printed once, and nobody can read it again.
+    Create {
+        /// What to call it: `changed_by` says `token:NAME`.
+        name: String,
+        /// For whom it acts.
+        #[arg(long, default_value = "admin")]
+        user: String,
+        /// Only what this role gives. May be repeated; without it, all that the user may do.
+        #[arg(long = "role", value_name = "ROLE")]
+        roles: Vec<String>,
+        /// Only these devices, such as `site:hq`.
+        #[arg(long, value_name = "QUERY")]
+        devices: Option<String>,
+        /// How long it is good, such as `90d`; for ever if nothing is said.
+        #[arg(long, value_name = "SPAN", value_parser = lasts)]
+        expires: Option<Duration>,
+        /// It also signs requests of AWS clients (`boto3`, `aws`), with NAME as the access key id.
+        #[arg(long)]
+        aws: bool,
+        /// For people.
+        #[arg(long, value_name = "TEXT")]
+        description: Option<String>,
+    },
+    /// Show all tokens, without what they are.
+    List,
+    /// Take a token away: it is worth nothing from now on.
+    Revoke {
+        /// Which.
+        name: String,
+    },
+}
+
+fn lasts(text: &str) -> Result<Duration, String> {
+    umbel_core::time::parse_span(text).ok_or_else(|| "write it like 12h or 90d".to_owned())
+}
+
+/// Runs one command about users.
+pub fn user(asker: &Asker, command: UserCommand) -> Exit<'_> {
+    Box::pin(async move {
+        let style = style(asker.output);
+        let done = async { about_user(&Client::of(&asker.connection)?, command, style).await };
+        conclude("user", done.await)
+    })
+}
+
+/// Runs one command about tokens.
+pub fn token(args: TokenArgs) -> Exit<'static> {
+    Box::pin(async move {
+        let style = style(args.asker.output);
+        let done =
+            async { about_token(&Client::of(&args.asker.connection)?, args.command, style).await };
+        conclude("token", done.await)
+    })
+}
+
+/// Makes an authority of the catalog, or gives it another certificate and key.
+pub(crate) async fn put_authority(asker: &Asker, name: &str, spec: &Value) -> ExitCode {
+    let done = async {
+        let path = ["api", "v1", "authorities", name];
+        let body = json!({ "spec": spec }).to_string();
+        Client::of(&asker.connection)?
+            .send(Method::PUT, &path, &[], Some(body), None)
+            .await?;
+        let has = |member: &str| spec.get(member).is_some_and(|member| !member.is_null());
+        let more = match (has("bootstrap"), has("key")) {
+            (true, _) => " for enrolment, and for nothing else",
+            (false, true) => " and signs with it",
+            (false, false) => "",
+        };
+        Ok(noted(format!("every node trusts {name}{more}\n")))
+    };
+    conclude("ca", done.await)
+}
+
+fn style(output: Output) -> Style {
+    Style {
+        is_json: output == Output::Json,
+        is_colored: false,
+    }
+}
+
+fn conclude(what: &str, done: Result<Printed, Failure>) -> ExitCode {
+    let (printed, code) = match done {
+        Ok(printed) => (printed, 0),
+        Err(failure) => (
+            noted(format!("umbel {what}: {failure}\n")),
+            failure.exit_code(),
+        ),
+    };
+    let written = output::print(&printed.out);
+    drop(stderr().write_all(plain_lines(&printed.note).as_bytes()));
+    if let Err(error) = written {
+        output::complain(format_args!("{error:#}"));
+        return ExitCode::FAILURE;
+    }
+    ExitCode::from(code)
+}
+
+const USERS: [&str; 3] = ["api", "v1", "users"];
+const TOKENS: [&str; 3] = ["api", "v1", "tokens"];
+
+async fn about_user(
+    client: &Client,
+    command: UserCommand,
+    style: Style,
+) -> Result<Printed, Failure> {
+    let change = async |name: &str, spec: Value| {
+        let [api, version, users] = USERS;
+        let body = json!({ "spec": spec }).to_string();
+        let path = [api, version, users, name];
+        client
+            .send(Method::PATCH, &path, &[], Some(body), None)
+            .await
+    };
+    match command {
+        UserCommand::Add {
+            name,
+            roles,
+            full_name,
+            email,
+        } => {
+            let password = login::password()?;
+            let spec = json!({ "roles": roles, "full_name": full_name, "email": email, "password": password });
+            let body = json!({ "name": name, "spec": spec }).to_string();
+            client
+                .send(Method::POST, &USERS, &[], Some(body), None)
+                .await?;
+            Ok(noted(format!("{name} may log in\n")))
+        },
+        UserCommand::List => {
+            let page = list(client, &USERS, Vec::new(), usize::MAX).await?;
+            Ok(page.print(style, users))
+        },
+        UserCommand::Password { name } => {
+            change(&name, json!({ "password": login::password()? })).await?;
+            Ok(noted(format!("{name} has another password\n")))
+        },
+        UserCommand::Disable { name } => {
+            change(&name, json!({ "disabled": true })).await?;
+            Ok(noted(format!("{name} is kept out\n")))
+        },
+        UserCommand::Enable { name } => {
+            change(&name, json!({ "disabled": null })).await?;
+            Ok(noted(format!("{name} may log in again\n")))
+        },
+        UserCommand::Delete { name } => {
+            let [api, version, users] = USERS;
+            let path = [api, version, users, &name];
+            client.send(Method::DELETE, &path, &[], None, None).await?;
+            Ok(noted(format!(
+                "{name} is gone, with all sessions and tokens\n"
+            )))
+        },
+    }
+}
+
+async fn about_token(
+    client: &Client,
+    command: TokenCommand,
+    style: Style,
+) -> Result<Printed, Failure> {
+    match command {
+        TokenCommand::Create {
+            name,
+            user,
+            roles,
+            devices,
+            expires,
+            aws,
+            description,
+        } => {
+            let now = clock::now();
+            let expires = expires.map(|span| (now + span).rfc3339());
+            let roles = Some(roles).filter(|roles| !roles.is_empty());
+            let spec = json!({
+                "user": user, "roles": roles, "devices": devices, "expires_at": expires, "description": description,
+                "aws": aws.then_some(true),
+            });
+            let body = json!({ "name": name, "spec": spec }).to_string();
+            let made = client
+                .send(Method::POST, &TOKENS, &[], Some(body), None)
+                .await?;
+            let shown = style.value(&made, |made, _| format!("{}\n", text(&made["token"])));
+            let of_aws = if aws {
+                format!(
+                    "for AWS clients: AWS_ACCESS_KEY_ID={name}, and this as AWS_SECRET_ACCESS_KEY\n"
+                )
+            } else {
+                String::new()
+            };
+            let note = format!("keep it: nobody can read it again\n{of_aws}");
+            Ok(Printed { out: shown, note })
+        },
+        TokenCommand::List => {
+            let page: Listed = list(client, &TOKENS, Vec::new(), usize::MAX).await?;
+            Ok(page.print(style, tokens))
+        },
+        TokenCommand::Revoke { name } => {
+            let [api, version, tokens] = TOKENS;
+            let path = [api, version, tokens, &name];
+            client.send(Method::DELETE, &path, &[], None, None).await?;
+            Ok(noted(format!("{name} is worth nothing any more\n")))
+        },
+    }
+}
+
+/// The items of a list in a spec, for a cell.
+fn words(spec: &Value, member: &str) -> Cell {
+    let words = spec[member].as_array().into_iter().flatten();
+    let words: Vec<_> = words.filter_map(Value::as_str).collect();
+    Cell::new(&words.join(", "))
+}
+
+fn users(body: &Value, style: Style) -> String {
+    let rows = items(body, "items").map(|one| {
+        let spec = &one["spec"];
+        let state = match (&spec["disabled"], &spec["password"]) {
+            (Value::Bool(true), _) => "kept out",
+            (_, Value::Null) => "no password",
+            _ => "may log in",
+        };
+        vec![
+            cell(one, "name"),
+            words(spec, "roles"),
+            Cell::new(state),
+            cell(spec, "full_name"),
+            cell(spec, "email"),
+        ]
+    });
+    let head = ["NAME", "ROLES", "STATE", "FULL NAME", "EMAIL"];
+    columns(&head, rows.collect(), style.is_colored)
+}
+
+fn tokens(body: &Value, style: Style) -> String {
+    let rows = items(body, "items").map(|one| {
+        let spec = &one["spec"];
+        vec![
+            cell(one, "name"),
+            cell(spec, "user"),
+            words(spec, "roles"),
+            cell(spec, "devices"),
+            cell(spec, "expires_at"),
+            cell(one, "last_used_at"),
+            cell(spec, "description"),
+        ]
+    });
+    let head = [
+        "NAME",
+        "USER",
+        "ROLES",
+        "DEVICES",
+        "EXPIRES",
+        "LAST USED",
+        "DESCRIPTION",
+    ];
+    columns(&head, rows.collect(), style.is_colored)
+}

@@ -1,0 +1,206 @@
+//! Profiles: the shipped ones, what one makes of a message, and how all are doing.
+
+use std::path::{Path, PathBuf};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use clap::Subcommand;
+use serde_json::{Value, json};
+use umbel_core::{
+    catalog::{
+        Kind, Name,
+        document::{self, Document, Format},
+        members, merged,
+    },
+    ids::ClientId,
+    json::Members,
+    profile::{Profile, SHIPPED, STREAM_PREFIX, shipped},
+};
+
+use super::{
+    Printed,
+    catalog::{self, files},
+    client::Client,
+    cluster::post,
+    failure::{Failure, with_place},
+    print,
+    show::{Style, pretty},
+    streams,
+};
+use crate::clock;
+
+/// What to do with profiles.
+#[derive(Clone, Debug, Subcommand)]
+pub enum ProfileCommand {
+    /// Say what a profile makes of the payload on standard input, as JSON. Nothing is published or kept. Exit code 3 if it
+    /// makes nothing of it.
+    Test {
+        /// The profile: one that is applied, or a shipped one.
+        #[arg(required_unless_present = "file")]
+        name: Option<String>,
+        /// The topic of the message.
+        #[arg(long)]
+        topic: String,
+        /// Who publishes it.
+        #[arg(long, value_name = "ID")]
+        client: Option<ClientId>,
+        /// Take the profile from this file, and ask no server.
+        #[arg(short, long, value_name = "FILE")]
+        file: Option<PathBuf>,
+    },
+    /// Apply profiles that come with the program: hive-cam, f2, faces. Your own are applied with `umbel ctl apply -f`.
+    Apply {
+        /// Which.
+        #[arg(required = true)]
+        names: Vec<String>,
+    },
+    /// Print the file of a profile that comes with the program, to begin your own with.
+    Show {
+        /// Which.
+        name: String,
+    },
+    /// What each profile took on all nodes together, and what went wrong last.
+    Status {
+        /// Only this one, with a sample of the message that failed.
+        name: Option<String>,
+    },
+}
+
+/// Runs a command that needs no server; `None` for the others.
+pub(super) fn run_here(command: &ProfileCommand) -> Option<Result<Printed, Failure>> {
+    match command {
+        ProfileCommand::Show { name } => Some(file_of(name).map(|file| print(file.to_owned()))),
+        ProfileCommand::Test {
+            name,
+            topic,
+            client,
+            file: Some(file),
+        } => Some(chosen(file, name.as_deref()).and_then(|profile| {
+            let (payload, now) = (streams::payload()?.into(), clock::now());
+            outcome(&json!(profile.trial(topic, payload, client.clone(), now)))
+        })),
+        ProfileCommand::Test { .. }
+        | ProfileCommand::Apply { .. }
+        | ProfileCommand::Status { .. } => None,
+    }
+}
+
+pub(super) async fn run(
+    client: &Client,
+    command: ProfileCommand,
+    style: Style,
+) -> Result<Printed, Failure> {
+    match command {
+        ProfileCommand::Test {
+            name,
+            topic,
+            client: publisher,
+            ..
+        } => {
+            let payload = STANDARD.encode(streams::payload()?);
+            let trial = json!({"topic": topic, "client": publisher, "payload_base64": payload});
+            let path = ["api", "v1", "profiles", &name.unwrap_or_default(), "test"];
+            outcome(&post(client, &path, trial).await?)
+        },
+        ProfileCommand::Apply { names } => {
+            let mut found = Vec::new();
+            for name in names {
+                let file = format!("the shipped profile {name}");
+                let read = read(&file, file_of(&name)?.as_bytes(), Format::Yaml)?;
+                found.extend(read.into_iter().map(|document| files::Found {
+                    document,
+                    file: file.clone(),
+                }));
+            }
+            catalog::apply_found(client, found, style).await
+        },
+        ProfileCommand::Show { name } => file_of(&name).map(|file| print(file.to_owned())),
+        ProfileCommand::Status { name } => {
+            streams::status(client, STREAM_PREFIX, name, style).await
+        },
+    }
+}
+
+fn file_of(name: &str) -> Result<&'static str, Failure> {
+    shipped(name).ok_or_else(|| {
+        let all = SHIPPED.map(|(name, _)| name).join(", ");
+        Failure::Usage(format!(
+            "no profile `{name}` comes with the program; there are {all}"
+        ))
+    })
+}
+
+/// The resources of a shipped profile or of a file. Its profiles are checked, and there is one at least.
+pub fn documents(named: &Path) -> Result<Vec<Document>, Failure> {
+    let name = named.to_string_lossy();
+    match file_of(&name) {
+        Ok(file) => read(&name, file.as_bytes(), Format::Yaml),
+        Err(unknown) if !named.exists() && !name.contains(['.', '/']) => Err(unknown),
+        Err(_) => {
+            let (file, bytes) = files::bytes(named)?;
+            read(&file, &bytes, Format::of(&name, &bytes))
+        },
+    }
+}
+
+fn read(file: &str, bytes: &[u8], format: Format) -> Result<Vec<Document>, Failure> {
+    let wrong = |why: String| Failure::Usage(format!("{file}: {why}"));
+    let all = document::read(bytes, format).map_err(|error| wrong(error.to_string()))?;
+    let profiles: Result<Vec<_>, _> = profiles(&all).collect();
+    if profiles.map_err(wrong)?.is_empty() {
+        return Err(wrong("there is no `kind: profile` in it".to_owned()));
+    }
+    Ok(all)
+}
+
+/// As a catalog would read them, which keeps no null.
+fn profiles(all: &[Document]) -> impl Iterator<Item = Result<Profile, String>> {
+    let profiles = all.iter().filter(|one| one.kind == Kind::Profile);
+    profiles.map(|Document { name, spec, .. }| {
+        let spec = merged(
+            &Members::default(),
+            &members(spec).map_err(|error| error.to_string())?,
+        );
+        Profile::of(name, &spec).map_err(|fault| {
+            format!(
+                "profile {name}: {}",
+                with_place(&fault.detail, &fault.pointer)
+            )
+        })
+    })
+}
+
+/// The profile of this name in a file, or its only one.
+fn chosen(file: &Path, name: Option<&str>) -> Result<Profile, Failure> {
+    let all: Vec<_> = profiles(&documents(file)?).flatten().collect();
+    let names: Vec<_> = all.iter().map(|one| Name::as_str(&one.name)).collect();
+    let missing = format!(
+        "name one of the profiles in {}: {}",
+        file.display(),
+        names.join(", ")
+    );
+    let is_only = all.len() == 1;
+    let found = all
+        .into_iter()
+        .find(|one| name.map_or(is_only, |name| one.name.as_str() == name));
+    found.ok_or(Failure::Usage(missing))
+}
+
+fn outcome(tried: &Value) -> Result<Printed, Failure> {
+    let shown = pretty(tried);
+    let said = [
+        "metrics",
+        "event",
+        "presence",
+        "shadow",
+        "registration",
+        "answers",
+    ];
+    let is_empty = |member: &&str| [Value::Null, json!({}), json!([])].contains(&tried[member]);
+    match tried["error"].as_str() {
+        Some(why) if said.iter().all(is_empty) => {
+            let why = why.to_owned();
+            Err(Failure::Unsuccessful { shown, why })
+        },
+        Some(_) | None => Ok(print(shown)),
+    }
+}

@@ -1,0 +1,133 @@
+//! What holds for the whole cluster: the key that seals gossip, and when a node that is away is replaced.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Printed,
+    args::ReplaceAfter,
+    client::Client,
+    cluster::{LOOK_EVERY, post},
+    failure::Failure,
+    noted, print,
+    show::{Style, text},
+};
+use umbel_core::time::span_text;
+
+/// A rotation takes 20 seconds, and a little more when the leader changes.
+const ROTATION_MAX: Duration = Duration::from_mins(2);
+/// Copies of a shard: a node can be replaced where there are more nodes than that.
+const COPIES: u64 = 3;
+
+async fn cluster(client: &Client) -> Result<Value, Failure> {
+    client.get(&["api", "v1", "cluster"], &[]).await
+}
+
+async fn gossip_key(client: &Client) -> Result<Value, Failure> {
+    Ok(member(&cluster(client).await?, "gossip_key"))
+}
+
+fn member(value: &Value, name: &str) -> Value {
+    value.get(name).cloned().unwrap_or_default()
+}
+
+/// Shows the gossip key without the key.
+pub(super) async fn show_gossip_key(client: &Client, style: Style) -> Result<Printed, Failure> {
+    let key = gossip_key(client).await?;
+    Ok(print(style.value(&key, |key, _| {
+        let made = text(&key["created_at"]);
+        if key.is_null() {
+            "this node is alone and has no gossip key\n".to_owned()
+        } else if is_rotating(key) {
+            format!("the key made at {made} is taking the place of the one before\n")
+        } else {
+            format!("gossip is sealed with the key made at {made}\n")
+        }
+    })))
+}
+
+fn is_rotating(key: &Value) -> bool {
+    key["rotating"] == true
+}
+
+pub(super) async fn rotate_gossip_key(client: &Client, wait: bool) -> Result<Printed, Failure> {
+    let before = member(&gossip_key(client).await?, "created_at");
+    let path = ["api", "v1", "cluster", "gossip-key", "rotate"];
+    post(client, &path, json!({})).await?;
+    if !wait {
+        return Ok(noted(
+            "every node has a new key, seals gossip with it in 10 seconds, and refuses the old one after 10 more; \
+             `umbel ctl rotate-gossip-key --dry-run` shows how far it is\n"
+                .to_owned(),
+        ));
+    }
+    let began = Instant::now();
+    loop {
+        let key = gossip_key(client).await?;
+        // A node that is a moment behind shows the old key still.
+        if member(&key, "created_at") != before && !is_rotating(&key) {
+            let done = "gossip is sealed with a new key, and the old one is refused\n";
+            return Ok(noted(done.to_owned()));
+        }
+        if began.elapsed() > ROTATION_MAX {
+            let detail =
+                "the rotation is not over yet; it goes on by itself, and both keys work until then";
+            return Err(Failure::Refused {
+                status: 503,
+                detail: detail.to_owned(),
+            });
+        }
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Shows the setting, or changes it.
+pub(super) async fn replace_after(
+    client: &Client,
+    after: Option<ReplaceAfter>,
+    style: Style,
+) -> Result<Printed, Failure> {
+    if let Some(after) = after {
+        let seconds = match after {
+            ReplaceAfter::Never => None,
+            ReplaceAfter::Span(after) => Some(after.as_secs()),
+        };
+        let path = ["api", "v1", "cluster", "replace-after"];
+        post(client, &path, json!({ "seconds": seconds })).await?;
+        let nodes = member(&cluster(client).await?, "nodes").as_u64();
+        return Ok(noted(meaning(seconds, nodes)));
+    }
+    let cluster = cluster(client).await?;
+    let seconds = member(&cluster, "replace_after_seconds").as_u64();
+    let note = meaning(seconds, member(&cluster, "nodes").as_u64());
+    let shown = json!({ "replace_after_seconds": seconds });
+    let out = style.value(&shown, |_, _| {
+        let text = seconds.map_or_else(|| "never".to_owned(), span);
+        format!("{text}\n")
+    });
+    Ok(Printed { out, note })
+}
+
+fn span(seconds: u64) -> String {
+    span_text(Duration::from_secs(seconds))
+}
+
+fn meaning(seconds: Option<u64>, nodes: Option<u64>) -> String {
+    let Some(seconds) = seconds else {
+        return "a node that is away keeps its copies until it is removed\n".to_owned();
+    };
+    let spare = match nodes {
+        Some(nodes) if nodes <= COPIES => {
+            format!(
+                "; with {nodes} nodes nobody is left to get them, so that begins with a further node"
+            )
+        },
+        _ => String::new(),
+    };
+    let span = span(seconds);
+    format!(
+        "when a node is away for {span}, others get its copies; it gets some again when it returns{spare}\n"
+    )
+}

@@ -1,0 +1,66 @@
+//! Standard output and standard error of commands.
+
+use std::{
+    fmt::Display,
+    io::{self, Write as _},
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use anyhow::{Context as _, Result};
+use serde_json::json;
+use tracing_subscriber::fmt::{
+    format::Writer,
+    time::{FormatTime as _, SystemTime},
+};
+
+/// Tells the user something. Nobody has to be there to hear it (`umbel config show | head`); but what was sent to a file and
+/// did not get there is an error of the command.
+pub fn say(text: impl Display) -> Result<()> {
+    print(&format!("{text}\n"))
+}
+
+/// The same for text that has its ends of lines.
+pub fn print(text: &str) -> Result<()> {
+    let mut out = io::stdout().lock();
+    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => written.context("standard output"),
+    }
+}
+
+/// Whether standard error is a log that programs read.
+static IS_JSON: AtomicBool = AtomicBool::new(false);
+
+/// From now on what is wrong is told as a line of the log, in JSON.
+pub fn complain_in_json() {
+    IS_JSON.store(true, Ordering::Relaxed);
+}
+
+/// Tells the user what is wrong.
+pub fn complain(text: impl Display) {
+    let line = if IS_JSON.load(Ordering::Relaxed) {
+        let mut now = String::new();
+        SystemTime
+            .format_time(&mut Writer::new(&mut now))
+            .unwrap_or_default();
+        let message = text.to_string();
+        json!({ "timestamp": now, "level": "ERROR", "message": message, "target": "umbel" })
+            .to_string()
+    } else {
+        format!("umbel: {text}")
+    };
+    writeln!(io::stderr(), "{line}").unwrap_or_default();
+}
+
+/// Joins an error and its causes, and omits a cause that the text already contains.
+pub fn error_chain(error: &anyhow::Error) -> String {
+    error.chain().fold(String::new(), |mut text, cause| {
+        let cause = cause.to_string();
+        if text.is_empty() {
+            text = cause;
+        } else if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+        text
+    })
+}

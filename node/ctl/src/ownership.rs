@@ -1,0 +1,63 @@
+//! Ownership of files that commands create when they run as root.
+
+use std::{
+    fs::{self, Permissions},
+    io,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown},
+    path::Path,
+};
+
+use rustix::process::geteuid;
+
+/// Creates a folder and its parents. If root creates them inside another user's folder, that user owns them.
+pub fn create_folder(folder: &Path) -> io::Result<()> {
+    let missing: Vec<_> = folder
+        .ancestors()
+        .take_while(|path| !path.as_os_str().is_empty() && !path.exists())
+        .collect();
+    fs::create_dir_all(folder)?;
+    let above = missing.last().and_then(|top| top.parent());
+    let Some(above) = above.filter(|_| geteuid().is_root()) else {
+        return Ok(());
+    };
+    let above = if above.as_os_str().is_empty() {
+        Path::new(".")
+    } else {
+        above
+    };
+    let owner = fs::metadata(above)?;
+    for made in missing.iter().filter(|_| owner.uid() != 0) {
+        chown(made, Some(owner.uid()), Some(owner.gid()))?;
+    }
+    Ok(())
+}
+
+/// The intended reader of a file that root created in another user's folder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reader {
+    /// The owner of the folder.
+    Owner,
+    /// The server, too: its user is of the folder's group, as with `/etc/umbel`.
+    Server,
+}
+
+/// Makes a file that root created readable for `reader`. Does nothing for other users.
+pub(crate) fn leave_to(reader: Reader, file: &Path) -> io::Result<()> {
+    let folder = match file.parent() {
+        Some(folder) if !folder.as_os_str().is_empty() => folder,
+        Some(_) | None => Path::new("."),
+    };
+    let folder = fs::metadata(folder)?;
+    let (user, group) = (folder.uid(), folder.gid());
+    if !geteuid().is_root() {
+        return Ok(());
+    }
+    if user != 0 {
+        chown(file, Some(user), Some(group))?;
+    } else if group != 0 && reader == Reader::Server {
+        chown(file, None, Some(group))?;
+        let mode = fs::metadata(file)?.permissions().mode();
+        fs::set_permissions(file, Permissions::from_mode(mode | 0o040))?;
+    }
+    Ok(())
+}
