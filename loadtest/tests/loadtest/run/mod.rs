@@ -74,6 +74,12 @@ fn play_beside(
     (output, report)
 }
 
+/// Waits for a state of the stub. Bounded, because `cargo test` ends no test that hangs.
+fn wait_for(state: impl Fn() -> bool) {
+    let poll = || Ok(state().then_some(()));
+    umbel_testbed::until(Duration::from_secs(30), "the stub's state", poll).unwrap();
+}
+
 fn count(report: &Value, name: &str) -> u64 {
     report["counts"][name].as_u64().unwrap_or_default()
 }
@@ -145,9 +151,7 @@ fn a_broker_that_stands_still_is_slow_for_every_message_that_was_due() {
     "#;
     let report = thread::scope(|scope| {
         let run = scope.spawn(|| play(&stub, shape, &[]).1);
-        while stub.messages() < 500 {
-            thread::park_timeout(Duration::from_millis(1));
-        }
+        wait_for(|| stub.messages() >= 500);
         stub.stand_still(Duration::from_secs(1));
         run.join().unwrap()
     });
@@ -175,8 +179,7 @@ fn a_run_that_is_interrupted_while_devices_connect_says_how_many_have() {
     let stub = Stub::start(Fault::None);
     let shape = "devices = 1000\nconnect_rate = 50.0";
     let (output, report) = play_beside(&stub, shape, &[], |program| {
-        let connected = || Ok((stub.connects() >= 10).then_some(()));
-        umbel_testbed::until(Duration::from_secs(30), "ten devices connect", connected).unwrap();
+        wait_for(|| stub.connects() >= 10);
         kill_process(Pid::from_child(program), Signal::INT).unwrap();
     });
     assert!(output.status.success(), "{output:?}");

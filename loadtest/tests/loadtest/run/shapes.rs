@@ -11,6 +11,7 @@ use tokio_rustls::{
 use crate::run::{
     count, play,
     stub::{Fault, Stub},
+    wait_for,
 };
 
 #[test]
@@ -128,9 +129,7 @@ fn no_more_connect_at_once_than_the_shape_allows() {
     let shape = "devices = 100\nconnecting_max = 5\nconnect_rate = 10000.0\nduration = \"1s\"";
     let report = thread::scope(|scope| {
         let run = scope.spawn(|| play(&stub, shape, &[]).1);
-        while stub.accepted() < 5 {
-            thread::park_timeout(Duration::from_millis(1));
-        }
+        wait_for(|| stub.accepted() >= 5);
         // Those who wait would be here by now.
         thread::park_timeout(Duration::from_millis(300));
         assert_eq!(stub.accepted(), 5);
@@ -186,9 +185,7 @@ fn a_storm_lasts_until_the_broker_lets_the_fleet_back_in() {
     let report = thread::scope(|scope| {
         let run = scope.spawn(|| play(&stub, shape, &[]).1);
         // The first that comes back finds a broker that stands still.
-        while stub.connects() <= 100 {
-            thread::park_timeout(Duration::from_millis(1));
-        }
+        wait_for(|| stub.connects() > 100);
         stub.stand_still(Duration::from_secs(1));
         run.join().unwrap()
     });
