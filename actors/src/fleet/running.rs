@@ -11,7 +11,7 @@ use umbel_storage::{ledger::Ledger, nodes::Nodes};
 use super::LocalFleet;
 use crate::{
     config::Config,
-    ports::{Clock, Observer, Outbox},
+    ports::{BoxFuture, Clock, Observer, Outbox},
     shard::{Shard, common::Common, supervisor::Root},
     upkeep::timer::Clockwork,
 };
@@ -31,27 +31,31 @@ pub struct StartError(#[from] ractor::SpawnErr);
 impl LocalFleet {
     /// Starts supervisors and clockwork. Whoever has a command goes through a [`crate::FleetRouter`]. None is taken before
     /// [`LocalFleet::recover`].
-    pub async fn start(
+    ///
+    /// Boxed, so that the tasks it spawns are compiled once, in this crate.
+    pub fn start(
         config: Config,
         ledger: Arc<dyn Ledger>,
         nodes: Arc<dyn Nodes>,
         outbox: Arc<dyn Outbox>,
         clock: Arc<dyn Clock>,
-    ) -> Result<(Self, Running), StartError> {
-        let count = ledger.shards().max(1);
-        let common = Common::new(config, (ledger, nodes), outbox, clock);
-        let shards: Arc<[Arc<Shard>]> = (0..count)
-            .map(|number| Shard::new(ShardId(number), &common))
-            .collect();
-        let (root, _task) = Actor::spawn(None, Root, shards.to_vec()).await?;
-        let clockwork = Clockwork::start(Arc::clone(&common), Arc::clone(&shards));
-        let fleet = Self { common, shards };
-        let running = Running {
-            fleet: fleet.clone(),
-            clockwork,
-            root,
-        };
-        Ok((fleet, running))
+    ) -> BoxFuture<'static, Result<(Self, Running), StartError>> {
+        Box::pin(async move {
+            let count = ledger.shards().max(1);
+            let common = Common::new(config, (ledger, nodes), outbox, clock);
+            let shards: Arc<[Arc<Shard>]> = (0..count)
+                .map(|number| Shard::new(ShardId(number), &common))
+                .collect();
+            let (root, _task) = Actor::spawn(None, Root, shards.to_vec()).await?;
+            let clockwork = Clockwork::start(Arc::clone(&common), Arc::clone(&shards));
+            let fleet = Self { common, shards };
+            let running = Running {
+                fleet: fleet.clone(),
+                clockwork,
+                root,
+            };
+            Ok((fleet, running))
+        })
     }
 
     /// Tells somebody of all that happens from now on. There is one observer to a fleet: the first.

@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::BoxFuture;
 use umbel_core::{
     device::{Disconnect, Input, Kind},
     ids::{ClientId, DeviceId, NodeId, SessionEpoch, ShadowName, ShardId},
@@ -18,6 +17,7 @@ use crate::{
     executions,
     metrics::{self, CommandKind},
     model::{DeviceView, EditError, Refused},
+    ports::BoxFuture,
     remote::{self, Answer, Call, Edit, Opening, Verb},
     shard::Shard,
 };

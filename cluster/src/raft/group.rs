@@ -36,6 +36,7 @@ use self::opening::{Opened, Opening};
 use crate::{
     clock::Moment,
     config::Config,
+    link::BoxFuture,
     raft::{
         Damage, Fatal,
         followers::Followers,
@@ -143,80 +144,84 @@ pub(crate) struct Group {
 impl Group {
     /// Checks what is on disk, replays what is committed, and starts the group. A new group begins as `begin` says; an
     /// old one goes on with the members it has.
-    pub(crate) async fn start(
+    ///
+    /// Boxed, so that the tasks it spawns are compiled once, in this crate.
+    pub(crate) fn start(
         shard: ShardId,
         parts: Parts,
         begin: Begin,
         told: watch::Sender<u64>,
-    ) -> Result<Self, Damage> {
-        let node = parts.config.node.0;
-        let id = GroupId(u64::from(shard.0));
-        let opening = Opening {
-            shard,
-            node,
-            log: Arc::clone(&parts.log),
-            state: parts.state,
-            fatal: parts.fatal,
-            with_peers: parts.mux.is_some(),
-            told,
-        };
-        let (log, config, mux) = (parts.log, parts.config, parts.mux);
-        let Opened {
-            store,
-            machine,
-            had_leader,
-            probation,
-            sole_voter,
-        } = tokio::task::spawn_blocking(move || opening.open())
+    ) -> BoxFuture<'static, Result<Self, Damage>> {
+        Box::pin(async move {
+            let node = parts.config.node.0;
+            let id = GroupId(u64::from(shard.0));
+            let opening = Opening {
+                shard,
+                node,
+                log: Arc::clone(&parts.log),
+                state: parts.state,
+                fatal: parts.fatal,
+                with_peers: parts.mux.is_some(),
+                told,
+            };
+            let (log, config, mux) = (parts.log, parts.config, parts.mux);
+            let Opened {
+                store,
+                machine,
+                had_leader,
+                probation,
+                sole_voter,
+            } = tokio::task::spawn_blocking(move || opening.open())
+                .await
+                .map_err(|error| Damage::new(format!("recovery ended: {error}")))??;
+            let machine = Arc::new(machine);
+            let common = store.common();
+            let lease = Arc::new(Lease::new(node, config.lease()));
+            // Whoever changes the map of the cluster waits until others know it.
+            let followers = Arc::new(Followers::new(shard != ShardId::META, id.0));
+            let network = Network::new(id, mux.as_ref(), &lease, &followers);
+            let settings = Arc::new(settings(shard, &config, mux.is_some()));
+            let raft = Raft::new(
+                node,
+                settings,
+                network,
+                store,
+                StateMachine(Arc::clone(&machine)),
+            )
             .await
-            .map_err(|error| Damage::new(format!("recovery ended: {error}")))??;
-        let machine = Arc::new(machine);
-        let common = store.common();
-        let lease = Arc::new(Lease::new(node, config.lease()));
-        // Whoever changes the map of the cluster waits until others know it.
-        let followers = Arc::new(Followers::new(shard != ShardId::META, id.0));
-        let network = Network::new(id, mux.as_ref(), &lease, &followers);
-        let settings = Arc::new(settings(shard, &config, mux.is_some()));
-        let raft = Raft::new(
-            node,
-            settings,
-            network,
-            store,
-            StateMachine(Arc::clone(&machine)),
-        )
-        .await
-        .map_err(|error| stopped(&machine, &error))?;
-        let server = raft.server_metrics();
-        watch_leadership(mux.as_ref(), server.clone());
-        let restrained = had_leader && !sole_voter;
-        let promised = restrained.then(|| Moment::now().plus(config.election_max));
-        let mut group = Self {
-            node,
-            id,
-            raft,
-            machine,
-            server,
-            log,
-            alone: sole_voter,
-            common,
-            config,
-            lease,
-            followers,
-            mux,
-            timers: Mutex::new(timers::Timers::new(promised.unwrap_or_default())),
-            campaigning: AtomicBool::new(false),
-            stepping_down: AtomicBool::new(false),
-            appending: Semaphore::new(answer::APPENDS_MAX),
-            voting: Semaphore::new(answer::VOTES_MAX),
-            fenced: AtomicBool::new(false),
-            probation: AtomicBool::new(probation),
-            writing: AsyncMutex::new(()),
-            overdue: Mutex::default(),
-            changing: AsyncMutex::new(()),
-            receiving: AsyncMutex::new(()),
-        };
-        group.rise(begin).await?;
-        Ok(group)
+            .map_err(|error| stopped(&machine, &error))?;
+            let server = raft.server_metrics();
+            watch_leadership(mux.as_ref(), server.clone());
+            let restrained = had_leader && !sole_voter;
+            let promised = restrained.then(|| Moment::now().plus(config.election_max));
+            let mut group = Self {
+                node,
+                id,
+                raft,
+                machine,
+                server,
+                log,
+                alone: sole_voter,
+                common,
+                config,
+                lease,
+                followers,
+                mux,
+                timers: Mutex::new(timers::Timers::new(promised.unwrap_or_default())),
+                campaigning: AtomicBool::new(false),
+                stepping_down: AtomicBool::new(false),
+                appending: Semaphore::new(answer::APPENDS_MAX),
+                voting: Semaphore::new(answer::VOTES_MAX),
+                fenced: AtomicBool::new(false),
+                probation: AtomicBool::new(probation),
+                writing: AsyncMutex::new(()),
+                overdue: Mutex::default(),
+                changing: AsyncMutex::new(()),
+                receiving: AsyncMutex::new(()),
+            };
+            group.rise(begin).await?;
+            Ok(group)
+        })
     }
 
     /// Makes a new group, or lets an only voter take office without waiting for a timer.

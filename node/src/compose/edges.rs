@@ -16,7 +16,7 @@ use umbel_mqtt::{
     broker::Broker,
     edge::Edge,
     limits::Limits,
-    listener::{ListenerConfig, Listeners, Wire},
+    listener::{self, ListenerConfig, Listeners, Wire},
     transport::{tls::Inside, websocket::Origins},
 };
 
@@ -248,7 +248,7 @@ fn start_mqtt(
     let wanted = wanted
         .map(|listener| listener_config(listener, tls))
         .collect::<Result<_, _>>()?;
-    Ok(Listeners::start(wanted, &edge)?)
+    Ok(listener::start(wanted, &edge)?)
 }
 
 fn mqtt_limits(mqtt: &config::Mqtt, connections_max: usize) -> Limits {

@@ -69,8 +69,10 @@ pub struct TcpTransport {
 
 impl TcpTransport {
     /// Listens, and serves who comes; dials nobody before [`TcpTransport::set_address_book`].
-    pub async fn start(config: TcpConfig) -> Result<Arc<Self>, LinkError> {
-        Self::start_speaking(config, VERSIONS).await
+    ///
+    /// Boxed, so that the tasks it spawns are compiled once, in this crate.
+    pub fn start(config: TcpConfig) -> BoxFuture<'static, Result<Arc<Self>, LinkError>> {
+        Box::pin(async move { Self::start_speaking(config, VERSIONS).await })
     }
 
     async fn start_speaking(config: TcpConfig, versions: Versions) -> Result<Arc<Self>, LinkError> {

@@ -21,7 +21,7 @@ pub(crate) use self::{
     half_open::{Admitted, HalfOpen},
     registry::{Place, Registry},
 };
-use crate::{driver::Admission, edge::Edge, peer::ListenerId};
+use crate::{admission::BrokerAdmission, driver::Admission, edge::Edge, peer::ListenerId};
 
 /// Connections the kernel keeps for us while a storm is being accepted.
 const BACKLOG: u32 = 4_096;
@@ -116,6 +116,15 @@ impl<G: Admission> Listeners<G> {
             tracing::warn!(left = self.tasks.len(), "connections did not end in time");
         }
     }
+}
+
+/// Starts the listeners of a node. Not generic, so that the connection loop is compiled in this crate, at full optimization.
+#[inline(never)]
+pub fn start(
+    configs: Vec<ListenerConfig>,
+    edge: &Arc<Edge<BrokerAdmission>>,
+) -> Result<Listeners<BrokerAdmission>, ListenError> {
+    Listeners::start(configs, edge)
 }
 
 impl<G> fmt::Debug for Listeners<G> {
