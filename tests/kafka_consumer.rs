@@ -1,5 +1,9 @@
 //! A Kafka consumer for the tests of sinks and controllers.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "a test fails by panicking"
+)]
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 

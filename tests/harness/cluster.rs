@@ -109,7 +109,7 @@ impl Cluster {
         let seeds: Vec<String> = self.nodes.iter().map(|n| n.link().to_owned()).collect();
         let config = ClusterNode {
             data: &folder.join("data"),
-            link: &link_address(namespace.as_ref()).unwrap(),
+            link: &link_address(namespace.as_ref()),
             seeds: &seeds,
             n,
             shards: self.plan.shards,

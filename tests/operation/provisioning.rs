@@ -192,6 +192,7 @@ fn answer_as_hook(mut stream: TcpStream, questions: &Mutex<Vec<Value>>) {
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn a_hook_is_asked_first_and_has_the_last_word() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let place = listener.local_addr().unwrap();
@@ -237,6 +238,7 @@ fn a_hook_is_asked_first_and_has_the_last_word() {
 }
 
 #[test]
+#[ignore = "system: needs Mosquitto"]
 fn a_template_is_tried_without_making_anything() {
     let node = doors();
     factory(&node);

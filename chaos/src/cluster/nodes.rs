@@ -69,7 +69,7 @@ impl Nodes {
         }
         let namespace = |n: usize| network.as_ref().and_then(|network| network.nodes().get(n));
         let links = (0..plan.nodes).map(|n| link_address(namespace(n)));
-        let links: Vec<String> = links.collect::<Result<_>>()?;
+        let links: Vec<String> = links.collect();
         let (mut launchers, mut inside, mut places, mut sites) = (vec![], vec![], vec![], vec![]);
         let (mut disks, mut clocks) = (vec![], vec![]);
         for n in 0..plan.nodes {

@@ -87,7 +87,7 @@ impl Nodes {
     pub(crate) async fn start_with(plan: &Plan<'_>, settings: &str) -> Result<Self> {
         let all = plan.nodes + plan.gateways;
         let links = (0..all).map(|_| link_address(None));
-        let links: Vec<String> = links.collect::<Result<_>>()?;
+        let links: Vec<String> = links.collect();
         let mut this = Self {
             nodes: Vec::new(),
             shards: plan.shards,

@@ -20,9 +20,9 @@ const TOKEN_WITHIN: Duration = Duration::from_secs(30);
 static COUNT: AtomicU16 = AtomicU16::new(0);
 
 /// Where the other nodes find a new one: in its namespace, or at an address of this machine that no other run uses.
-pub fn link_address(namespace: Option<&Namespace>) -> Result<String> {
+pub fn link_address(namespace: Option<&Namespace>) -> String {
     if let Some(namespace) = namespace {
-        return Ok(format!("{}:{LINK_PORT}", namespace.address));
+        return format!("{}:{LINK_PORT}", namespace.address);
     }
     // Processes differ by their id.
     let [_, a, b, c] = std::process::id().to_be_bytes();
@@ -31,7 +31,7 @@ pub fn link_address(namespace: Option<&Namespace>) -> Result<String> {
     let second = 64 + u16::from(a & 1) * 64 + n % 64;
     // A process has 64 addresses. After those, it uses each again with the next port.
     let port = LINK_PORT + n / 64;
-    Ok(format!("127.{second}.{b}.{c}:{port}"))
+    format!("127.{second}.{b}.{c}:{port}")
 }
 
 /// What the configuration of one node of a cluster says; the rest are defaults.
