@@ -104,7 +104,8 @@ fn constants() -> BTreeSet<String> {
         for entry in fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
             let name = path.file_name().unwrap().to_string_lossy().into_owned();
-            if path.is_dir() && !name.starts_with('.') && name != "target" && name != "tests" {
+            let is_skipped = ["node_modules", "target", "tests"].contains(&name.as_str());
+            if path.is_dir() && !name.starts_with('.') && !is_skipped {
                 folders.push(path);
             } else if path.extension().is_some_and(|kind| kind == "rs") {
                 let text = fs::read_to_string(&path).unwrap();
