@@ -143,7 +143,6 @@ fn a_state_that_does_not_open_for_want_of_room_is_not_set_aside() {
 }
 
 #[test]
-#[ignore = "system: needs root"]
 fn an_opening_that_was_interrupted_leaves_nothing_that_looks_like_damage() {
     let home = tempfile::tempdir().expect("temporary directory");
     let store = open(home.path());
@@ -157,7 +156,6 @@ fn an_opening_that_was_interrupted_leaves_nothing_that_looks_like_damage() {
 }
 
 #[test]
-#[ignore = "system: needs root"]
 fn large_rows_are_synced_when_they_are_applied_and_every_file_is_closed_to_others() {
     let home = tempfile::tempdir().expect("temporary directory");
     let store = open(home.path());
