@@ -1,0 +1,77 @@
+"""The command-line reference, from `--help`."""
+
+import re
+import subprocess
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from common import TIMEOUT_SECONDS, link, page, prose, sentence, table
+
+INTRODUCTION = """\
+This page lists every command of `umbel`. `umbel COMMAND --help` prints the same text.
+A subcommand also accepts the options that are listed for its parent, such as `--server` for `umbel ctl`."""
+
+
+@dataclass
+class Command:
+    """The parsed help of one command."""
+
+    name: str
+    about: str
+    usage: str
+    options: dict[str, str] = field(default_factory=dict)
+    subcommands: dict[str, "Command"] = field(default_factory=dict)
+    other_sections: list[str] = field(default_factory=list)
+
+
+def read(binary: Path, words: tuple[str, ...] = ("umbel",)) -> Command:
+    """Parse the help of a command and of all its subcommands."""
+    # The environment is empty because the help shows the values of variables.
+    text = subprocess.check_output([*words, "--help"], executable=binary, env={}, text=True, timeout=TIMEOUT_SECONDS)
+    about, rest = text.split("Usage: ", 1)
+    usage, *sections = re.split(r"\n\n(?=\S)", rest)
+    command = Command(" ".join(words), about.strip(), re.sub(r"\n +", "\n", usage.strip()))
+    for section in sections:
+        body = section.partition("\n")[2]
+        if re.match(r" {2,6}[-<\[]", body):
+            for entry in re.split(r"\n(?= {2,6}[-<\[])", body):
+                name, *description = re.split(r"\s{2,}", entry.strip(), maxsplit=1)
+                if not name.endswith("--help"):
+                    command.options[name] = "".join(description)
+        elif names := re.findall(r"^  ([a-z][a-z0-9-]*)  ", body, re.MULTILINE):
+            command.subcommands |= {name: read(binary, (*words, name)) for name in names if name != "help"}
+        else:
+            command.other_sections.append(section.strip())
+    return command
+
+
+def _describe(text: str) -> str:
+    text = re.sub(r"^\s*- ([\w-]+): +(.*)", r"`\1` (\2)", text, flags=re.MULTILINE)
+    text = re.sub(r"\)\n`", "), `", text)
+    labels = {"env": "Environment variable"}
+    parts = re.split(r"\n\s*\n|\[(env|default|alias|aliases|possible values): ([^\]]*?)=?\]", text)
+    sentences = [sentence(part) for part in parts[::3]]
+    for label, value in zip(parts[1::3], parts[2::3], strict=True):
+        if label:
+            values = ", ".join(f"`{one}`" for one in value.split(", "))
+            sentences.append(f"{labels.get(label, label.capitalize())}: {values}.")
+    return " ".join(filter(None, sentences))
+
+
+def _blocks(command: Command, inherited: dict[str, str]) -> Iterator[str]:
+    yield f"{'##' if command.name.count(' ') < 2 else '###'} {command.name}"
+    yield from map(sentence, command.about.split("\n\n"))
+    yield f"```text\n{command.usage}\n```"
+    own = {name: text for name, text in command.options.items() if inherited.get(name) != text}
+    yield table(["Argument", "Description"], ([f"`{name}`", _describe(text)] for name, text in own.items()))
+    children = command.subcommands.values()
+    yield table(["Command", "Description"], ([link(one.name), prose(one.about.split("\n\n")[0])] for one in children))
+    yield from (f"```text\n{section}\n```" for section in command.other_sections)
+    for child in children:
+        yield from _blocks(child, inherited | command.options)
+
+
+def render(binary: Path) -> str:
+    """Return the page."""
+    return page("Command-line reference", "`umbel --help`", [INTRODUCTION, *_blocks(read(binary), {})])
