@@ -10,6 +10,7 @@ mod edge;
 mod kafka_consumer;
 mod mutation;
 mod operation;
+mod permissions;
 mod profiles;
 mod protocol;
 mod sinks;

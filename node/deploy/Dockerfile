@@ -11,7 +11,7 @@ RUN --mount=from=build,source=/src/target/debian,target=/packages \
  && rm -rf /var/lib/apt/lists/*
 USER umbel
 VOLUME /var/lib/umbel
-EXPOSE 1883 8080 8083 8443 8883 7400/tcp 7400/udp
+EXPOSE 1883 8080 8083 8443 8883 9464 7400/tcp 7400/udp
 HEALTHCHECK CMD ["umbel", "ctl", "status"]
 ENTRYPOINT ["umbel"]
 CMD ["node", "--config", "/etc/umbel/umbel.toml"]

@@ -23,6 +23,7 @@ pub(crate) fn ports_json(at: &Endpoints, ca: Option<&Path>) -> serde_json::Value
             at.f2_certificates
                 .map(|at| ("f2_certificates".to_owned(), json!(at))),
         );
+        ports.extend(at.monitoring.map(|at| ("monitoring".to_owned(), json!(at))));
         ports.extend(
             at.listeners
                 .iter()

@@ -312,7 +312,17 @@ fn a_secret_is_never_shown_or_stored_plain_and_goes_nowhere_else() {
     let taken = eventually("it is delivered", || ours.take().pop());
     assert_eq!(taken.headers["authorization"], "Bearer hush-hush");
 
-    let backup = node.http("GET", "/api/v1/cluster/backup", &[], b"").text();
+    let saved = node.folder().join("cluster.backup");
+    let server = format!("http://{}", node.at.http);
+    let done = umbel_tests::umbel(&[
+        "backup",
+        "--server",
+        &server,
+        "--out",
+        saved.to_str().unwrap(),
+    ]);
+    assert_eq!(done.code, Some(0), "{done:?}");
+    let backup = String::from_utf8_lossy(&fs::read(saved).unwrap()).into_owned();
     let revisions = api.get("sinks/hook/revisions").to_string();
     for text in [diff.out, refused.text(), revisions, backup, node.log()] {
         assert!(!text.contains("hush"), "{text}");

@@ -1,38 +1,78 @@
-//! What a change of the catalog hands out. Nobody gives what they do not have: whoever may make users or tokens, and no more,
-//! could otherwise make themselves an administrator.
+//! The permissions that a change of the catalog grants.
 
 use super::{
     Area, Rights,
     Verb::{Read, Write},
 };
 use crate::{
-    catalog::{Catalog, Change, Kind, Name, Verb, members, merged},
+    catalog::{
+        Catalog, Change, Kind, Name, Resource, Revise, Template, Verb, Versions, members, merged,
+    },
     json::{Json, Members},
+    policy::Holder,
+    time::Timestamp,
 };
 
 impl Rights {
-    /// The rights that somebody comes to have, to have the keys of, or to lose by a change: those of the resource before and
-    /// after it.
+    /// The permissions that a change grants or withdraws: those of the resource before and after it.
     pub fn granted_by(catalog: &Catalog, change: &Change) -> Self {
-        let stored = catalog.get(change.kind, &change.name);
-        let before = stored.map(|stored| stored.members()).unwrap_or_default();
-        // What is no object is refused later.
-        let said = |spec: &str| members(spec).unwrap_or_default();
-        let after = match &change.verb {
-            Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => said(spec),
-            Verb::Merge(patch) => merged(&before, &said(patch)),
-            // Whoever takes somebody's keys away has to be able to give them.
-            Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => Members::default(),
-        };
+        let (before, after) = specs(catalog, change);
         let given = |spec| given(catalog, change.kind, spec);
-        given(&before).and(given(&after))
+        let rights = given(&before).and(given(&after));
+        if change.kind == Kind::Policy {
+            rights.and(Self::of_removed(
+                catalog,
+                std::slice::from_ref(&change.name),
+            ))
+        } else {
+            rights
+        }
     }
+}
+
+/// The spec before and after a change. A malformed spec counts as empty, because the catalog rejects it.
+fn specs(catalog: &Catalog, change: &Change) -> (Members, Members) {
+    let stored = catalog.get(change.kind, &change.name);
+    let before = stored.map(|stored| stored.members()).unwrap_or_default();
+    let parsed = |spec: &str| members(spec).unwrap_or_default();
+    let after = match &change.verb {
+        Verb::Create(spec)
+        | Verb::Replace(spec)
+        | Verb::Found(spec)
+        | Verb::Revise(Revise::Add { document: spec, .. }) => parsed(spec),
+        Verb::Merge(patch) => merged(&before, &parsed(patch)),
+        Verb::Revise(Revise::Choose(number)) => stored
+            .and_then(|policy| Versions::of(policy).all.remove(number))
+            .map(|version| version.document)
+            .unwrap_or_default(),
+        Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => Members::default(),
+    };
+    (before, after)
+}
+
+/// Whether a change can alter which devices match a device scope.
+pub(super) fn moves_devices(catalog: &Catalog, change: &Change) -> bool {
+    let (before, after) = specs(catalog, change);
+    change.kind == Kind::Group && before.get("query") != after.get("query")
+        || change.kind == Kind::Rollout && edit(&after).is_some()
+}
+
+/// The patch that a rollout applies to device records.
+fn edit(rollout: &Members) -> Option<&Members> {
+    rollout.get("action")?.members()?.get("edit")?.members()
 }
 
 fn given(catalog: &Catalog, kind: Kind, spec: &Members) -> Rights {
     match kind {
-        Kind::Role => Rights::of_spec(catalog, spec),
-        Kind::User => Rights::of_roles(catalog, &roles(spec)),
+        Kind::Role => Rights::of_spec(catalog, spec).and(by_mqtt_role(catalog, spec)),
+        Kind::User => {
+            let roles = roles(spec);
+            let stored = roles
+                .iter()
+                .filter_map(|role| catalog.get(Kind::Role, role));
+            let by_mqtt = stored.map(|role| by_mqtt_role(catalog, &role.members()));
+            by_mqtt.fold(Rights::of_roles(catalog, &roles), Rights::and)
+        },
         Kind::Token => {
             let owner = spec.get("user").and_then(Json::text);
             let owner = owner.and_then(|name| Name::parse(name).ok());
@@ -52,7 +92,11 @@ fn given(catalog: &Catalog, kind: Kind, spec: &Members) -> Rights {
             }
         },
         Kind::Sink => used_by_sink(spec),
-        Kind::Rollout => used_by_rollout(spec),
+        Kind::Rollout => {
+            let groups = edit(spec).map(|edit| names(edit, "groups"));
+            let by_groups = by_groups(catalog, &groups.unwrap_or_default(), Vec::new());
+            used_by_rollout(spec).and(by_groups)
+        },
         Kind::Channel => used_by_channel(),
         // Its alerts count and name any devices.
         Kind::AlertRule => Rights::that(|area, verb| area == Area::Devices && verb == Read),
@@ -64,22 +108,67 @@ fn given(catalog: &Catalog, kind: Kind, spec: &Members) -> Rights {
             )
         }),
         Kind::Profile => used_by_profile(),
-        // Giving policies to its devices is the same as giving them to their certificates.
-        Kind::Group if spec.get("policies").is_some() => {
-            Rights::that(|area, verb| (area, verb) == (Area::Certificates, Write))
+        Kind::Group => by_groups(catalog, &names(spec, "parent"), names(spec, "policies")),
+        Kind::Policy => {
+            let spec = Json::Object(spec.clone()).to_text();
+            Rights::of_document(&Kind::Policy.shown(&spec), Holder::Device(None))
         },
+        Kind::Template => {
+            let resource = Resource {
+                spec: Json::Object(spec.clone()).to_text(),
+                revision: 0,
+                changed_at: Timestamp::default(),
+                changed_by: String::new(),
+            };
+            let template = Template::of(&resource);
+            template.map_or_else(Rights::none, |template| by_template(catalog, &template))
+        },
+        // The holder of a CA's key can sign a certificate for any device.
+        Kind::Authority => Rights::of_fleet(),
         Kind::Site
         | Kind::Silence
         | Kind::Command
-        | Kind::Group
-        | Kind::Policy
         | Kind::Session
         | Kind::Setting
-        | Kind::Authority
-        | Kind::Template
         | Kind::Type
         | Kind::Configuration => Rights::none(),
     }
+}
+
+/// The users of a role can connect over MQTT with its policy.
+fn by_mqtt_role(catalog: &Catalog, role: &Members) -> Rights {
+    Rights::of_policies(catalog, &names(role, "policy"), Holder::Any)
+}
+
+/// Group policies are equivalent to policies on the certificates of the group's devices.
+fn by_groups(catalog: &Catalog, groups: &[Name], mut policies: Vec<Name>) -> Rights {
+    policies.extend(
+        groups
+            .iter()
+            .flat_map(|group| catalog.policies_of_group(group)),
+    );
+    let attaches = Rights::that(|area, verb| {
+        !policies.is_empty() && (area, verb) == (Area::Certificates, Write)
+    });
+    attaches.and(Rights::of_policies(
+        catalog,
+        &policies,
+        Holder::Device(None),
+    ))
+}
+
+/// The permissions that devices can get from a provisioning template.
+pub(super) fn by_template(catalog: &Catalog, template: &Template) -> Rights {
+    let document = &template.document;
+    // Parameters can choose these, so they cannot be checked in advance.
+    if document.has_variable_policies() || document.has_groups() && catalog.has_group_policies() {
+        return Rights::of_fleet();
+    }
+    let policies: Vec<_> = document
+        .policies()
+        .chain(template.policies.clone())
+        .collect();
+    Rights::of_policies(catalog, &policies, Holder::Device(None))
 }
 
 /// A profile reads any topic, writes the values and shadows of any device, and gives rights to certificates.
@@ -125,7 +214,12 @@ fn used_by_channel() -> Rights {
 }
 
 fn roles(spec: &Members) -> Vec<Name> {
-    let roles = spec.get("roles").map_or(&[][..], Json::one_or_more);
-    let names = roles.iter().filter_map(Json::text);
+    names(spec, "roles")
+}
+
+/// The valid names in a field that holds one name or a list.
+fn names(spec: &Members, field: &str) -> Vec<Name> {
+    let names = spec.get(field).map_or(&[][..], Json::one_or_more);
+    let names = names.iter().filter_map(Json::text);
     names.filter_map(|name| Name::parse(name).ok()).collect()
 }

@@ -5,12 +5,15 @@
 //! table.
 
 mod area;
+mod grant;
 mod granted;
+mod policies;
 mod reach;
 mod rights;
 #[cfg(test)]
 mod tests;
 
 pub use area::{Area, Audience, Verb};
+pub use grant::{Escalation, Grant};
 pub use reach::{Reach, Selector};
 pub use rights::{ROLES_MAX, Rights};

@@ -39,8 +39,7 @@ impl Reach {
         }
     }
 
-    /// What is left where only some devices are meant. Where nothing belongs to a device, somebody who is there for some of them
-    /// may look and change nothing; and who changed what is not theirs to know.
+    /// Applies a device scope to a permission. Fleet-wide resources become read-only, and the audit log is hidden.
     pub(super) fn of_devices(area: Area, verb: Verb, devices: &Selector) -> Self {
         match area {
             Area::Devices
@@ -51,7 +50,14 @@ impl Reach {
             | Area::Events
             | Area::Alerts
             | Area::Catalog(Kind::Site) => Self::Devices(devices.clone()),
-            Area::Cluster | Area::Catalog(_) if verb == Verb::Read => Self::Everything,
+            // These contain data or counts of devices, which the handlers filter.
+            Area::Cluster
+            | Area::Catalog(Kind::Configuration | Kind::Rollout | Kind::Sink | Kind::Stream)
+                if verb == Verb::Read =>
+            {
+                Self::Devices(devices.clone())
+            },
+            Area::Catalog(_) if verb == Verb::Read => Self::Everything,
             Area::Cluster | Area::Catalog(_) | Area::Audit => Self::Nothing,
         }
     }

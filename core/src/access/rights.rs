@@ -153,14 +153,39 @@ impl Rights {
     /// Whether these are all that others are, and maybe more. Queries are compared as they are written: one that means less
     /// in other words is taken for another.
     pub fn cover(&self, others: &Self) -> bool {
+        self.missing(others).is_none()
+    }
+
+    /// The first permission of `others` that these do not cover.
+    pub(super) fn missing(&self, others: &Self) -> Option<(Area, Verb)> {
+        let is_covered = |(area, verb), reach: &Reach| match (self.reach(area, verb), reach) {
+            (Reach::Everything, _) | (_, Reach::Nothing) => true,
+            (Reach::Devices(mine), Reach::Devices(others)) => mine == *others,
+            (Reach::Nothing | Reach::Devices(_), _) => false,
+        };
         let mut others = others.0.iter();
-        others.all(
-            |((area, verb), reach)| match (self.reach(*area, *verb), reach) {
-                (Reach::Everything, _) | (_, Reach::Nothing) => true,
-                (Reach::Devices(mine), Reach::Devices(others)) => mine == *others,
-                (Reach::Nothing | Reach::Devices(_), _) => false,
-            },
-        )
+        let (permission, _) =
+            others.find(|(permission, reach)| !is_covered(**permission, reach))?;
+        Some(*permission)
+    }
+
+    /// The permissions that have a device scope.
+    pub(super) fn scopes(&self) -> impl Iterator<Item = ((Area, Verb), &Selector)> {
+        self.0.iter().filter_map(|(permission, reach)| match reach {
+            Reach::Devices(scope) => Some((*permission, scope)),
+            Reach::Nothing | Reach::Everything => None,
+        })
+    }
+
+    /// Whether any permission has a device scope.
+    pub fn is_scoped(&self) -> bool {
+        self.scopes().next().is_some()
+    }
+
+    /// Whether no write of a device's record can be refused, so that the record need not be read first.
+    pub fn manages_all_devices(&self) -> bool {
+        let certificates = self.reach(Area::Certificates, Verb::Write);
+        certificates == Reach::Everything && !self.is_scoped() && self.cover(&Self::of_fleet())
     }
 
     /// How far they reach with one verb in one area.

@@ -104,7 +104,11 @@ fn a_role_reaches_the_devices_of_its_query_and_the_site_they_are_at() {
     assert_eq!(reached(&rights, Area::Devices, Verb::Delete), at_hq);
     assert_eq!(reached(&rights, Area::Shadows, Verb::Read), [false; 4]);
     for (area, verb, reach) in [
-        (Area::Cluster, Verb::Read, Reach::Everything),
+        (
+            Area::Cluster,
+            Verb::Read,
+            rights.reach(Area::Devices, Verb::Read),
+        ),
         (Area::Cluster, Verb::Write, Reach::Nothing),
         (Area::Catalog(Kind::Policy), Verb::Read, Reach::Everything),
         (Area::Catalog(Kind::Policy), Verb::Write, Reach::Nothing),

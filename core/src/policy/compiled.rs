@@ -136,13 +136,17 @@ impl Policy {
     }
 
     /// Allows each action on the pattern beside it, which has no `topic/` or the like before it.
-    pub(crate) fn granting(grants: Vec<(Action, String)>) -> Self {
+    pub fn granting(grants: Vec<(Action, String)>) -> Self {
         let statements = grants.into_iter().map(|(action, pattern)| Statement {
             allow: true,
             actions: vec![action],
             resources: vec![format!("{}{pattern}", action.kind().prefix()).into()],
         });
         Self::from_statements(statements.collect())
+    }
+
+    pub(super) fn statements(&self) -> &[Statement] {
+        &self.statements
     }
 
     /// Whether one is a clone of the other.

@@ -16,6 +16,7 @@
 mod action;
 mod compiled;
 mod document;
+mod extent;
 mod pattern;
 mod reserved;
 mod resource;
@@ -26,6 +27,7 @@ pub const OF_DEVICES: &str = "device";
 pub use action::Action;
 pub use compiled::{Compiled, Context, Policy};
 pub use document::{PATTERNS_MAX, POLICY_BYTES_MAX, Place, PolicyError, Subject};
+pub use extent::Holder;
 pub use reserved::client_may_publish;
 
 pub(crate) use pattern::LEVEL;

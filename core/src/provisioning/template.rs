@@ -171,6 +171,16 @@ impl Template {
         !self.policies.iter().all(is_of_all)
     }
 
+    /// Whether it has an inline policy, or one whose name is computed.
+    pub fn has_variable_policies(&self) -> bool {
+        self.policies().count() < self.policies.len()
+    }
+
+    /// Whether it puts devices into groups.
+    pub const fn has_groups(&self) -> bool {
+        self.thing.groups.is_some()
+    }
+
     /// What its resources are called in it.
     pub const fn labels(&self) -> &Labels {
         &self.labels

@@ -1,4 +1,4 @@
-# Scrapes every node. `/metrics` is on the HTTP port, which must be open to Prometheus and to nobody else.
+# Scrapes the monitoring listener of every node: set `bind` in `[monitoring]`.
 # `promtool check config prometheus.yml` checks this file and the rules.
 global:
   scrape_interval: 15s
@@ -10,6 +10,6 @@ rule_files:
 scrape_configs:
   - job_name: umbel
     static_configs:
-      - targets: ["10.0.0.1:8080", "10.0.0.2:8080", "10.0.0.3:8080"]
+      - targets: ["10.0.0.1:9464", "10.0.0.2:9464", "10.0.0.3:9464"]
     # With a name that resolves to all nodes:
-    # dns_sd_configs: [{ names: [umbel.example.internal], type: A, port: 8080 }]
+    # dns_sd_configs: [{ names: [umbel.example.internal], type: A, port: 9464 }]

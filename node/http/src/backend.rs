@@ -46,6 +46,7 @@ mod elsewhere;
 mod groups;
 mod instruments;
 mod relay;
+mod tombstones;
 
 use edits::change_device;
 use relay::Relay;
@@ -228,8 +229,15 @@ impl Backend for Api {
         id: &'a DeviceId,
         if_revision: Option<u64>,
     ) -> BoxFuture<'a, Result<(), EditError>> {
-        let change = self.router.delete_device(id, if_revision).boxed();
+        let change = self.delete_with_tombstone(id, if_revision).boxed();
         change_device(self, id, change, |()| None).boxed()
+    }
+
+    fn deleted_device<'a>(
+        &'a self,
+        id: &'a DeviceId,
+    ) -> BoxFuture<'a, Result<Option<umbel_core::device::Attributes>, Refused>> {
+        self.tombstone(id).boxed()
     }
 
     fn lists(&self) -> Option<Lists> {

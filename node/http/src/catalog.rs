@@ -2,6 +2,7 @@
 
 use thiserror::Error;
 use umbel_core::{
+    access::Escalation,
     catalog::{Catalog, Change, Fault, Kind, Name, Outcome, Rejected, Resource},
     device::{Attributes, ShadowFields},
     index::Tally,
@@ -17,6 +18,9 @@ pub enum Refused {
     /// A rule forbids it: nothing was changed.
     #[error(transparent)]
     Rejected(#[from] Rejected),
+    /// The caller would grant permissions that it lacks: nothing was changed.
+    #[error(transparent)]
+    Forbidden(#[from] Escalation),
     /// Too few nodes answer to decide it: nothing was changed.
     #[error("no majority of the cluster answers, so nothing can be decided")]
     NoQuorum,

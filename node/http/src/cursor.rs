@@ -1,29 +1,118 @@
-//! Keyset cursors: the last key of a page, opaque to clients so that its meaning may change.
+//! Keyset pagination cursors: the last key of a page, opaque to clients.
 //!
-//! Not signed: a cursor names a place in an order and carries no right; what a page shows is judged by the
-//! request that asks for it.
+//! A cursor carries no permission, so it is not signed. Its key can name a device that the page left out, so callers with a
+//! device scope get encrypted cursors.
+
+use std::{sync::LazyLock, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use ring::{
+    aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
+    hmac,
+    rand::{SystemRandom, generate},
+};
+use tokio::time::timeout;
+use umbel_core::access::Rights;
 
-/// First byte of every cursor. A later format takes the next number.
-const FORMAT: u8 = 1;
+use crate::port::Backend;
+
+/// First byte of a plain cursor.
+const PLAIN: u8 = 1;
+/// First byte of an encrypted cursor.
+const ENCRYPTED: u8 = 2;
+/// An encrypted key is padded to a multiple of this, which hides its length.
+const BLOCK_BYTES: usize = 64;
+/// Marks the end of the key within its padding.
+const END: u8 = 0x80;
+/// Timeout for the cluster's key, whose creation needs a quorum.
+const KEY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Used while the cluster has no key. Cursors are then valid on this node only.
+static PROCESS_KEY: LazyLock<[u8; 32]> = LazyLock::new(|| {
+    let random = generate(&SystemRandom::new());
+    random.expect("the system provides random numbers").expose()
+});
+
+tokio::task_local! {
+    /// Set while a request of a scoped caller is handled, so that no list can forget it.
+    static KEY: [u8; 32];
+}
+
+/// Runs a request handler, with encrypted cursors if the caller has a device scope.
+pub(crate) async fn protected<T>(
+    backend: &dyn Backend,
+    rights: &Rights,
+    handler: impl Future<Output = T>,
+) -> T {
+    if !rights.is_scoped() {
+        return handler.await;
+    }
+    let shared = match backend.enrolment() {
+        Some(enrolment) => timeout(KEY_TIMEOUT, enrolment.cursor_key()).await.ok(),
+        None => None,
+    };
+    let key = shared.flatten().unwrap_or(*PROCESS_KEY);
+    KEY.scope(key, handler).await
+}
 
 /// Wraps the key a page ended with.
 pub(crate) fn encode(key: &str) -> String {
-    let mut bytes = Vec::with_capacity(key.len() + 1);
-    bytes.push(FORMAT);
-    bytes.extend_from_slice(key.as_bytes());
-    URL_SAFE_NO_PAD.encode(bytes)
+    URL_SAFE_NO_PAD.encode(encrypt([&[PLAIN], key.as_bytes()].concat()))
 }
 
-/// The key inside a cursor, `None` when we never made such a cursor.
+/// The key inside a cursor; `None` if it is malformed.
 pub(crate) fn decode(cursor: &str) -> Option<String> {
-    let bytes = URL_SAFE_NO_PAD.decode(cursor).ok()?;
+    let bytes = decrypt(URL_SAFE_NO_PAD.decode(cursor).ok()?)?;
     let (format, key) = bytes.split_first()?;
-    if *format != FORMAT || key.is_empty() {
+    if *format != PLAIN || key.is_empty() {
         return None;
     }
     String::from_utf8(key.to_vec()).ok()
+}
+
+/// Encrypts a cursor if the current caller has a device scope.
+pub(crate) fn encrypt(mut bytes: Vec<u8>) -> Vec<u8> {
+    let Some((cipher, nonces)) = keys() else {
+        return bytes;
+    };
+    bytes.push(END);
+    bytes.resize(bytes.len().next_multiple_of(BLOCK_BYTES), 0);
+    // A nonce that is derived from the text repeats only for the same text.
+    let digest = hmac::sign(&nonces, &bytes);
+    let nonce = *digest
+        .as_ref()
+        .first_chunk::<NONCE_LEN>()
+        .expect("a digest is longer");
+    cipher
+        .seal_in_place_append_tag(
+            Nonce::assume_unique_for_key(nonce),
+            Aad::empty(),
+            &mut bytes,
+        )
+        .expect("a cursor is far below the cipher's limit");
+    [&[ENCRYPTED], nonce.as_slice(), &bytes].concat()
+}
+
+/// Reverses [`encrypt`]. A plain cursor is returned as it is.
+pub(crate) fn decrypt(mut bytes: Vec<u8>) -> Option<Vec<u8>> {
+    let Some((&mut ENCRYPTED, rest)) = bytes.split_first_mut() else {
+        return Some(bytes);
+    };
+    let (nonce, text) = rest.split_first_chunk_mut::<NONCE_LEN>()?;
+    let nonce = Nonce::assume_unique_for_key(*nonce);
+    let padded = keys()?.0.open_in_place(nonce, Aad::empty(), text).ok()?;
+    let end = padded.iter().rposition(|byte| *byte == END)?;
+    padded.get(..end).map(<[u8]>::to_vec)
+}
+
+/// The cipher and the key for nonces; `None` for a caller without a device scope.
+fn keys() -> Option<(LessSafeKey, hmac::Key)> {
+    let key = KEY
+        .try_with(|key| hmac::Key::new(hmac::HMAC_SHA256, key))
+        .ok()?;
+    let cipher = UnboundKey::new(&CHACHA20_POLY1305, hmac::sign(&key, b"cipher").as_ref()).ok()?;
+    let nonces = hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&key, b"nonces").as_ref());
+    Some((LessSafeKey::new(cipher), nonces))
 }
 
 #[cfg(test)]
@@ -35,6 +124,16 @@ mod tests {
         for key in ["a", "Camera_7:front", "ümlaut/+"] {
             assert_eq!(decode(&encode(key)).as_deref(), Some(key));
         }
+    }
+
+    #[test]
+    fn an_encrypted_cursor_hides_its_key_and_needs_the_same_secret() {
+        let cursor = KEY.sync_scope([7; 32], || encode("plant-door"));
+        let bytes = URL_SAFE_NO_PAD.decode(&cursor).unwrap();
+        assert!(!String::from_utf8_lossy(&bytes).contains("plant"));
+        let decoded = |secret| KEY.sync_scope(secret, || decode(&cursor));
+        assert_eq!(decoded([7; 32]).as_deref(), Some("plant-door"));
+        assert_eq!(decoded([8; 32]), None);
     }
 
     #[test]

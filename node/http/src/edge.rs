@@ -242,7 +242,11 @@ impl Edge {
         }
         if let Some(failure) = response.extensions_mut().remove::<Problem>() {
             let (status, body) = match self.role {
-                Role::Api | Role::SecureApi | Role::Camera | Role::F2Certificates => (
+                Role::Api
+                | Role::SecureApi
+                | Role::Camera
+                | Role::F2Certificates
+                | Role::Monitoring => (
                     response.status(),
                     ([problem::CONTENT_TYPE], axum::Json(failure.render(id))).into_response(),
                 ),

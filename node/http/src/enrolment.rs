@@ -62,6 +62,10 @@ pub trait Enrolment: Send + Sync + 'static {
     /// Whether a certificate is there for enrolment and good now. The chain, leaf first, was verified when its TLS session
     /// began.
     fn judge_bootstrap(&self, chain: &[CertificateDer<'static>]) -> Result<(), String>;
+    /// Whether a listener or a profile accepts this common name for many devices.
+    fn is_shared_name(&self, common_name: &str) -> bool;
+    /// A secret that all nodes share, to encrypt pagination cursors; `None` while the cluster cannot create one.
+    fn cursor_key(&self) -> BoxFuture<'_, Option<[u8; 32]>>;
     /// Which devices are admitted.
     fn admission(&self) -> Admission;
     /// Whom devices are to trust: who signed the certificates of servers and of devices.

@@ -20,6 +20,7 @@ pub mod enrolment;
 mod etag;
 pub mod events;
 pub mod f2_certificates;
+mod grants;
 pub mod guard;
 pub mod history;
 pub mod limits;
@@ -33,10 +34,11 @@ pub mod serve;
 pub mod sinks;
 pub mod sites;
 pub mod time;
+mod visibility;
 
 pub use axum::Router;
 
-pub use api::{router, waiting_router};
+pub use api::{monitoring_router, router, waiting_router};
 pub use aws::{Caller, Control, Identify, aws_router};
 pub use backend::{Api, Carried, Diagnosis, Elsewhere, Instruments, carried};
 pub use limits::Limits;

@@ -17,7 +17,7 @@ use umbel_actors::{
 use umbel_core::{
     audit::{self, Entry, Stamp},
     configuration::Plan,
-    device::Heartbeat,
+    device::{Attributes, Heartbeat},
     ids::{ClientId, DeviceId, ShadowName, ShardId},
     index::{DeviceMap, MapView},
     message::Message,
@@ -144,6 +144,13 @@ pub trait Backend: Send + Sync + 'static {
         id: &'a DeviceId,
         if_revision: Option<u64>,
     ) -> BoxFuture<'a, Result<(), EditError>>;
+    /// The attributes that a recently deleted device had.
+    fn deleted_device<'a>(
+        &'a self,
+        _id: &'a DeviceId,
+    ) -> BoxFuture<'a, Result<Option<Attributes>, Refused>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
     /// Whether heartbeats are taken: not before every node of the cluster knows them.
     fn takes_heartbeats(&self) -> bool {
         true

@@ -69,6 +69,8 @@ pub enum Role {
     Aws,
     /// The certificate service of F2 controllers.
     F2Certificates,
+    /// Probes and metrics only.
+    Monitoring,
 }
 
 impl Role {
@@ -79,6 +81,7 @@ impl Role {
             Self::Camera => "camera",
             Self::Aws => "aws",
             Self::F2Certificates => "f2_certificates",
+            Self::Monitoring => "monitoring",
         }
     }
 }

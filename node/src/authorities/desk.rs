@@ -373,6 +373,20 @@ impl Enrolment for Desk {
         })
     }
 
+    fn is_shared_name(&self, common_name: &str) -> bool {
+        self.shared.iter().any(|name| name == common_name)
+            || self
+                .router
+                .local()
+                .profiles()
+                .sharing(common_name)
+                .is_some()
+    }
+
+    fn cursor_key(&self) -> BoxFuture<'_, Option<[u8; 32]>> {
+        Box::pin(self.signers.cursor_key())
+    }
+
     fn fresh(&self) -> &Fresh {
         &self.fresh
     }

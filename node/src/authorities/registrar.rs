@@ -53,6 +53,16 @@ impl Signers {
         let digits = code.as_ref().iter();
         Ok(digits.fold(String::new(), |text, byte| text + &format!("{byte:02x}")))
     }
+
+    /// Derives the key of pagination cursors from the cluster's sealing key.
+    pub(super) async fn cursor_key(&self) -> Option<[u8; 32]> {
+        let key = self.vault.sealing_key().await.ok()?;
+        let key = hmac::Key::new(hmac::HMAC_SHA256, key.expose());
+        hmac::sign(&key, b"pagination cursors")
+            .as_ref()
+            .try_into()
+            .ok()
+    }
 }
 
 impl Known {

@@ -7,6 +7,7 @@ use umbel_actors::ports::Clock;
 use umbel_http::{
     Control, Identify, Router, aws_router, f2_certificates,
     guard::{Gatekeeper, Guard},
+    monitoring_router,
     port::Backend,
     router,
     serve::{Role, Server, TlsSwitch},
@@ -35,6 +36,9 @@ use crate::{
 
 /// Time an HTTP request in flight may take once the node drains.
 const HTTP_GRACE: Duration = Duration::from_secs(5);
+
+/// Far more than scrapers and load balancers need, and few enough to fit the spare file descriptors.
+const MONITORING_CONNECTIONS_MAX: usize = 64;
 
 /// Every open listener.
 pub(super) struct Edges {
@@ -80,6 +84,7 @@ impl Edges {
             ..limits
         };
         let api = start_api(config, &backends, &limits).await?;
+        let monitoring = start_monitoring(config, &backends, &limits).await?;
         let secure = start_secure_api(config, &backends, &mut tls, &limits).await?;
         let aws = start_aws(config, &backends, &mut tls, &limits).await?;
         let f2 = start_f2_certificates(config, &backends, &limits).await?;
@@ -92,6 +97,7 @@ impl Edges {
                 .map(|(id, address)| (id.as_str().to_owned(), *address))
                 .collect(),
             http: api.as_ref().map(Server::local_addr),
+            monitoring: monitoring.as_ref().map(Server::local_addr),
             api: secure.as_ref().map(Server::local_addr),
             aws: aws.as_ref().map(Server::local_addr),
             f2_certificates: f2.as_ref().map(Server::local_addr),
@@ -102,7 +108,7 @@ impl Edges {
         endpoints.camera = camera.as_ref().map(Server::local_addr);
         Ok(Self {
             mqtt,
-            http: [api, secure, aws, camera, f2]
+            http: [api, secure, aws, camera, f2, monitoring]
                 .into_iter()
                 .flatten()
                 .collect(),
@@ -162,6 +168,28 @@ async fn start_api(
     );
     let server = serve(http.bind, router, Role::Api, None, &limits).await?;
     Ok(Some(server))
+}
+
+async fn start_monitoring(
+    config: &Config,
+    backends: &Backends,
+    limits: &umbel_http::Limits,
+) -> Result<Option<Server>, StartError> {
+    let Some(bind) = config.monitoring else {
+        return Ok(None);
+    };
+    let limits = umbel_http::Limits {
+        connections_max: limits.connections_max.min(MONITORING_CONNECTIONS_MAX),
+        ..limits.clone()
+    };
+    let router = monitoring_router(
+        Arc::clone(&backends.api),
+        &limits,
+        backends.stopping.clone(),
+    );
+    Ok(Some(
+        serve(bind, router, Role::Monitoring, None, &limits).await?,
+    ))
 }
 
 /// The API for whoever can say who they are.
@@ -284,6 +312,7 @@ pub(super) async fn serve(
         Role::Camera => "camera",
         Role::Aws => "aws",
         Role::F2Certificates => "f2_certificates",
+        Role::Monitoring => "monitoring",
     };
     let server = Server::start(listener, router, role, tls, limits).map_err(at)?;
     tracing::info!(listener = name, address = %server.local_addr(), "listening");
@@ -295,7 +324,11 @@ fn listener_config(
     listeners: &mut TlsListeners,
 ) -> Result<ListenerConfig, StartError> {
     let mut offer = |inside| listeners.mqtt(listener.identity, inside);
-    let origins = || Origins::new(listener.origins.clone());
+    let is_open = matches!(
+        listener.identity,
+        config::Identity::Anonymous | config::Identity::ClientId
+    );
+    let origins = || Origins::new(listener.origins.clone()).with_host_check(is_open);
     let wire = match listener.kind {
         ListenerKind::Tcp => Wire::Tcp,
         ListenerKind::Ws => Wire::Ws(origins()),

@@ -11,6 +11,8 @@ pub struct Endpoints {
     pub http: Option<SocketAddr>,
     /// Our API over HTTPS, for those who say who they are.
     pub api: Option<SocketAddr>,
+    /// Probes and metrics.
+    pub monitoring: Option<SocketAddr>,
     /// The port of cameras.
     pub camera: Option<SocketAddr>,
     /// The AWS data plane.

@@ -42,7 +42,7 @@ pub(super) async fn wait(
         notify(NotifyState::Status("waits for room on the disk"));
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    if let Some(probes) = probes {
+    for probes in probes {
         // The port is needed for the whole API.
         probes.shutdown(GRACE).await;
     }
@@ -53,11 +53,11 @@ async fn answer_probes(
     space: &Arc<Space>,
     config: &Config,
     metrics: PrometheusHandle,
-) -> Result<Option<Server>, StartError> {
-    let Some(http) = config.http else {
-        return Ok(None);
-    };
-    let limits = edges::api_limits(http, &umbel_http::Limits::default());
+) -> Result<Vec<Server>, StartError> {
+    let limits = umbel_http::Limits::default();
+    let limits = config
+        .http
+        .map_or_else(|| limits.clone(), |http| edges::api_limits(http, &limits));
     let space = Arc::clone(space);
     let router = waiting_router(
         move || format!("the node does not start yet: {}", space.told()),
@@ -67,6 +67,11 @@ async fn answer_probes(
         },
         &limits,
     );
-    let server = edges::serve(http.bind, router, Role::Api, None, &limits).await?;
-    Ok(Some(server))
+    let http = config.http.map(|http| (http.bind, Role::Api));
+    let monitoring = config.monitoring.map(|bind| (bind, Role::Monitoring));
+    let mut servers = Vec::new();
+    for (bind, role) in http.into_iter().chain(monitoring) {
+        servers.push(edges::serve(bind, router.clone(), role, None, &limits).await?);
+    }
+    Ok(servers)
 }

@@ -23,6 +23,7 @@ pub(super) fn taken(raw: &Raw) -> Vec<(String, SocketAddr)> {
     let single = [
         ("http.bind", raw.http.bind.0),
         ("f2_certificates.bind", raw.f2_certificates.bind.0),
+        ("monitoring.bind", raw.monitoring.bind.0),
         ("api.bind", raw.api.bind.0),
         ("cameras.bind", raw.cameras.bind.0),
         ("aws.bind", raw.aws.bind.0),

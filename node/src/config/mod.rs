@@ -11,6 +11,7 @@ mod events;
 mod f2_certificates;
 mod history;
 mod load;
+mod monitoring;
 mod mqtt;
 mod oidc;
 mod policies;

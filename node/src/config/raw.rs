@@ -39,6 +39,7 @@ file! {
     faces: super::events::Faces,
     tls: Tls,
     http: Http,
+    monitoring: super::monitoring::Monitoring,
     api: Api,
     oidc: Oidc,
     aws: Aws,

@@ -58,6 +58,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
         events: Box::new(super::events::resolve(raw)?),
         tls: tls(raw)?,
         http: http(&raw.http)?,
+        monitoring: raw.monitoring.bind.0,
         api: api(raw)?,
         oidc: oidc::resolve(raw)?,
         cameras: super::cameras::resolve(raw)?.map(Box::new),
@@ -155,8 +156,8 @@ fn http(raw: &raw::Http) -> Result<Option<Http>, ConfigError> {
     if is_open && !raw.open_to_network {
         return Err(wrong(
             "http.bind",
-            "nobody has to say here who they are, so it may be reached from loopback only: others come in by [api]; behind \
-             something that asks them, say `open_to_network = true`",
+            "this listener has no authentication, so it must bind to loopback: use [api] for remote users and [monitoring] for \
+             probes and metrics, or set `open_to_network = true` behind a proxy that authenticates callers",
         ));
     }
     Ok(bind.map(|bind| Http {

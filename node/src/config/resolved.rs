@@ -52,6 +52,8 @@ pub struct Config {
     pub tls: Option<Tls>,
     /// Address of our API.
     pub http: Option<Http>,
+    /// Address of the listener for probes and metrics.
+    pub monitoring: Option<SocketAddr>,
     /// Our API for those who say who they are.
     pub api: Option<Api>,
     /// Who else says who people are.

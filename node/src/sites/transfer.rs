@@ -12,6 +12,7 @@ use umbel_actors::{
     remote::site_sync::{Change, Incoming, Party, Ticket, Verdict},
 };
 use umbel_core::{
+    access::{Grant, Rights},
     catalog::Kind,
     ids::DeviceId,
     list_sync::ListId,
@@ -252,11 +253,18 @@ impl Sites {
         Ok(verdict)
     }
 
-    /// The members of a record that give its device rights.
+    /// The group memberships that a site may not change. A site has no permission to grant policies.
     fn guarded(&self) -> BTreeSet<String> {
         self.desk.catalog.read(|catalog| {
             let groups = catalog.list(Kind::Group, None).map(|(name, _)| name);
-            let groups = groups.filter(|group| !catalog.policies_of_group(group).is_empty());
+            let groups = groups.filter(|group| {
+                let grant = Grant::Membership {
+                    device: None,
+                    group,
+                    joins: true,
+                };
+                Rights::none().check(catalog, grant).is_err()
+            });
             groups.map(content::group_member).collect()
         })
     }

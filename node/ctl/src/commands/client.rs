@@ -218,6 +218,8 @@ impl Client {
             ask.content_type = Some("application/json");
             ask.body = body.into();
         }
+        // A refused first attempt would be recorded in the audit log.
+        self.has_key.get_or_init(|| self.finds_key()).await;
         Ok(self.begin(&ask).await?.into_body())
     }
 

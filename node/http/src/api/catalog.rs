@@ -36,6 +36,7 @@ use crate::{
     guard::Scope,
     model::{AnyDefinition, AnyResource, AnyResources, AnyRevisions},
     problem::{Kind as Trouble, Problem},
+    visibility,
 };
 
 /// Bytes of the specs on a page: it may hold a thousand resources of 64 KiB.
@@ -81,11 +82,15 @@ async fn list(
 ) -> Result<Response, Problem> {
     let limit = parameters.limit()?;
     let after = parameters.after(|key| Name::parse(key).ok())?;
+    let backend = context.backend.as_ref();
+    let hidden = visibility::hidden(backend, &scope, kind).await?;
     let (found, is_more) = read(&context, |catalog| {
         let mut found: Vec<(Name, Arc<Resource>)> = Vec::new();
         let mut bytes = 0;
         let all = catalog.list(kind, after.as_ref());
-        for (name, resource) in all.filter(|(name, _)| scope.shows(kind, name)) {
+        for (name, resource) in
+            all.filter(|(name, _)| scope.shows(kind, name) && !hidden.contains(name))
+        {
             if found.len() == limit || bytes > PAGE_BYTES_MAX {
                 return (found, true);
             }
@@ -96,12 +101,13 @@ async fn list(
     });
     let last = found.last().filter(|_| is_more);
     let last = last.map(|(name, _)| name.as_str());
-    let items = found
-        .iter()
-        .map(|(name, resource)| AnyResource::new(kind, name, resource));
-    let mut items: Vec<_> = items.collect();
-    counts::add(&context, kind, &mut items).await;
-    super::sinks::add_status(&context, kind, &mut items).await;
+    let mut items = Vec::with_capacity(found.len());
+    for (name, resource) in &found {
+        let resource = visibility::redacted(backend, &scope, kind, Arc::clone(resource)).await;
+        items.push(AnyResource::new(kind, name, &resource));
+    }
+    counts::add(&context, &scope, kind, &mut items).await;
+    super::sinks::add_status(&context, &scope, kind, &mut items).await;
     configured::mark(&context, kind, &mut items);
     let configured = match &after {
         None => configured::list(&context, kind),
@@ -162,6 +168,7 @@ async fn create(
 async fn get(
     State(context): State<Context>,
     Extension(kind): Extension<Kind>,
+    scope: Scope,
     Segments(ResourcePath { name }): Segments<ResourcePath>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -174,6 +181,8 @@ async fn get(
             |detail| Problem::new(Trouble::NotFound).with_detail(detail),
         )
     })?;
+    let found = visible(&context, &scope, (kind, &name), found).await?;
+    let found = found.ok_or_else(|| unknown(kind, &name))?;
     let revision = Some(found.revision);
     if conditions
         .if_none_match
@@ -184,8 +193,8 @@ async fn get(
     }
     let mut resource = AnyResource::new(kind, &name, &found);
     let one = std::slice::from_mut(&mut resource);
-    counts::add(&context, kind, one).await;
-    super::sinks::add_status(&context, kind, one).await;
+    counts::add(&context, &scope, kind, one).await;
+    super::sinks::add_status(&context, &scope, kind, one).await;
     configured::mark(&context, kind, one);
     let tag = (header::ETAG, etag::of(found.revision));
     Ok(([tag], Json(resource)).into_response())
@@ -278,9 +287,12 @@ async fn delete(
 async fn revisions(
     State(context): State<Context>,
     Extension(kind): Extension<Kind>,
+    scope: Scope,
     Segments(ResourcePath { name }): Segments<ResourcePath>,
 ) -> Result<Json<AnyRevisions>, Problem> {
     let current = read(&context, |catalog| catalog.get(kind, &name).cloned());
+    let current = current.ok_or_else(|| unknown(kind, &name))?;
+    let current = visible(&context, &scope, (kind, &name), current).await?;
     let current = current.ok_or_else(|| unknown(kind, &name))?;
     let older = context.backend.catalog().older(kind, &name);
     let older = older.map_err(|refused| problem(refused, &Conditions::default()))?;
@@ -288,8 +300,27 @@ async fn revisions(
     let older = older.into_iter().flatten();
     let older = older.filter(|older| older.revision < current.revision);
     let mut items = vec![AnyResource::new(kind, &name, &current)];
-    items.extend(older.map(|older| AnyResource::new(kind, &name, &older)));
+    for older in older.collect::<Vec<_>>() {
+        let older = visible(&context, &scope, (kind, &name), Arc::new(older)).await?;
+        items.extend(older.map(|older| AnyResource::new(kind, &name, &older)));
+    }
     Ok(Json(AnyRevisions { items }))
+}
+
+/// The part of a resource that the scope shows, if any.
+async fn visible(
+    context: &Context,
+    scope: &Scope,
+    (kind, name): (Kind, &Name),
+    resource: Arc<Resource>,
+) -> Result<Option<Arc<Resource>>, Problem> {
+    let backend = context.backend.as_ref();
+    if !visibility::is_visible(backend, scope, (kind, name), &resource).await? {
+        return Ok(None);
+    }
+    Ok(Some(
+        visibility::redacted(backend, scope, kind, resource).await,
+    ))
 }
 
 /// The resource as a change left it, though others may have changed it since.
@@ -349,6 +380,7 @@ pub(super) fn problem(refused: Refused, conditions: &Conditions) -> Problem {
             | Rejected::State(_)
             | Rejected::TooOld { .. } => Trouble::Conflict,
         },
+        Refused::Forbidden(_) => Trouble::Forbidden,
         Refused::NoQuorum => Trouble::NoQuorum,
         Refused::StorageFull => Trouble::StorageFull,
         Refused::Unknown => Trouble::OutcomeUnknown,

@@ -6,7 +6,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use serde::Deserialize;
-use umbel_core::{catalog::Name, certificate::CertificateId};
+use umbel_core::{access::Grant, catalog::Name};
 
 use super::{
     Context,
@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     audit::About,
+    grants::Grantor,
     guard::{Principal, Scope},
     model::Certificate as Shown,
     policies::{self, Changed},
@@ -50,8 +51,9 @@ pub(super) async fn attach(
     scope: Scope,
     Segments(AttachmentPath { id, policy }): Segments<AttachmentPath>,
 ) -> Result<Response, Problem> {
-    let id = reached(&context, &scope, id).await?;
-    let changed = policies::attach(context.backend.as_ref(), id, &policy, &asker.name);
+    let known = known(&context, &scope, &CertificatePath { id }).await?;
+    Grantor::new(context.backend.as_ref(), &asker.rights).attachment(&known, &policy)?;
+    let changed = policies::attach(context.backend.as_ref(), known.id, &policy, &asker.name);
     Ok(told(changed.await?))
 }
 
@@ -66,17 +68,14 @@ pub(super) async fn attach(
 )]
 pub(super) async fn detach(
     State(context): State<Context>,
+    Extension(asker): Extension<Principal>,
     scope: Scope,
     Segments(AttachmentPath { id, policy }): Segments<AttachmentPath>,
 ) -> Result<Response, Problem> {
-    let id = reached(&context, &scope, id).await?;
-    let changed = policies::detach(context.backend.as_ref(), id, &policy);
+    let known = known(&context, &scope, &CertificatePath { id }).await?;
+    Grantor::new(context.backend.as_ref(), &asker.rights).check(Grant::Detach(&policy))?;
+    let changed = policies::detach(context.backend.as_ref(), known.id, &policy);
     Ok(told(changed.await?))
-}
-
-async fn reached(context: &Context, scope: &Scope, id: String) -> Result<CertificateId, Problem> {
-    let known = known(context, scope, &CertificatePath { id }).await?;
-    Ok(known.id)
 }
 
 fn told(changed: Changed) -> Response {

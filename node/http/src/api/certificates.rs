@@ -170,6 +170,7 @@ pub(super) async fn get(
 )]
 pub(super) async fn register(
     State(context): State<Context>,
+    Extension(caller): Extension<crate::guard::Principal>,
     scope: Scope,
     Shape(wanted): Shape<NewCertificate>,
 ) -> Result<Response, Problem> {
@@ -203,13 +204,26 @@ pub(super) async fn register(
         device: own.or_else(|| wanted.device.clone()),
         ..wanted.clone()
     };
-    if reached(&context, &scope, vec![wanted.clone(), named])
-        .await
-        .len()
-        < 2
-    {
+    let recorded = certificates.get(id).await?;
+    let all: Vec<_> = [wanted.clone(), named]
+        .into_iter()
+        .chain(recorded.clone())
+        .collect();
+    if all.len() > reached(&context, &scope, all).await.len() {
         let detail = "your rights are for some devices, and this is no certificate of them";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
+    }
+    let grantor = crate::grants::Grantor::new(context.backend.as_ref(), &caller.rights);
+    grantor.common_name(&wanted.common_name)?;
+    // A certificate that names its device authenticates that device without a record.
+    let assigned = wanted
+        .device
+        .as_ref()
+        .filter(|id| id.as_str() != wanted.common_name);
+    if let Some(device) = assigned {
+        grantor
+            .assignment(recorded.as_ref().unwrap_or(&wanted), device)
+            .await?;
     }
     let kept = certificates.register(wanted).await?;
     let change = Change::created(&said(&kept));

@@ -156,7 +156,9 @@ pub(super) async fn first(backend: &dyn Backend, id: &DeviceId) -> Members {
 pub(super) async fn progress(
     State(context): State<Context>,
     Extension(asker): Extension<Asker>,
+    cluster: Scope,
 ) -> Result<Json<Following>, Problem> {
+    cluster.require_whole("these counts")?;
     let backend = context.backend.as_ref();
     let progress = backend.configured().await?;
     let scope = Scope(asker.principal.rights.reach(Area::Devices, Verb::Read));

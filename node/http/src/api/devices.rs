@@ -16,6 +16,7 @@ use axum::{
 use bytes::Bytes;
 use umbel_actors::{DeviceView, EditError};
 use umbel_core::{
+    access::{Area, Verb},
     device::{Attributes, ENROLMENT},
     ids::DeviceId,
     json::{Json as Value, Members},
@@ -36,7 +37,8 @@ use super::{
 use crate::{
     audit::Change,
     etag::{self, Preconditions},
-    guard::Scope,
+    grants::Grantor,
+    guard::{Principal, Scope},
     model::{Device, Devices, LastHeartbeat, Registration, latest_values},
     port::Backend,
     problem::{Kind, Problem},
@@ -152,7 +154,7 @@ pub(super) async fn get(
 )]
 pub(super) async fn put(
     State(context): State<Context>,
-    scope: Scope,
+    Extension(caller): Extension<Principal>,
     Segments(DevicePath { id }): Segments<DevicePath>,
     headers: HeaderMap,
     body: Bytes,
@@ -163,8 +165,8 @@ pub(super) async fn put(
     for _ in 0..ATTEMPTS {
         let current = context.backend.device(&id).await?;
         conditions.check(current.as_ref().map(|device| device.record.revision))?;
-        let next = body::bytes(&wanted);
-        may_become(&scope, &id, (None, current.as_ref()), &next)?;
+        let next = Attributes::default().patched(&body::bytes(&wanted));
+        authorize(&context, &caller, (&id, current.as_ref()), next.ok()).await?;
         let after = body::members(&wanted);
         let before = current.as_ref().map(said).unwrap_or_default();
         patch_admitted(context.backend.as_ref(), &before, &after)?;
@@ -234,7 +236,7 @@ pub(super) async fn listed(
 )]
 pub(super) async fn patch(
     State(context): State<Context>,
-    scope: Scope,
+    Extension(caller): Extension<Principal>,
     Segments(DevicePath { id }): Segments<DevicePath>,
     headers: HeaderMap,
     body: Bytes,
@@ -245,11 +247,12 @@ pub(super) async fn patch(
     for _ in 0..ATTEMPTS {
         let (mut revision, before) = checked(&context, &id, &conditions).await?;
         patch_admitted(context.backend.as_ref(), &before, &patch)?;
-        if scope.is_partial()
+        if !caller.rights.manages_all_devices()
             && let Some(device) = context.backend.device(&id).await?
         {
             let now = &device.record;
-            may_become(&scope, &id, (Some(&now.attributes), Some(&device)), &body)?;
+            let next = now.attributes.patched(&body);
+            authorize(&context, &caller, (&id, Some(&device)), next.ok()).await?;
             // What was judged is what is changed.
             revision = revision.or(Some(now.revision));
         }
@@ -287,12 +290,18 @@ pub(super) async fn patch(
 )]
 pub(super) async fn delete(
     State(context): State<Context>,
+    Extension(caller): Extension<Principal>,
     Segments(DevicePath { id }): Segments<DevicePath>,
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     parameters.only(&["shadows"], &[])?;
     let with_shadows = parameters.flag("shadows")?;
+    let grantor = Grantor::new(context.backend.as_ref(), &caller.rights);
+    if with_shadows && !grantor.reaches(&id, Area::Shadows, Verb::Delete).await? {
+        let detail = "`shadows=true` needs permission to delete this device's shadows";
+        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
+    }
     let conditions = Preconditions::read(&headers)?;
     for _ in 0..ATTEMPTS {
         let (revision, before) = match checked(&context, &id, &conditions).await {
@@ -325,22 +334,16 @@ pub(super) async fn delete(
     Err(outrun())
 }
 
-/// Whether somebody may leave a device as a patch makes it; `from` are the attributes that it changes.
-fn may_become(
-    scope: &Scope,
-    id: &DeviceId,
-    (from, now): (Option<&Attributes>, Option<&DeviceView>),
-    patch: &Bytes,
+/// Checks that the caller may give a device these attributes. They are `None` if invalid, which the registry reports.
+async fn authorize(
+    context: &Context,
+    caller: &Principal,
+    (id, current): (&DeviceId, Option<&DeviceView>),
+    next: Option<Attributes>,
 ) -> Result<(), Problem> {
-    if !scope.is_partial() {
-        return Ok(());
-    }
-    let from = from.cloned().unwrap_or_default();
-    match from.patched(patch) {
-        Ok(next) => scope.keeps(id, now, &next),
-        // The registry refuses it, and says why.
-        Err(_) => Ok(()),
-    }
+    let Some(next) = next else { return Ok(()) };
+    let grantor = Grantor::new(context.backend.as_ref(), &caller.rights);
+    grantor.record(id, current, &next).await
 }
 
 /// Names the member that the registry would refuse; it judges a patch as a whole.

@@ -9,8 +9,9 @@ use axum::{
 
 use super::{Context, docs::Always, input::Parameters};
 use crate::{
+    guard::Scope,
     model::{CheckResult, Readiness},
-    port::Check,
+    port::{Backend, Check},
     problem::Problem,
 };
 
@@ -56,10 +57,18 @@ pub(super) async fn readyz(
     State(context): State<Context>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
+    let stopping = *context.stop.borrow();
+    readiness(context.backend.as_ref(), stopping, &parameters)
+}
+
+pub(super) fn readiness(
+    backend: &dyn Backend,
+    stopping: bool,
+    parameters: &Parameters,
+) -> Result<Response, Problem> {
     parameters.only(&["verbose"], &[])?;
     let verbose = parameters.one("verbose") == Some("") || parameters.flag("verbose")?;
-    let stopping = *context.stop.borrow();
-    let mut checks = context.backend.checks();
+    let mut checks = backend.checks();
     if stopping {
         checks.push(Check {
             name: "running",
@@ -69,7 +78,7 @@ pub(super) async fn readyz(
     }
     let mut warnings = Vec::new();
     if verbose {
-        warnings = context.backend.warnings();
+        warnings = backend.warnings();
     } else {
         checks.retain(|check| !check.ok);
     }
@@ -105,8 +114,12 @@ pub(super) fn report(checks: Vec<Check>, warnings: Vec<String>) -> Response {
     tag = "operation",
     responses((status = 200, description = "All metrics", body = String, content_type = "text/plain"), Always)
 )]
-pub(super) async fn metrics(State(context): State<Context>) -> Response {
-    page(context.backend.metrics())
+pub(super) async fn metrics(
+    State(context): State<Context>,
+    scope: Scope,
+) -> Result<Response, Problem> {
+    scope.require_whole("metrics")?;
+    Ok(page(context.backend.metrics()))
 }
 
 /// Metrics as Prometheus reads them.

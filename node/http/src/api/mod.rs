@@ -51,6 +51,7 @@ mod input;
 mod list_sync;
 mod login;
 mod login_link;
+mod monitoring;
 mod profiles;
 mod provider;
 mod quarantine;
@@ -67,12 +68,13 @@ mod waiting;
 mod zones;
 
 pub(crate) use body::members;
-pub(crate) use enrolment::assign::assign;
+pub(crate) use enrolment::assign::{assign, check_assignment};
 pub use enrolment::claim::{Declined, claim};
 pub(crate) use faces::errors::Dialect;
 pub(crate) use input::Segments;
 use routes::{Route, routes};
 
+pub use monitoring::monitoring_router;
 pub use waiting::waiting_router;
 
 /// The path of devices. Some routes stand where a device may be that is called so.
@@ -131,7 +133,9 @@ pub fn router(
             )
             .route_layer(middleware::map_response(enrolment::est::in_plain_text))
             .merge(site_links::exchange()),
-        Role::Api | Role::Camera | Role::Aws | Role::F2Certificates => Router::new(),
+        Role::Api | Role::Camera | Role::Aws | Role::F2Certificates | Role::Monitoring => {
+            Router::new()
+        },
     };
     let router = guard
         .before(router.merge(faces::undescribed()), audit, backend)

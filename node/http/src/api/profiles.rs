@@ -25,7 +25,7 @@ use super::{
     routes::{Route, routes},
     streams::{decode_frame, trial_payload},
 };
-use crate::{audit::Change, problem::Problem};
+use crate::{audit::Change, guard::Principal, problem::Problem};
 
 pub(super) fn routes() -> Vec<Route> {
     routes![attempt, of_device]
@@ -92,6 +92,7 @@ struct ProfileTried {
 )]
 async fn attempt(
     State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
     Segments(ProfilePath { name }): Segments<ProfilePath>,
     headers: HeaderMap,
     body: Bytes,
@@ -111,7 +112,7 @@ async fn attempt(
         ))
     });
     let tried = match tried {
-        Ok((tried, message)) => with_sensor(&context, tried, &message).await?,
+        Ok((tried, message)) => with_sensor(&context, &principal, tried, &message).await?,
         Err(why) => Trial::failed(why),
     };
     Ok((Extension(Change::Nothing), Json(tried)))
@@ -120,6 +121,7 @@ async fn attempt(
 /// The frame of a controller's sensor is decoded by the metadata, and its values are the sensor's.
 async fn with_sensor(
     context: &Context,
+    principal: &Principal,
     mut tried: Trial,
     message: &Message,
 ) -> Result<Trial, Problem> {
@@ -128,7 +130,7 @@ async fn with_sensor(
     let Some(stream) = name.and_then(|name| read(context, |catalog| catalog.stream(&name))) else {
         return Ok(tried);
     };
-    let decoded = decode_frame(context, &stream, message)
+    let decoded = decode_frame(context, principal, &stream, message)
         .await?
         .unwrap_or_default();
     let readings = decoded

@@ -20,9 +20,10 @@ use super::{
     routes::{Route, routes},
 };
 use crate::{
-    guard::Principal,
+    guard::{Principal, Scope},
     model::{Executions, RolloutOrder, RolloutStatus},
     problem::Problem,
+    visibility::is_visible,
 };
 
 pub(super) mod all;
@@ -56,9 +57,10 @@ pub(super) fn routes() -> Vec<Route> {
 async fn status(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
+    scope: Scope,
     Segments(ResourcePath { name }): Segments<ResourcePath>,
 ) -> Result<Json<RolloutStatus>, Problem> {
-    let rollout = find(&context, &name)?;
+    let rollout = find_visible(&context, &scope, &name).await?;
     let mut observed = None;
     if let (Reach::Everything, Ok(executions)) = (sight(&principal), context.backend.executions()) {
         let progress = executions.progress(&[&rollout]).await.unwrap_or_default();
@@ -83,10 +85,11 @@ async fn status(
 async fn list(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
+    scope: Scope,
     Segments(ResourcePath { name }): Segments<ResourcePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let of = Of::Rollout(find(&context, &name)?.id());
+    let of = Of::Rollout(find_visible(&context, &scope, &name).await?.id());
     executions::page(&context, &parameters, of, sight(&principal)).await
 }
 
@@ -179,6 +182,22 @@ async fn steer(
 fn find(context: &Context, name: &Name) -> Result<Rollout, Problem> {
     let found = read(context, |catalog| catalog.rollout(name));
     found.ok_or_else(|| Problem::not_found("rollout", name.as_str()))
+}
+
+async fn find_visible(context: &Context, scope: &Scope, name: &Name) -> Result<Rollout, Problem> {
+    let stored = read(context, |catalog| catalog.get(Kind::Rollout, name).cloned());
+    if let Some(stored) = stored
+        && !is_visible(
+            context.backend.as_ref(),
+            scope,
+            (Kind::Rollout, name),
+            &stored,
+        )
+        .await?
+    {
+        return Err(Problem::not_found("rollout", name.as_str()));
+    }
+    find(context, name)
 }
 
 fn sight(principal: &Principal) -> Reach {

@@ -15,19 +15,27 @@ use super::{
     routes::{Route, routes},
 };
 use crate::{
-    guard::Principal,
+    guard::{Principal, Scope},
     model::{AnyResource, DeadLetterCount, DeadLetters, SinkStatus},
     problem::{Kind as Trouble, Problem},
     sinks::{Gathered, Sinks},
 };
+
+const HIDDEN_REASON: &str = "the reason and the payload need permission to read events";
 
 pub(super) fn routes() -> Vec<Route> {
     routes![list, delete, retry]
 }
 
 /// Says of sinks how they are doing.
-pub(super) async fn add_status(context: &Context, kind: Kind, resources: &mut [AnyResource]) {
-    let is_asked = kind == Kind::Sink && !resources.is_empty();
+pub(super) async fn add_status(
+    context: &Context,
+    scope: &Scope,
+    kind: Kind,
+    resources: &mut [AnyResource],
+) {
+    // The counts and errors are about all devices.
+    let is_asked = kind == Kind::Sink && scope.is_whole() && !resources.is_empty();
     let Some(sinks) = context.backend.operator().sinks().filter(|_| is_asked) else {
         return;
     };
@@ -77,7 +85,14 @@ async fn list(
         return Err(Problem::new(Trouble::Forbidden).with_detail(detail));
     }
     let limit = parameters.limit()?;
-    let all = sinks(&context, &name)?.dead_letters(name, limit).await;
+    let mut all = sinks(&context, &name)?.dead_letters(name, limit).await;
+    if !sees(Area::Events) {
+        // Any record can hold a device event, and a server's error can quote the record.
+        for letter in &mut all.found {
+            letter.payload.clear();
+            HIDDEN_REASON.clone_into(&mut letter.reason);
+        }
+    }
     Ok(Json(DeadLetters {
         items: all.found.into_iter().map(Into::into).collect(),
         missing_nodes: all.missing.iter().map(|node| node.0).collect(),

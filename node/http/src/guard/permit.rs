@@ -23,6 +23,7 @@ use super::{
     scope::known,
 };
 use crate::{
+    cursor,
     model::CLASSIC,
     port::Backend,
     problem::{Kind, Problem},
@@ -73,6 +74,11 @@ pub(super) async fn permit(
                 Reach::Nothing
             }
         },
+        Need::Secrets => {
+            asker.is_known(route, request.headers())?;
+            asker.has_credentials()?;
+            asker.reach(Area::Cluster, Verb::Write)?
+        },
         Need::Right(area, verb) => {
             asker.is_known(route, request.headers())?;
             let reach = asker.reach(area, verb)?;
@@ -101,7 +107,8 @@ pub(super) async fn permit(
         },
     };
     request.extensions_mut().insert(Scope(reach));
-    Ok(next.run(request).await)
+    let rights = &asker.principal.rights;
+    Ok(cursor::protected(backend.as_ref(), rights, next.run(request)).await)
 }
 
 impl Asker {
@@ -135,6 +142,20 @@ impl Asker {
         }
         let detail = "with a session, a change needs the header `X-CSRF-Token`: its value is `csrf` of GET /api/v1/me";
         Err(Problem::new(Kind::Forbidden).with_detail(detail))
+    }
+
+    /// Rejects a caller whose only proof is being on the node's machine.
+    fn has_credentials(&self) -> Result<(), Problem> {
+        // The local admin token has the same proof, but can read users.
+        let users = self
+            .principal
+            .rights
+            .reach(Area::Catalog(Resource::User), Verb::Read);
+        if self.principal.by == Proof::Local && users == Reach::Nothing {
+            let detail = "this request exposes secrets and needs credentials: log in, send an API token, or run `umbel` as root or as the user that runs the node";
+            return Err(Problem::new(Kind::Unauthorized).with_detail(detail));
+        }
+        Ok(())
     }
 
     /// How far a right reaches; refuses who does not have it at all.

@@ -22,10 +22,12 @@ pub(crate) enum Need {
     Own(Area, Verb),
     /// A right to change devices, or a certificate that the handler judges.
     Enrolment,
+    /// Write permission on the cluster, with credentials even on the node's machine.
+    Secrets,
 }
 
 use Area::{Certificates, Clients, Cluster, Devices, Enrollments, Events, Shadows};
-use Need::{Device, Login, Nothing, Right};
+use Need::{Device, Login, Nothing, Right, Secrets};
 use Verb::{Delete, Read, Write};
 
 /// Those of others: whoever ends a session shuts somebody out.
@@ -96,14 +98,15 @@ const OPEN: &[Route] = &[
         "/api/v1/cluster/shards/{shard}/transfer",
         &[("post", Right(Cluster, Write))],
     ),
-    ("/api/v1/cluster/tokens", &[("post", Right(Cluster, Write))]),
-    // It holds everything, keys and hashes of passwords included: looking at the cluster is not enough.
-    ("/api/v1/cluster/backup", &[("get", Right(Cluster, Write))]),
 ];
 
 /// Everything else but the catalog.
 const MORE: &[Route] = &[
-    ("/api/v1/cluster/backup", &[("post", Right(Cluster, Write))]),
+    ("/api/v1/cluster/tokens", &[("post", Secrets)]),
+    (
+        "/api/v1/cluster/backup",
+        &[("get", Secrets), ("post", Secrets)],
+    ),
     ("/api/v1/devices/register", &[("post", Need::Enrolment)]),
     (
         "/api/v1/provisioning/log",

@@ -1,4 +1,4 @@
-//! How far a right reaches, for handlers of lists and streams, and of changes that could take a device out of it.
+//! How far a right reaches, for handlers of lists and streams.
 
 use axum::{extract::FromRequestParts, http::request::Parts};
 use futures_util::{StreamExt, stream};
@@ -6,9 +6,8 @@ use umbel_actors::{DeviceView, Filter};
 use umbel_core::{
     access::{Reach, Verb},
     catalog::{Kind as Resource, Name},
-    device::{Attributes, DeviceRecord, Kind, Known},
+    device::Known,
     ids::DeviceId,
-    time::Timestamp,
 };
 
 use crate::{
@@ -51,6 +50,16 @@ impl Scope {
     /// Whether it reaches to a resource: of sites, to those where its devices may be.
     pub(crate) fn shows(&self, kind: Resource, name: &Name) -> bool {
         kind != Resource::Site || self.0.has_site(Verb::Read, name.as_str())
+    }
+
+    /// Rejects a caller with a device scope, because the response counts all devices.
+    pub(crate) fn require_whole(&self, what: &str) -> Result<(), Problem> {
+        if self.is_partial() {
+            let detail =
+                format!("{what} cover the whole fleet: use credentials without a device scope");
+            return Err(Problem::new(Trouble::Forbidden).with_detail(detail));
+        }
+        Ok(())
     }
 
     /// What a list asks for, so that the owners of devices leave out the others.
@@ -100,39 +109,6 @@ impl Scope {
             let device = backend.device(&id).await;
             device.is_ok_and(|device| device.is_some_and(|device| self.has(&device)))
         })
-    }
-
-    /// Whether it would still reach to a device with these attributes; `now` is the device if there is one. Nobody gives away,
-    /// or takes, what is not theirs.
-    pub(crate) fn keeps(
-        &self,
-        id: &DeviceId,
-        now: Option<&DeviceView>,
-        next: &Attributes,
-    ) -> Result<(), Problem> {
-        let Reach::Devices(devices) = &self.0 else {
-            return Ok(());
-        };
-        let mut record = match now {
-            Some(device) => device.record.as_ref().clone(),
-            None => DeviceRecord::new(Kind::Device, Timestamp::default()),
-        };
-        record.attributes = Attributes {
-            derived: record.attributes.derived,
-            ..next.clone()
-        };
-        let next = Known {
-            id: id.as_str(),
-            record: &record,
-            flapping: now.is_some_and(|device| device.flapping),
-        };
-        if devices.matches(&next) {
-            return Ok(());
-        }
-        let detail = format!(
-            "your rights are for devices with `{devices}`, and this one would be none of them"
-        );
-        Err(Problem::new(Trouble::Forbidden).with_detail(detail))
     }
 }
 

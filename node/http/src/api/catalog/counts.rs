@@ -2,16 +2,24 @@
 
 use std::time::Duration;
 
-use umbel_core::catalog::{Kind, Name};
+use umbel_core::{
+    access::Verb,
+    catalog::{Kind, Name},
+};
 
 use super::super::Context;
-use crate::model::AnyResource;
+use crate::{guard::Scope, model::AnyResource};
 
 /// How long sites wait for their numbers. They are shown without them while a shard has no owner.
 const WITHIN: Duration = Duration::from_secs(1);
 
 /// Adds the numbers of devices to sites, and the last use to tokens.
-pub(super) async fn add(context: &Context, kind: Kind, resources: &mut [AnyResource]) {
+pub(super) async fn add(
+    context: &Context,
+    scope: &Scope,
+    kind: Kind,
+    resources: &mut [AnyResource],
+) {
     if kind == Kind::Token {
         let catalog = context.backend.catalog();
         for token in resources.iter_mut() {
@@ -27,7 +35,8 @@ pub(super) async fn add(context: &Context, kind: Kind, resources: &mut [AnyResou
     let counting = context.backend.devices_at(sites);
     if let Ok(Ok(counts)) = tokio::time::timeout(WITHIN, counting).await {
         for (site, count) in resources.iter_mut().zip(counts) {
-            site.device_count = Some(count);
+            // The count would include devices outside the scope.
+            site.device_count = scope.0.has_site(Verb::Write, &site.name).then_some(count);
         }
     }
 }

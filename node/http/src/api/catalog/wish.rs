@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use umbel_core::{
-    access::Rights,
+    access::{Grant, Rights},
     catalog::{Change, Conditions, Decision, Kind, Name, Outcome, Rejected, Verb, decide},
 };
 
@@ -26,6 +26,7 @@ use crate::{
     catalog::Prepared,
     certificates::Refused,
     etag,
+    grants::Grantor,
     guard::Principal,
     model::AnyResource,
     policies,
@@ -134,11 +135,7 @@ impl Wish {
     pub(super) async fn carry_out(self, context: &Context) -> Result<Response, Problem> {
         let catalog = context.backend.catalog();
         if let Some(rights) = &self.rights {
-            let granted = read(context, |catalog| Rights::granted_by(catalog, &self.change));
-            if !rights.cover(&granted) {
-                let detail = "this would give rights that you do not have: somebody who has them has to do it";
-                return Err(Problem::new(Trouble::Forbidden).with_detail(detail));
-            }
+            Grantor::new(context.backend.as_ref(), rights).check(Grant::Change(&self.change))?;
         }
         let (kind, name) = (self.change.kind, self.change.name.clone());
         let conditions = self.change.conditions.clone();

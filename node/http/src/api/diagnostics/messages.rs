@@ -3,7 +3,7 @@
 //! All three need the right to write `clients`, which is as much as being one. Who has it for some devices only is confined to
 //! their topics. Topics of `$aws` lead to shadows and jobs, so they need the rights to those, too.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
 use axum::{
     Extension,
@@ -21,9 +21,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 use umbel_actors::Refused;
 use umbel_core::{
     access::{Area, Verb},
+    catalog::Catalog,
     json::Json as Value,
     message::{Message, Qos},
-    policy::client_may_publish,
+    policy::{self, Action, Policy, client_may_publish},
+    stream::Author,
     topic::{Filter, Limits, device_scope},
 };
 use umbel_mqtt::broker::{
@@ -36,6 +38,7 @@ use super::{
     super::{
         Context,
         body::Shape,
+        catalog::read,
         docs::{Always, OnChange},
         events::until_stop,
         input::{Paging, Parameters},
@@ -44,6 +47,7 @@ use super::{
 };
 use crate::{
     audit::Change,
+    aws::Caller,
     guard::{Principal, Proof, Scope},
     metrics as names,
     port::Backend,
@@ -204,7 +208,10 @@ pub(super) async fn publish(
             context.backend.shared_now(),
         )
     };
-    let published = context.backend.publish(message).await;
+    let published = match scoped_author(&context, &principal, &message).await? {
+        Some(author) => context.backend.publish_as(message, &author).await,
+        None => context.backend.publish(message).await,
+    };
     published.map_err(|refused| match refused {
         PublishRefused::Topic(_) => wrong("topic", &refused.to_string()),
         PublishRefused::Retain => wrong("retain", &refused.to_string()),
@@ -215,6 +222,41 @@ pub(super) async fn publish(
         PublishRefused::Unavailable => Refused::Unknown.into(),
     })?;
     Ok((StatusCode::NO_CONTENT, change).into_response())
+}
+
+/// For a caller with a device scope: the topic's device, with a policy for the other devices that the payload names.
+async fn scoped_author(
+    context: &Context,
+    principal: &Principal,
+    message: &Message,
+) -> Result<Option<Caller>, Problem> {
+    let scope = Scope(principal.rights.reach(Area::Clients, Verb::Write));
+    let Some(device) = device_scope(&message.topic).filter(|_| scope.is_partial()) else {
+        return Ok(None);
+    };
+    let streams = read(context, Catalog::streams);
+    let decoded = streams
+        .iter()
+        .filter_map(|stream| stream.take(message, Author::Trusted));
+    let reports = decoded.flat_map(|decoded| decoded.reports);
+    let named: BTreeSet<_> = reports.map(|report| report.device).collect();
+    let (count, named) = (named.len(), Vec::from_iter(named));
+    let own = scope
+        .only(context.backend.as_ref(), named, |id| id.as_str())
+        .await;
+    if own.len() < count {
+        let detail = "the message reports values of a device outside your device scope";
+        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
+    }
+    let topics = own
+        .iter()
+        .map(|id| (Action::Publish, format!("umbel/devices/{id}/*")));
+    let context = policy::Context::new(device.clone().into());
+    Ok(Some(Caller {
+        device,
+        principal: principal.name.to_string(),
+        policy: Policy::granting(topics.collect()).compile(&context),
+    }))
 }
 
 /// Messages of a topic filter as they are published, at QoS 0, beginning with those that are retained. Beyond 200 in a second

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use umbel_core::{ids::DeviceId, provisioning::Said};
+use umbel_core::{access::Rights, catalog::Name, ids::DeviceId, provisioning::Said};
 
-use super::{Paper, Proof, Wish, enrol};
-use crate::{enrolment::Waiting, guard::Scope, port::Backend, problem::Problem};
+use super::{Paper, Proof, Wish, authorize, decide, enrol};
+use crate::{enrolment::Waiting, port::Backend, problem::Problem};
 
 /// Makes a device this, and has its certificate speak for it: the PEM of that.
 pub(crate) async fn assign(
     backend: &Arc<dyn Backend>,
-    scope: Scope,
+    rights: &Arc<Rights>,
     device: DeviceId,
     said: Said,
     waiting: Waiting,
@@ -21,6 +21,23 @@ pub(crate) async fn assign(
         said,
         door: "aws",
     };
-    let enrolled = enrol(backend, &Proof::Person(scope), wish).await?;
+    let enrolled = enrol(backend, &Proof::Person(Arc::clone(rights)), wish).await?;
     Ok(enrolled.certificate.pem)
+}
+
+/// Runs the checks of [`assign`] without changing anything.
+pub(crate) async fn check_assignment(
+    backend: &dyn Backend,
+    rights: &Arc<Rights>,
+    device: &DeviceId,
+    said: &Said,
+    policies: &[Name],
+) -> Result<(), Problem> {
+    let (proof, current) = (
+        Proof::Person(Arc::clone(rights)),
+        backend.device(device).await?,
+    );
+    let subject = (device, current.as_ref());
+    let (_, next) = decide(backend, &proof, subject, said, false)?;
+    authorize(backend, &proof, subject, &next, policies).await
 }

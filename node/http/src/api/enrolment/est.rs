@@ -78,7 +78,7 @@ async fn signed(
     } else {
         Reach::Nothing
     };
-    let proof = visit.proof(Scope(reach))?;
+    let proof = visit.proof(&Scope(reach))?;
     let request = SigningRequest::read(&body).map_err(|error| bad(error.to_string()))?;
     let device = request.common_name().unwrap_or_default();
     let device = DeviceId::parse(device).map_err(|error| {

@@ -20,8 +20,9 @@ use serde_json::json;
 use tokio::time::sleep;
 use umbel_actors::{DeviceView, EditError};
 use umbel_core::{
+    access::Rights,
     catalog::Name,
-    device::{ENROLMENT, NotEnrolled, enrolment_note},
+    device::{Attributes, ENROLMENT, NotEnrolled, enrolment_note},
     ids::DeviceId,
     provisioning::{self, Facts, Refusal, Said},
 };
@@ -31,7 +32,7 @@ use self::again::{before, own_key};
 use super::devices;
 use crate::{
     enrolment::{Certificate, Enrolment, Fresh, Order, Unsigned, Waiting},
-    guard::Scope,
+    grants::Grantor,
     port::Backend,
     problem::{Kind, Problem},
 };
@@ -48,8 +49,8 @@ enum Proof {
     Own(DeviceId, Option<CertificateDer<'static>>),
     /// One that opens nothing but this, where it is at hand.
     Bootstrap(Option<CertificateDer<'static>>),
-    /// Somebody who may change devices, as far as they reach.
-    Person(Scope),
+    /// A user or token with write permission on devices.
+    Person(Arc<Rights>),
 }
 
 /// A device that wants a certificate.
@@ -113,13 +114,19 @@ async fn enrol(backend: &Arc<dyn Backend>, proof: &Proof, wish: Wish) -> Result<
     for _ in 0..ATTEMPTS {
         let current = backend.device(&device).await?;
         let before = before(signers, proof, (&device, current.as_ref()), &paper).await?;
-        let patch = decide(
+        let (patch, next) = decide(
             backend.as_ref(),
             proof,
             (&device, current.as_ref()),
             &said,
             before.is_repeat,
         )?;
+        let policies = match &paper {
+            Paper::New { .. } => &[],
+            Paper::Waiting(waiting) => waiting.policies.as_slice(),
+        };
+        let subject = (&device, current.as_ref());
+        authorize(backend.as_ref(), proof, subject, &next, policies).await?;
         let signed = match &paper {
             Paper::New { request, authority } => {
                 let site = current.as_ref().map(|now| &now.record.attributes);
@@ -161,14 +168,14 @@ async fn enrol(backend: &Arc<dyn Backend>, proof: &Proof, wish: Wish) -> Result<
     Err(devices::outrun())
 }
 
-/// Whether a device gets a certificate, and the patch of its record. Nothing is changed.
+/// Whether a device gets a certificate; the patch of its record, and its attributes afterwards. Nothing is changed.
 fn decide(
     backend: &dyn Backend,
     proof: &Proof,
     (device, current): (&DeviceId, Option<&DeviceView>),
     said: &Said,
     is_its_own: bool,
-) -> Result<Bytes, Problem> {
+) -> Result<(Bytes, Attributes), Problem> {
     let signers = signers(backend)?;
     let facts = Facts {
         record: current.map(|current| current.record.as_ref()),
@@ -184,14 +191,29 @@ fn decide(
         .patched(&patch)
         .map_err(|why| EditError::Invalid(why.to_string()))?;
     devices::admitted(backend, &now, &next)?;
-    if let Proof::Person(scope) = proof {
-        // What is said of a device that is there must not be what brings it into reach.
-        if current.is_some() {
-            scope.keeps(device, current, &now)?;
-        }
-        scope.keeps(device, current, &next)?;
+    Ok((patch, next))
+}
+
+/// Checks that the certificate gives the caller no access that the caller lacks.
+async fn authorize(
+    backend: &dyn Backend,
+    proof: &Proof,
+    (device, current): (&DeviceId, Option<&DeviceView>),
+    next: &Attributes,
+    policies: &[Name],
+) -> Result<(), Problem> {
+    match proof {
+        Proof::Person(rights) => {
+            let grantor = Grantor::new(backend, rights);
+            grantor.record(device, current, next).await?;
+            Ok(grantor.certificate((device, current), next, policies)?)
+        },
+        // The author of the template has granted its groups and policies.
+        Proof::Bootstrap(_) => {
+            Ok(Grantor::new(backend, &Rights::none()).common_name(device.as_str())?)
+        },
+        Proof::Own(..) => Ok(()),
     }
-    Ok(patch)
 }
 
 /// Says this of a device, unless it has changed since it was looked at.

@@ -133,7 +133,7 @@ async fn provision(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let proof = visit.proof(scope)?;
+    let proof = visit.proof(&scope)?;
     let context = &visit.context;
     let newcomer: Newcomer = body::shape(&headers, &body)?;
     let device = DeviceId::parse(&newcomer.device_id)

@@ -223,7 +223,7 @@ async fn outlook(
         false,
     );
     let (changes, refusal) = match decided {
-        Ok(patch) => {
+        Ok((patch, _)) => {
             let patch = String::from_utf8(patch.to_vec()).unwrap_or_default();
             (RawValue::from_string(patch).ok(), None)
         },

@@ -1,5 +1,7 @@
 //! One request at a door over HTTPS: who came, for the provisioning log, and the brake on those who are refused again and again.
 
+use std::sync::Arc;
+
 use axum::{
     extract::FromRequestParts,
     http::request::Parts,
@@ -64,13 +66,13 @@ impl FromRequestParts<Context> for Visit {
 
 impl Visit {
     /// What the visitor has shown; `scope` is how far a token or session of theirs reaches.
-    pub(super) fn proof(&mut self, scope: Scope) -> Result<Proof, Problem> {
+    pub(super) fn proof(&mut self, scope: &Scope) -> Result<Proof, Problem> {
         let leaf = self.chain.first().cloned();
         if let Some(device) = self.own.clone() {
             return Ok(Proof::Own(device, leaf));
         }
         if !scope.is_empty() {
-            return Ok(Proof::Person(scope));
+            return Ok(Proof::Person(Arc::clone(&self.principal.rights)));
         }
         let refused = |kind, why: String| Problem::new(kind).with_detail(why);
         let Some(bearer) = leaf.as_ref().and_then(|leaf| Bearer::of(leaf).ok()) else {

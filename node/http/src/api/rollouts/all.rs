@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use umbel_core::{
     access::Reach,
+    catalog::Kind,
     rollout::{Rollout, Rollouts},
 };
 use utoipa::ToSchema;
@@ -15,7 +16,12 @@ use super::{
     super::{Context, catalog::read, docs::Always, input::Parameters},
     sight,
 };
-use crate::{guard::Principal, model::RolloutStatus, problem::Problem};
+use crate::{
+    guard::{Principal, Scope},
+    model::RolloutStatus,
+    problem::Problem,
+    visibility,
+};
 
 /// All rollouts. Each is read from its spec only when it has changed: there may be 2,000.
 pub(in crate::api) type Parsed = Mutex<Rollouts>;
@@ -54,10 +60,13 @@ pub(super) struct RolloutStatuses {
 pub(super) async fn statuses(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
+    scope: Scope,
     parameters: Parameters,
 ) -> Result<Json<RolloutStatuses>, Problem> {
     let (with_ended, limit) = (parameters.flag("ended")?, parameters.limit()?);
     let mut rollouts = current(&context);
+    let hidden = visibility::hidden(context.backend.as_ref(), &scope, Kind::Rollout).await?;
+    rollouts.retain(|rollout| !hidden.contains(&rollout.name));
     rollouts.retain(|rollout| with_ended || !rollout.status.state.has_ended());
     rollouts.sort_by_key(|rollout| (rollout.status.state.has_ended(), Reverse(rollout.revision)));
     let shown: Vec<&Rollout> = rollouts.iter().take(limit).map(Arc::as_ref).collect();

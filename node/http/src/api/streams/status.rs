@@ -13,7 +13,8 @@ use utoipa::ToSchema;
 
 use crate::{
     api::{Context, docs::Always},
-    guard::Asker,
+    guard::{Asker, Scope},
+    problem::Problem,
     time::Moment,
 };
 
@@ -112,14 +113,16 @@ fn hex(bytes: &[u8]) -> String {
 pub(super) async fn list(
     State(context): State<Context>,
     Extension(asker): Extension<Asker>,
-) -> Json<StreamStatuses> {
+    scope: Scope,
+) -> Result<Json<StreamStatuses>, Problem> {
+    scope.require_whole("stream counters")?;
     let mut counted = context.backend.stream_statuses().await;
     let mut streams = Vec::new();
     context
         .backend
         .catalog()
         .read(&mut |catalog| streams = catalog.streams());
-    let sees_messages = [Area::Devices, Area::Shadows, Area::Clients]
+    let sees_messages = [Area::Devices, Area::Shadows, Area::Clients, Area::Events]
         .into_iter()
         .all(|area| asker.principal.rights.reach(area, Verb::Read) == Reach::Everything);
     let items = streams.into_iter().map(|stream| {
@@ -139,11 +142,11 @@ pub(super) async fn list(
                 .map(Into::into),
         }
     });
-    Json(StreamStatuses {
+    Ok(Json(StreamStatuses {
         // Most fleets have no controllers.
         items: items
             .filter(|one| one.name != F2_SENSORS || one.messages > 0 || one.disabled)
             .collect(),
         missing_nodes: counted.missing.iter().map(|node| node.0).collect(),
-    })
+    }))
 }

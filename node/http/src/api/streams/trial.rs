@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use umbel_core::{
+    access::{Area, Verb},
     catalog::Name,
     controller::{self, SensorTopic},
     ids::ClientId,
@@ -21,6 +22,7 @@ use utoipa::ToSchema;
 use crate::{
     api::{Context, body, controllers, docs::OnChange, input::Segments},
     audit::Change,
+    guard::{Principal, Scope},
     problem::Problem,
     time::Moment,
 };
@@ -137,6 +139,7 @@ impl From<Decoded> for StreamTried {
 )]
 pub(super) async fn attempt(
     State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
     Segments(StreamPath { name }): Segments<StreamPath>,
     headers: HeaderMap,
     body: Bytes,
@@ -150,7 +153,7 @@ pub(super) async fn attempt(
     let stream = found.ok_or_else(|| Problem::not_found("stream", name.as_str()))?;
     let tried = match trial.message(&stream, context.backend.now()) {
         Ok(message) if name.as_str() == F2_SENSORS => {
-            decode_frame(&context, &stream, &message).await?
+            decode_frame(&context, &principal, &stream, &message).await?
         },
         Ok(message) => decode(&stream, &message),
         Err(why) => Err(why),
@@ -202,9 +205,12 @@ pub(in crate::api) fn payload(
 /// By the metadata of controllers as it is now.
 pub(in crate::api) async fn decode_frame(
     context: &Context,
+    principal: &Principal,
     stream: &Stream,
     message: &Message,
 ) -> Result<Result<Decoded, String>, Problem> {
+    Scope(principal.rights.reach(Area::Devices, Verb::Read))
+        .require_whole("the controller tables")?;
     let Some(topic) = SensorTopic::parse(&message.topic) else {
         let example = "tele/f2-02005e1000a1/sensor-mode/J1/sensor-1";
         return Ok(Err(format!(

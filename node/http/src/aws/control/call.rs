@@ -10,7 +10,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use tokio::time::Instant;
-use umbel_core::access::{Area, Reach, Verb};
+use umbel_core::access::{Area, Escalation, Reach, Verb};
 
 use super::super::{
     error::{AwsError, Exception},
@@ -18,6 +18,8 @@ use super::super::{
 };
 use super::names::arn;
 use crate::{
+    cursor,
+    grants::Grantor,
     guard::{Denied, Gatekeeper, Principal, Rates, Scope, of_address},
     port::Backend,
     problem::Problem,
@@ -58,6 +60,10 @@ impl Call {
         arn(&self.region, kind, name)
     }
 
+    pub(super) fn grantor(&self) -> Grantor<'_> {
+        Grantor::new(self.backend.as_ref(), &self.principal.rights)
+    }
+
     /// How far they reach with this; an error if they do not at all.
     pub(super) fn may(&self, verb: Verb, area: Area) -> Result<Scope, AwsError> {
         match self.principal.rights.reach(area, verb) {
@@ -68,6 +74,12 @@ impl Call {
             },
             reach @ (Reach::Devices(_) | Reach::Everything) => Ok(Scope(reach)),
         }
+    }
+}
+
+impl From<Escalation> for AwsError {
+    fn from(escalation: Escalation) -> Self {
+        Self::new(Exception::Forbidden, escalation.to_string())
     }
 }
 
@@ -84,15 +96,15 @@ pub(super) async fn recognise(
     };
     let call = door.who(&parts, &body).await;
     let principal = call.as_ref().map(|call| call.principal.clone());
-    parts
-        .extensions
-        .insert(principal.unwrap_or_else(|_unknown| Principal::nobody()));
+    let principal = principal.unwrap_or_else(|_unknown| Principal::nobody());
+    let rights = Arc::clone(&principal.rights);
+    parts.extensions.insert(principal);
     parts.extensions.insert(call);
     let is_for_jobs_data =
         matches!(Signature::read(&parts.headers), Ok(Some(signed)) if signed.is_for_jobs_data);
     let is_of_commands = parts.uri.path().starts_with("/command");
     let request = Request::from_parts(parts, Body::from(body));
-    let mut response = next.run(request).await;
+    let mut response = cursor::protected(door.backend.as_ref(), &rights, next.run(request)).await;
     let problem = response.extensions_mut().remove::<Problem>();
     let failure = response.extensions_mut().remove::<AwsError>();
     let Some(mut failure) = failure.or_else(|| problem.map(AwsError::from)) else {

@@ -143,6 +143,7 @@ pub(super) async fn register(
         let why = "your rights are for some devices, and this is no certificate of them";
         return Err(AwsError::new(Exception::Forbidden, why));
     }
+    call.grantor().common_name(&read.common_name)?;
     let name = id.to_string();
     let arn = call.arn("cert", &name);
     if certificates.get(id).await.map_err(refused)?.is_some() {

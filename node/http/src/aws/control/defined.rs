@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use umbel_core::{
-    access::{self, Rights},
+    access::{self, Grant},
     catalog::{
         Catalog, Change, Conditions, Fault, Kind, Name, Rejected, Resource, Tags, Verb, members,
         merged,
@@ -178,18 +178,7 @@ impl Sort {
         verb: Verb,
         expected: Option<u64>,
     ) -> Result<u64, AwsError> {
-        let wish = self.wish(call, name, verb, expected);
-        let rights = &call.principal.rights;
-        if !read(call, |catalog| {
-            rights.cover(&Rights::granted_by(catalog, &wish))
-        }) {
-            let why = format!(
-                "this would use or give rights that {} does not have",
-                call.principal.name
-            );
-            return Err(AwsError::new(Exception::Forbidden, why));
-        }
-        let changed = carry_out(call, wish).await;
+        let changed = self.try_change(call, name, verb, expected).await;
         changed.map_err(|why| self.refused(call, why))
     }
 
@@ -259,6 +248,7 @@ impl Sort {
                 Rejected::Full { .. } => AwsError::new(Exception::LimitExceeded, why),
                 Rejected::TooOld { .. } => AwsError::new(Exception::ServiceUnavailable, why),
             },
+            Refused::Forbidden(escalation) => escalation.into(),
             Refused::NoQuorum | Refused::StorageFull | Refused::Busy(_) => {
                 AwsError::new(Exception::ServiceUnavailable, why)
             },
@@ -270,6 +260,7 @@ impl Sort {
 }
 
 async fn carry_out(call: &Call, wish: Change) -> Result<u64, Refused> {
+    call.grantor().check(Grant::Change(&wish))?;
     let prepared = call.backend.catalog().prepare(wish).await?;
     let changed = change_catalog(call.backend.as_ref(), prepared.change).await?;
     Ok(changed.revision())

@@ -15,7 +15,10 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_core::{
-    access::Verb::{Read, Write},
+    access::{
+        Area,
+        Verb::{Read, Write},
+    },
     catalog::{Name, Resource, Verb},
     rollout::{Cancel, Order, Rollout, State, Steer},
     time::Timestamp,
@@ -36,6 +39,7 @@ use crate::aws::{
     input::{self, Parameters, Segment},
     jobs::{ALL, ONE},
 };
+use crate::visibility;
 
 const SELECTIONS: [&str; 2] = ["CONTINUOUS", "SNAPSHOT"];
 const STATUSES: [&str; 5] = [
@@ -178,6 +182,23 @@ impl Job {
         Self::of(call, &name, &resource).ok_or_else(|| JOBS.unknown(id))
     }
 
+    /// The job as a caller with read permission sees it.
+    async fn visible(call: &Call, id: &str) -> Result<Self, AwsError> {
+        let (backend, scope) = (
+            call.backend.as_ref(),
+            call.may(Read, Area::Catalog(JOBS.kind))?,
+        );
+        let (name, resource) = JOBS.known(call, id)?;
+        if !visibility::is_visible(backend, &scope, (JOBS.kind, &name), &resource).await? {
+            return Err(JOBS.unknown(id));
+        }
+        let mut job = Self::of(call, &name, &resource).ok_or_else(|| JOBS.unknown(id))?;
+        let named = &mut job.rollout.definition.targets.devices;
+        let own = scope.only(backend, Vec::from_iter(named.clone()), |id| id.as_str());
+        *named = own.await.into_iter().collect();
+        Ok(job)
+    }
+
     fn text(&self, pointer: &str) -> Option<&str> {
         self.said.pointer(pointer)?.as_str()
     }
@@ -272,12 +293,14 @@ async fn create(call: Call, Segment(id): Segment, body: Bytes) -> Result<Respons
 
 /// `DescribeJob`.
 async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
-    JOBS.need(&call, Read)?;
-    let job = Job::known(&call, &id)?;
+    let job = Job::visible(&call, &id).await?;
     let Rollout {
         definition, status, ..
     } = &job.rollout;
-    let progress = call.backend.executions()?.progress(&[&job.rollout]).await?;
+    let mut progress = Vec::new();
+    if call.may(Read, Area::Catalog(JOBS.kind))?.is_whole() {
+        progress = call.backend.executions()?.progress(&[&job.rollout]).await?;
+    }
     let cause = status.cancel.and_then(|_| status.cause());
     let more = json!({
         "targets": job.targets().arns(&call),
@@ -294,8 +317,7 @@ async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError
 
 /// `GetJobDocument`: as it was written.
 async fn document(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
-    JOBS.need(&call, Read)?;
-    let job = Job::known(&call, &id)?;
+    let job = Job::visible(&call, &id).await?;
     let sent = job.rollout.definition.action.document();
     Ok(answer(
         json!({ "document": job.text("/action/job/document").or(sent) }),
@@ -390,7 +412,8 @@ async fn delete(
 
 /// `ListJobs`: the newest first.
 async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
-    JOBS.need(&call, Read)?;
+    let scope = call.may(Read, Area::Catalog(JOBS.kind))?;
+    let hidden = visibility::hidden(call.backend.as_ref(), &scope, JOBS.kind).await?;
     let wanted = Marked::by_age(&parameters, None)?;
     let status = one_of("status", parameters.get("status"), &STATUSES)?;
     let selection = one_of(
@@ -405,7 +428,8 @@ async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> 
     let is_for = |job: &Job, id: &str| job.targets().groups.iter().any(|one| GROUPS.id(one) == id);
     let all = JOBS.all(&call).into_iter().filter_map(|(name, resource)| {
         let job = Job::of(&call, &name, &resource)?;
-        let is_wanted = status.is_none_or(|status| status == job.status())
+        let is_wanted = !hidden.contains(&name)
+            && status.is_none_or(|status| status == job.status())
             && selection.is_none_or(|selection| selection == job.selection())
             && parameters.get("namespaceId") == job.text("/action/job/namespace")
             && group.as_ref().is_none_or(|id| is_for(&job, id));

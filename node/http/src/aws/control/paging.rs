@@ -79,7 +79,8 @@ impl<K: FromStr + ToString + Ord> Marked<K> {
         is_ascending: Option<bool>,
     ) -> Result<Self, AwsError> {
         let place = |marker: &str| {
-            let text = String::from_utf8(STANDARD.decode(marker).ok()?).ok()?;
+            let text =
+                String::from_utf8(crate::cursor::decrypt(STANDARD.decode(marker).ok()?)?).ok()?;
             let (at, key) = text.split_once(' ')?;
             Some((Timestamp::from_millis(at.parse().ok()?), key.parse().ok()?))
         };
@@ -123,5 +124,6 @@ impl<K: FromStr + ToString + Ord> Marked<K> {
 
 /// The marker of the page after this one. AWS's tools take no other alphabet than that of base64.
 pub(super) fn marker(made_at: Timestamp, key: &impl ToString) -> String {
-    STANDARD.encode(format!("{} {}", made_at.millis(), key.to_string()))
+    let place = format!("{} {}", made_at.millis(), key.to_string());
+    STANDARD.encode(crate::cursor::encrypt(place.into_bytes()))
 }

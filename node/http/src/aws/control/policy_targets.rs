@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::json;
 use umbel_actors::CertificateError;
 use umbel_core::{
-    access::{Area, Verb},
+    access::{Area, Grant, Verb},
     certificate::{Certificate, CertificateId, Conflict, Filter},
     time::Timestamp,
 };
@@ -156,6 +156,7 @@ async fn give(call: &Call, policy: &str, target: &str) -> Result<Response, AwsEr
         return groups::set(call, group, &policy, true).await;
     }
     let one = certificate(call, Verb::Write, target).await?;
+    call.grantor().attachment(&one, &policy)?;
     let (backend, by) = (call.backend.as_ref(), call.principal.name.as_ref());
     let changed = policies::attach(backend, one.id, &policy, by).await;
     changed.map(|changed| done(&changed)).map_err(refused)
@@ -166,7 +167,9 @@ async fn take(call: &Call, policy: &str, target: &str) -> Result<Response, AwsEr
         return groups::set(call, group, &name(policy)?, false).await;
     }
     let one = certificate(call, Verb::Write, target).await?;
-    let changed = policies::detach(call.backend.as_ref(), one.id, &name(policy)?).await;
+    let policy = name(policy)?;
+    call.grantor().check(Grant::Detach(&policy))?;
+    let changed = policies::detach(call.backend.as_ref(), one.id, &policy).await;
     changed.map(|changed| done(&changed)).map_err(refused)
 }
 

@@ -48,6 +48,7 @@ pub(super) async fn attach(
         },
         None => {},
     }
+    call.grantor().assignment(&one, &thing).await?;
     assign(&call, one, Some(thing)).await
 }
 

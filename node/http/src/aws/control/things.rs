@@ -120,7 +120,15 @@ pub(super) async fn create(
     if known.as_ref().is_some_and(|device| !scope.has(device)) {
         return Err(unknown(&thing));
     }
-    scope.keeps(&thing, known.as_ref(), &wanted)?;
+    // The call does not change the groups of an existing thing.
+    let next = Attributes {
+        groups: known
+            .iter()
+            .flat_map(|one| one.record.attributes.groups.clone())
+            .collect(),
+        ..wanted.clone()
+    };
+    call.grantor().record(&thing, known.as_ref(), &next).await?;
     // One that is listed already is not made again.
     let known = known.filter(|known| known.record.listed);
     if known.is_none() {
@@ -193,7 +201,7 @@ pub(super) async fn edit(
         };
         let next = patched(now, &patch)?;
         admitted(call, now, &next)?;
-        scope.keeps(thing, Some(&device), &next)?;
+        call.grantor().record(thing, Some(&device), &next).await?;
         // What was judged is what is changed.
         let changed = call.backend.patch_device(thing, patch, Some(revision));
         match changed.await {

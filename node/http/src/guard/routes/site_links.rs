@@ -8,7 +8,10 @@ use umbel_core::{
     catalog::Kind,
 };
 
-use super::{Need::Right, Route};
+use super::{
+    Need::{Right, Secrets},
+    Route,
+};
 
 const SITES: Area = Area::Catalog(Kind::Site);
 
@@ -16,7 +19,7 @@ const SITES: Area = Area::Catalog(Kind::Site);
 pub(super) const LINKS: &[Route] = &[
     (
         "/api/v1/site-links",
-        &[("get", Right(SITES, Read)), ("post", Right(Cluster, Write))],
+        &[("get", Right(SITES, Read)), ("post", Secrets)],
     ),
     (
         "/api/v1/sites/{name}/link",
@@ -26,10 +29,7 @@ pub(super) const LINKS: &[Route] = &[
             ("delete", Right(Cluster, Write)),
         ],
     ),
-    (
-        "/api/v1/sites/{name}/link/token",
-        &[("post", Right(Cluster, Write))],
-    ),
+    ("/api/v1/sites/{name}/link/token", &[("post", Secrets)]),
     (
         "/api/v1/sites/{name}/link/sync",
         &[("post", Right(Devices, Write))],

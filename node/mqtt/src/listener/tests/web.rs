@@ -161,6 +161,22 @@ async fn web_pages_need_to_be_allowed() {
 }
 
 #[tokio::test]
+async fn a_listener_without_authentication_rejects_a_rebound_host_name() {
+    let origins = Origins::new(vec!["http://listed.example".to_owned()]).with_host_check(true);
+    let running = run(Wire::Ws(origins), false, Limits::default());
+    for (host, origin, is_allowed) in [
+        ("localhost:8083", "http://localhost:8083", true),
+        ("[::1]:8083", "http://[::1]:8083", true),
+        ("listed.example", "http://listed.example", true),
+        ("rebound.example:8083", "http://rebound.example:8083", false),
+    ] {
+        let headers = [MQTT, ("host", host), ("origin", origin)];
+        let result = upgrade(stream(&running).await, "/mqtt", &headers).await;
+        assert_eq!(result.is_ok(), is_allowed, "{host}");
+    }
+}
+
+#[tokio::test]
 async fn a_message_may_hold_more_than_a_packet_may() {
     let limits = Limits {
         packet_bytes_max: 1_000,

@@ -41,24 +41,42 @@ const LOCAL: &str = "localhost";
 
 /// Which web pages may connect. Programs that are no browser send no `Origin` and are not concerned.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Origins(Vec<String>);
+pub struct Origins {
+    allowed: Vec<String>,
+    checks_host: bool,
+}
 
 impl Origins {
     /// Allows pages of the same host and port, and of `allowed` (as `https://host:port`; `localhost`: those this machine
     /// serves itself, on any port; `*`: all).
     pub const fn new(allowed: Vec<String>) -> Self {
-        Self(allowed)
+        Self {
+            allowed,
+            checks_host: false,
+        }
+    }
+
+    /// Accepts only an IP address or `localhost` as `Host`, unless the origin is listed. This protects a listener without
+    /// authentication from DNS rebinding, where a foreign page has the same origin.
+    #[must_use]
+    pub const fn with_host_check(mut self, checks_host: bool) -> Self {
+        self.checks_host = checks_host;
+        self
     }
 
     fn allow(&self, headers: &HeaderMap) -> bool {
+        let host = headers
+            .get(header::HOST)
+            .map(|host| host.to_str().unwrap_or("?"));
+        let is_host_allowed = !self.checks_host || host.is_none_or(is_address_or_localhost);
         let Some(origin) = headers.get(header::ORIGIN) else {
-            return true;
+            return is_host_allowed;
         };
         let Ok(origin) = origin.to_str() else {
             return false;
         };
         let authority = origin.split_once("://").map(|(_, authority)| authority);
-        let is_listed = self.0.iter().any(|allowed| match allowed.as_str() {
+        let is_listed = self.allowed.iter().any(|allowed| match allowed.as_str() {
             "*" => true,
             LOCAL => authority.is_some_and(is_local),
             allowed => allowed.eq_ignore_ascii_case(origin),
@@ -66,20 +84,27 @@ impl Origins {
         if is_listed {
             return true;
         }
-        let host = headers
-            .get(header::HOST)
-            .and_then(|host| host.to_str().ok());
-        matches!((host, authority), (Some(host), Some(origin)) if host.eq_ignore_ascii_case(origin))
+        is_host_allowed
+            && matches!((host, authority), (Some(host), Some(origin)) if host.eq_ignore_ascii_case(origin))
     }
 }
 
 /// Whether a page comes from this machine: a name that only it can have.
 fn is_local(authority: &str) -> bool {
-    let name = match authority.rsplit_once(':') {
+    let name = without_port(authority);
+    name.eq_ignore_ascii_case(LOCAL) || name == "127.0.0.1" || name == "[::1]"
+}
+
+fn is_address_or_localhost(authority: &str) -> bool {
+    let name = without_port(authority);
+    name.eq_ignore_ascii_case(LOCAL) || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+}
+
+fn without_port(authority: &str) -> &str {
+    match authority.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => authority,
-    };
-    name.eq_ignore_ascii_case(LOCAL) || name == "127.0.0.1" || name == "[::1]"
+    }
 }
 
 /// Why a handshake failed.

@@ -69,8 +69,7 @@ pub(super) async fn of_job(
     Segment(id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    JOBS.need(&call, Read)?;
-    let of = Of::Rollout(Job::known(&call, &id)?.rollout.id());
+    let of = Of::Rollout(Job::visible(&call, &id).await?.rollout.id());
     list(&call, &parameters, of, |_| true).await
 }
 

@@ -2,7 +2,10 @@
 
 use axum::response::Response;
 use serde_json::json;
-use umbel_core::access::{Area, Verb};
+use umbel_core::{
+    access::{Area, Grant, Verb},
+    catalog::Template,
+};
 
 use super::{
     super::{
@@ -12,6 +15,7 @@ use super::{
         },
         answer::answer,
         call::Call,
+        defined::TEMPLATES,
     },
     found, named, unsigned,
 };
@@ -24,6 +28,12 @@ pub(super) async fn create(call: Call, Segment(name): Segment) -> Result<Respons
     }
     let name = named(&name)?;
     found(&call, &name)?;
+    if let Some(template) = TEMPLATES
+        .find(&call, &name)
+        .and_then(|one| Template::of(&one))
+    {
+        call.grantor().check(Grant::Claim(&template))?;
+    }
     let signers = call.backend.enrolment();
     let signers = signers.ok_or_else(|| AwsError::invalid("this node signs nothing"))?;
     let claim = signers.claim(&name).map_err(unsigned)?;

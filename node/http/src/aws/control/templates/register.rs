@@ -10,9 +10,10 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use umbel_core::{
-    access::{Area, Verb},
+    access::{Area, Grant, Verb},
     catalog::{Name, Rejected},
     certificate::{Certificate, CertificateId, Status},
+    policy::{Holder, OF_DEVICES},
     provisioning::{self, Described, Rights, Source, Template},
 };
 use umbel_pki::SigningRequest;
@@ -23,12 +24,12 @@ use super::{
         answer::{answer, shape},
         call::Call,
         certificates::{known, refused},
-        defined::GROUPS,
+        defined::{GROUPS, POLICIES},
     },
     unsigned,
 };
 use crate::{
-    api::{assign, members},
+    api::{assign, check_assignment, members},
     audit::{About, Change},
     catalog::Refused,
     enrolment::{Declined, Waiting},
@@ -49,7 +50,7 @@ struct Said {
 
 /// `RegisterThing`. If the thing cannot be made, neither is a certificate.
 pub(super) async fn register(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Write, Area::Devices)?;
+    call.may(Verb::Write, Area::Devices)?;
     let said: Said = shape(&body)?;
     let template = Template::parse(&said.template_body);
     let template = template.map_err(|why| AwsError::invalid(format!("templateBody: {why}")))?;
@@ -60,22 +61,22 @@ pub(super) async fn register(call: Call, body: Bytes) -> Result<Response, AwsErr
     if let Some(group) = groups.find(|group| GROUPS.known(&call, group).is_err()) {
         return Err(failed(format!("The thing group {group} does not exist")));
     }
+    let (rights, wanted) = (&call.principal.rights, provisioning::Said::from(thing));
+    // All checks come before the first write, so that a refused request leaves nothing behind.
+    let origin = origin(&call, &described.source).await?;
+    let attached = check(&call, &described, origin.certificate())?;
+    let checked = check_assignment(
+        call.backend.as_ref(),
+        rights,
+        &thing.name,
+        &wanted,
+        attached,
+    );
+    checked.await.map_err(told)?;
     let named = policies(&call, &described).await?;
-    let (certificate, is_new) = certificate(&call, &described.source).await?;
+    let (certificate, is_new) = certificate(&call, origin).await?;
     let is_its_own = certificate.device.as_ref() == Some(&thing.name);
-    if let Some(other) = certificate.device.as_ref().filter(|_| !is_its_own) {
-        let why = format!("The certificate is that of {other}, and belongs to one thing here");
-        forget(&call, certificate.id, is_new).await;
-        return Err(failed(why));
-    }
     let (id, status) = (certificate.id, certificate.status);
-    if !status.may_become(described.status) {
-        forget(&call, id, is_new).await;
-        let next = described.status;
-        return Err(failed(format!(
-            "The certificate is {status}, and cannot become {next}"
-        )));
-    }
     let mut policies = certificate.policies.clone();
     policies.extend(named);
     policies.sort_unstable();
@@ -86,8 +87,7 @@ pub(super) async fn register(call: Call, body: Bytes) -> Result<Response, AwsErr
         policies,
         is_its_own,
     };
-    let wanted = provisioning::Said::from(thing);
-    let made = assign(&call.backend, scope, thing.name.clone(), wanted, waiting).await;
+    let made = assign(&call.backend, rights, thing.name.clone(), wanted, waiting).await;
     let pem = match made {
         Ok(pem) => pem,
         Err(problem) => {
@@ -130,39 +130,105 @@ async fn policies(call: &Call, described: &Described) -> Result<Vec<Name>, AwsEr
     })
 }
 
-/// The certificate that a document names, signs or brings; and whether it was made for this.
-async fn certificate(call: &Call, source: &Source) -> Result<(Certificate, bool), AwsError> {
+/// Where the certificate of a document comes from.
+enum Origin {
+    /// It is on record.
+    Recorded(Certificate),
+    /// A trusted CA signed it, and it is not on record.
+    Unrecorded(Certificate),
+    /// It is to be signed.
+    Request(SigningRequest),
+}
+
+impl Origin {
+    const fn certificate(&self) -> Option<&Certificate> {
+        match self {
+            Self::Recorded(certificate) | Self::Unrecorded(certificate) => Some(certificate),
+            Self::Request(_) => None,
+        }
+    }
+}
+
+async fn origin(call: &Call, source: &Source) -> Result<Origin, AwsError> {
     let scope = call.may(Verb::Write, Area::Certificates)?;
     let certificates = call.backend.certificates();
     match source {
-        Source::Id(id) => Ok((known(call, &scope, id).await?, false)),
-        Source::Request(request) => {
-            let request = SigningRequest::read(request.as_bytes());
-            let request = request
-                .map_err(|why| AwsError::invalid(format!("CertificateSigningRequest: {why}")))?;
+        Source::Id(id) => Ok(Origin::Recorded(known(call, &scope, id).await?)),
+        Source::Request(request) => SigningRequest::read(request.as_bytes())
+            .map(Origin::Request)
+            .map_err(|why| AwsError::invalid(format!("CertificateSigningRequest: {why}"))),
+        Source::Pem(pem) => {
+            let read = certificates.read(pem);
+            let read = read.map_err(|why| failed(format!("CertificatePem: {why}")))?;
+            if read.issuer.is_none() {
+                let why = "CertificatePem: no trusted CA signed this certificate: add its CA with `umbel ca import`";
+                return Err(failed(why));
+            }
+            if certificates.get(read.id).await.map_err(refused)?.is_none() {
+                return Ok(Origin::Unrecorded(read));
+            }
+            Ok(Origin::Recorded(
+                known(call, &scope, &read.id.to_string()).await?,
+            ))
+        },
+    }
+}
+
+/// Checks the certificate and the policies of a document. Returns the policies that the certificate has already.
+fn check<'a>(
+    call: &Call,
+    described: &Described,
+    certificate: Option<&'a Certificate>,
+) -> Result<&'a [Name], AwsError> {
+    let (grantor, thing) = (call.grantor(), &described.thing.name);
+    let holder = Holder::Device(Some(thing.as_str()));
+    for policy in &described.policies {
+        match policy {
+            Rights::Named(name) => {
+                if name.as_str() != OF_DEVICES && POLICIES.find(call, name).is_none() {
+                    return Err(failed(format!("The policy {name} does not exist")));
+                }
+                grantor.check(Grant::Attach(name, holder))?;
+            },
+            Rights::Document(document) => grantor.check(Grant::Inline(document, holder))?,
+        }
+    }
+    let status = certificate.map_or(Status::PendingActivation, |one| one.status);
+    if !status.may_become(described.status) {
+        let next = described.status;
+        return Err(failed(format!(
+            "The certificate is {status}, and cannot become {next}"
+        )));
+    }
+    let Some(certificate) = certificate else {
+        return Ok(&[]);
+    };
+    grantor.common_name(&certificate.common_name)?;
+    if let Some(other) = certificate.device.as_ref().filter(|other| *other != thing) {
+        let why = format!("The certificate is that of {other}, and belongs to one thing here");
+        return Err(failed(why));
+    }
+    Ok(&certificate.policies)
+}
+
+/// Signs or records the certificate. Also returns whether it was signed for this request.
+async fn certificate(call: &Call, origin: Origin) -> Result<(Certificate, bool), AwsError> {
+    match origin {
+        Origin::Recorded(certificate) => Ok((certificate, false)),
+        Origin::Request(request) => {
             let signers = call.backend.enrolment();
             let signers = signers.ok_or_else(|| AwsError::invalid("this node signs nothing"))?;
             let made = signers.make(Some(request), Status::PendingActivation, DOOR);
             Ok((made.await.map_err(unsigned)?.certificate, true))
         },
-        Source::Pem(pem) => {
-            let read = certificates.read(pem);
-            let read = read.map_err(|why| failed(format!("CertificatePem: {why}")))?;
-            if read.issuer.is_none() {
-                let why = "CertificatePem: nobody whom listeners trust signed this certificate: add its authority with `umbel ca import`";
-                return Err(failed(why));
-            }
-            if let Some(known) = certificates.get(read.id).await.map_err(refused)? {
-                return Ok((known, false));
-            }
-            // Its device may be working with it, whatever becomes of this thing: it is worth what it was without a record.
+        Origin::Unrecorded(read) => {
+            // A device may be using it already, so it stays active whatever becomes of this request.
             let wanted = Certificate {
-                status: Status::Active,
                 origin: DOOR.to_owned(),
                 ..read
             };
-            let kept = certificates.register(wanted).await.map_err(refused)?;
-            Ok((kept, false))
+            let kept = call.backend.certificates().register(wanted).await;
+            Ok((kept.map_err(refused)?, false))
         },
     }
 }

@@ -1,0 +1,162 @@
+//! Static analysis of a policy: which permissions reach beyond the client's own device.
+
+use super::{
+    action::{Action, Kind},
+    compiled::Policy,
+    document::Subject,
+    pattern::{behind_prefix, tokens},
+    resource::can_match,
+};
+
+/// Topic prefixes that are followed by a device ID.
+const DEVICE_ROOTS: [&str; 4] = [
+    "umbel/devices/",
+    "$aws/things/",
+    "$aws/commands/things/",
+    "$aws/commands/clients/",
+];
+
+/// The client that a policy is granted to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Holder<'a> {
+    /// A device with a certificate of its own, with its ID if that is known.
+    Device(Option<&'a str>),
+    /// A client that chooses its own ID: an app, or a device with a shared certificate.
+    Any,
+}
+
+/// An allowed action on resources that can belong to other devices.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Overreach {
+    pub(crate) action: Action,
+    /// The resources include `$aws/` topics, which lead to shadows and jobs.
+    pub(crate) includes_aws: bool,
+    /// The resources can include topics that end with `/delete`.
+    pub(crate) includes_delete: bool,
+}
+
+impl Policy {
+    /// Lists what the `Allow` statements grant beyond the holder's own device. Ignores `Deny`, so it never reports too little.
+    pub(crate) fn overreach(&self, holder: Holder<'_>) -> Vec<Overreach> {
+        let mut found = Vec::new();
+        for statement in self.statements().iter().filter(|one| one.allow) {
+            for resource in &statement.resources {
+                let tokens = tokens(resource).unwrap_or_default();
+                let can_start_with = |prefix: &str| !behind_prefix(&tokens, prefix).is_empty();
+                for &action in &statement.actions {
+                    let kind = action.kind();
+                    if can_match(resource, kind) && !is_own(resource, kind, holder) {
+                        let name = resource.strip_prefix(kind.prefix()).unwrap_or_default();
+                        found.push(Overreach {
+                            action,
+                            includes_aws: name.starts_with("${")
+                                || can_start_with(&format!("{}$aws/", kind.prefix())),
+                            includes_delete: resource.ends_with(['*', '?', '}'])
+                                || resource.ends_with("/delete"),
+                        });
+                    }
+                }
+            }
+        }
+        found
+    }
+
+    /// Whether the policy has a `Deny` statement. Removing such a policy widens the others.
+    pub(crate) fn denies(&self) -> bool {
+        self.statements().iter().any(|statement| !statement.allow)
+    }
+}
+
+/// Whether every name that matches the pattern belongs to the holder's device.
+fn is_own(resource: &str, kind: Kind, holder: Holder<'_>) -> bool {
+    let (Holder::Device(id), Some(name)) = (holder, resource.strip_prefix(kind.prefix())) else {
+        return false;
+    };
+    let mut prefix = String::new();
+    for level in name.split('/') {
+        let variable = level
+            .strip_prefix("${")
+            .and_then(|rest| rest.strip_suffix('}'));
+        let is_variable = variable.is_some_and(|name| Subject::Device.variables().contains(&name));
+        let is_at_id = match kind {
+            Kind::Topic | Kind::TopicFilter => DEVICE_ROOTS.contains(&prefix.as_str()),
+            Kind::Client | Kind::Thing | Kind::None => true,
+        };
+        if is_at_id {
+            return is_variable || Some(level) == id;
+        }
+        if is_variable {
+            // A device named `umbel` would get every device's topics from `${…}/*`.
+            return if prefix.is_empty() {
+                !name.contains(['*', '?'])
+            } else {
+                prefix.starts_with("$aws/rules/") && prefix != "$aws/rules/"
+                    || !prefix.starts_with('$') && !prefix.starts_with("umbel/")
+            };
+        }
+        if level.contains(['*', '?', '+', '#', '{']) {
+            return false;
+        }
+        prefix.extend([level, "/"]);
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn overreaches(action: &str, resource: &str, holder: Holder<'_>) -> bool {
+        let resource = resource.replace("THING", "${iot:Connection.Thing.ThingName}");
+        let document = format!(
+            r#"{{"Version":"2012-10-17","Statement":{{"Effect":"Allow","Action":"{action}","Resource":"{resource}"}}}}"#
+        );
+        !Policy::parse(&document)
+            .unwrap()
+            .overreach(holder)
+            .is_empty()
+    }
+
+    #[test]
+    fn the_built_in_device_policy_reaches_only_its_own_device() {
+        assert_eq!(Policy::device_default().overreach(Holder::Device(None)), []);
+        assert_ne!(Policy::device_default().overreach(Holder::Any), []);
+    }
+
+    #[test]
+    fn a_pattern_is_a_devices_own_only_if_its_id_is_a_whole_level_after_literal_text() {
+        let lamp = Holder::Device(Some("lamp"));
+        for own in [
+            "topic/umbel/devices/THING/*",
+            "topic/umbel/devices/lamp/*",
+            "arn:aws:iot:eu-west-1:1:topic/$aws/things/${iot:ClientId}/shadow/*",
+            "topic/factory/THING/*",
+            "topic/THING/telemetry",
+            "topic/$aws/rules/ingest/THING/*",
+        ] {
+            assert!(!overreaches("iot:Publish", own, lamp), "{own}");
+        }
+        for shared in [
+            "*",
+            "topic/*",
+            "topic/announcements",
+            "topic/umbel/devices/door/*",
+            "topic/umbel/devices/door/THING",
+            "topic/umbel/devices/THING*",
+            "topic/umbel/devices/lamp*",
+            "topic/umbel/devices/*/THING/*",
+            "topic/umbel/THING/*",
+            "topic/$aws/THING/*",
+            "topic/${$}aws/THING/*",
+            "topic/$aws/rules/THING/*",
+            "topic/THING/*",
+            "topic/factory/lamp/*",
+            "*/umbel/devices/THING/x",
+        ] {
+            assert!(overreaches("iot:Publish", shared, lamp), "{shared}");
+        }
+        assert!(!overreaches("iot:*", "thing/THING/*", lamp));
+        assert!(overreaches("iot:GetThingShadow", "thing/THING*", lamp));
+        assert!(overreaches("iot:GetThingShadow", "thing/door", lamp));
+    }
+}

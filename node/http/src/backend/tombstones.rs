@@ -1,0 +1,50 @@
+//! The attributes of deleted devices. They decide which device scope may use an ID again.
+
+use std::time::Duration;
+
+use umbel_actors::{EditError, Refused};
+use umbel_core::{device::Attributes, ids::DeviceId};
+
+use super::Api;
+use crate::model::Registration;
+
+/// After this time, only a caller without a device scope can reuse an ID that still has data.
+const RETENTION: Duration = Duration::from_hours(24 * 90);
+
+fn key(id: &DeviceId) -> String {
+    format!("deleted-device/{id}")
+}
+
+impl Api {
+    /// Writes the tombstone first, so that an older one never describes the deleted device.
+    pub(super) async fn delete_with_tombstone(
+        &self,
+        id: &DeviceId,
+        if_revision: Option<u64>,
+    ) -> Result<(), EditError> {
+        // A full disk must not prevent a deletion, which frees space.
+        if let Err(error) = self.write_tombstone(id).await {
+            tracing::debug!(device = %id, %error, "cannot write the tombstone of a device");
+        }
+        self.router.delete_device(id, if_revision).await
+    }
+
+    async fn write_tombstone(&self, id: &DeviceId) -> Result<(), Refused> {
+        let (store, key) = (self.router.kv()?, key(id));
+        if let Some(device) = self.router.device(id).await? {
+            let attributes = Registration::from(&device.record.attributes);
+            let value = serde_json::to_string(&attributes).unwrap_or_default();
+            let (old, until) = (store.get(&key).await?, self.clock.shared() + RETENTION);
+            store.swap(&key, old, value, until).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn tombstone(&self, id: &DeviceId) -> Result<Option<Attributes>, Refused> {
+        let Ok(store) = self.router.kv() else {
+            return Ok(None);
+        };
+        let value = store.get(&key(id)).await?;
+        Ok(value.and_then(|value| Attributes::default().patched(&value.into()).ok()))
+    }
+}

@@ -1,0 +1,129 @@
+//! Filters configurations and rollouts by a device scope. A caller sees one only if it applies to a device in the scope.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use umbel_actors::{Filter, Refused};
+use umbel_core::{
+    access::Verb,
+    catalog::{Configuration, Kind, Name, Resource, members},
+    json::Json,
+};
+
+use crate::{guard::Scope, port::Backend};
+
+/// Resources that are checked concurrently.
+const RESOURCES_AT_ONCE: usize = 8;
+/// Named targets that are looked up before the search can stop at a match.
+const TARGETS_AT_ONCE: usize = 32;
+
+const fn is_filtered(scope: &Scope, kind: Kind) -> bool {
+    scope.is_partial() && matches!(kind, Kind::Configuration | Kind::Rollout)
+}
+
+/// Lists the resources of a kind that the scope hides.
+pub(crate) async fn hidden(
+    backend: &dyn Backend,
+    scope: &Scope,
+    kind: Kind,
+) -> Result<BTreeSet<Name>, Refused> {
+    let mut all = Vec::new();
+    if is_filtered(scope, kind) {
+        backend.catalog().read(&mut |catalog| {
+            let listed = catalog.list(kind, None);
+            all.extend(listed.map(|(name, one)| (name.clone(), Arc::clone(one))));
+        });
+    }
+    let checks = all.into_iter().map(|(name, resource)| {
+        async move {
+            let is_visible = is_visible(backend, scope, (kind, &name), &resource).await?;
+            Ok::<_, Refused>((!is_visible).then_some(name))
+        }
+        .boxed()
+    });
+    let checks = stream::iter(checks.collect::<Vec<_>>()).buffer_unordered(RESOURCES_AT_ONCE);
+    let hidden: Vec<_> = checks.try_collect().await?;
+    Ok(hidden.into_iter().flatten().collect())
+}
+
+/// Whether the scope shows a resource.
+pub(crate) async fn is_visible(
+    backend: &dyn Backend,
+    scope: &Scope,
+    (kind, name): (Kind, &Name),
+    resource: &Resource,
+) -> Result<bool, Refused> {
+    if !is_filtered(scope, kind) {
+        return Ok(true);
+    }
+    let matches_any = async |filter| {
+        let counted = backend.tally(scope.narrow(filter), None).await?;
+        if counted.tally.count == 0 && !counted.missing.is_empty() {
+            return Err(Refused::Unavailable);
+        }
+        Ok(counted.tally.count > 0)
+    };
+    if kind == Kind::Configuration {
+        let Some(Configuration {
+            device_type, site, ..
+        }) = Configuration::of(resource)
+        else {
+            return Ok(false);
+        };
+        let owns_site = |site: &String| scope.0.has_site(Verb::Write, site);
+        if site.as_ref().map_or(device_type.is_none(), owns_site) {
+            return Ok(true);
+        }
+        let filter = Filter {
+            device_type,
+            site,
+            ..Filter::default()
+        };
+        return matches_any(filter).await;
+    }
+    let mut rollout = None;
+    let catalog = backend.catalog();
+    catalog.read(&mut |catalog| rollout = catalog.rollout_of(name, resource));
+    let Some(rollout) = rollout else {
+        return Ok(false);
+    };
+    if let Some(selector) = &rollout.selector
+        && matches_any(Filter::default().among(selector)).await?
+    {
+        return Ok(true);
+    }
+    let named = Vec::from_iter(rollout.definition.targets.devices);
+    for some in named.chunks(TARGETS_AT_ONCE) {
+        let own = scope.only(backend, some.to_vec(), |id| id.as_str()).await;
+        if !own.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Removes the devices outside the scope from the named targets of a rollout.
+pub(crate) async fn redacted(
+    backend: &dyn Backend,
+    scope: &Scope,
+    kind: Kind,
+    resource: Arc<Resource>,
+) -> Arc<Resource> {
+    if kind != Kind::Rollout || !scope.is_partial() {
+        return resource;
+    }
+    let mut spec = members(&resource.spec).unwrap_or_default();
+    let targets = spec.get("targets").and_then(Json::members);
+    let mut targets = targets.cloned().unwrap_or_default();
+    let Some(named) = targets.remove("devices") else {
+        return resource;
+    };
+    let named = named.one_or_more().to_vec();
+    let own = scope.only(backend, named, |id| id.text().unwrap_or_default());
+    targets.insert("devices", Json::Array(own.await.into_iter().collect()));
+    spec.insert("targets", Json::Object(targets));
+    Arc::new(Resource {
+        spec: Json::Object(spec).to_text(),
+        ..Resource::clone(&resource)
+    })
+}

@@ -1,0 +1,109 @@
+//! HTTPS requests with a client certificate or an AWS signature.
+
+use std::{
+    fmt::Write as _,
+    io::{Read as _, Write as _},
+    net::{SocketAddr, TcpStream},
+    path::Path,
+    sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use ring::{digest, hmac};
+use rustls::{
+    ClientConfig, ClientConnection, RootCertStore, StreamOwned,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+};
+use umbel_core::time::Timestamp;
+use umbel_tests::{Answer, PATIENCE};
+
+/// Trusts the CA in `ca`, and presents the certificate and key of `identity`.
+pub(super) fn tls(ca: &Path, identity: Option<(&Path, &Path)>) -> Arc<ClientConfig> {
+    let mut roots = RootCertStore::empty();
+    roots
+        .add(CertificateDer::from_pem_file(ca).unwrap())
+        .unwrap();
+    let builder = ClientConfig::builder_with_provider(umbel_pki::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots);
+    Arc::new(match identity {
+        None => builder.with_no_client_auth(),
+        Some((certificate, key)) => {
+            let chain = vec![CertificateDer::from_pem_file(certificate).unwrap()];
+            let key = PrivateKeyDer::from_pem_file(key).unwrap();
+            builder.with_client_auth_cert(chain, key).unwrap()
+        },
+    })
+}
+
+/// Sends one request. Returns `None` if the server rejects the TLS handshake.
+pub(super) fn https(
+    server: SocketAddr,
+    tls: &Arc<ClientConfig>,
+    (method, target): (&str, &str),
+    headers: &[(&str, &str)],
+    body: &str,
+) -> Option<Answer> {
+    let socket = TcpStream::connect(server).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_nodelay(true).unwrap();
+    let session = ClientConnection::new(Arc::clone(tls), "localhost".try_into().unwrap());
+    let mut stream = StreamOwned::new(session.unwrap(), socket);
+    let mut request = format!("{method} {target} HTTP/1.0\r\nHost: localhost\r\n");
+    for (name, value) in headers {
+        write!(request, "{name}: {value}\r\n").unwrap();
+    }
+    write!(request, "Content-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+    stream.write_all(request.as_bytes()).ok()?;
+    let mut answer = Vec::new();
+    // A server may close without a TLS alert.
+    drop(stream.read_to_end(&mut answer));
+    Answer::parse(&answer)
+}
+
+/// The `X-Amz-Date` and `Authorization` headers of a request. The query must be sorted and need no escaping.
+pub(super) fn signature(
+    (name, secret): (&str, &str),
+    (method, target): (&str, &str),
+    body: &str,
+) -> (String, String) {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a signature carries the client's time"
+    )]
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    let now = Timestamp::from_millis(now.as_secs() * 1000).rfc3339();
+    let date = format!("{}Z", now[..19].replace(['-', ':'], ""));
+    let scope = format!("{}/eu-west-1/iot/aws4_request", &date[..8]);
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let (path, signed) = (path.replace('$', "%24"), "host;x-amz-date");
+    let canonical = format!(
+        "{method}\n{path}\n{query}\nhost:localhost\nx-amz-date:{date}\n\n{signed}\n{}",
+        sha256(body.as_bytes())
+    );
+    let text = format!(
+        "AWS4-HMAC-SHA256\n{date}\n{scope}\n{}",
+        sha256(canonical.as_bytes())
+    );
+    let mut tag = format!("AWS4{secret}").into_bytes();
+    for part in scope.split('/').chain([text.as_str()]) {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &tag);
+        tag = hmac::sign(&key, part.as_bytes()).as_ref().to_vec();
+    }
+    let tag = hex(&tag);
+    let authorization = format!(
+        "AWS4-HMAC-SHA256 Credential={name}/{scope}, SignedHeaders={signed}, Signature={tag}"
+    );
+    (date, authorization)
+}
+
+pub(super) fn sha256(bytes: &[u8]) -> String {
+    hex(digest::digest(&digest::SHA256, bytes).as_ref())
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes
+        .iter()
+        .fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
+}

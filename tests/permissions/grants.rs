@@ -1,0 +1,235 @@
+//! A caller can cause a grant only if the caller holds it.
+
+use serde_json::{Value, json};
+
+use super::fleet::{Fleet, policy, registration};
+
+/// The status of `UnauthorizedException`, with which the AWS control plane reports a missing permission.
+const UNAUTHORIZED: u16 = 401;
+
+#[test]
+fn a_site_operator_grants_only_policies_that_stay_within_the_device() {
+    let fleet = Fleet::start();
+    let (hq, operator) = (fleet.hq_operator(), fleet.token("all", "operator", None));
+    let certificate = fleet.enrol(&hq, "hq-door").unwrap();
+    let change = |token, method, policy: &str| {
+        let path = format!("certificates/{}/policies/{policy}", certificate.id);
+        fleet.ask(token, method, &path, &Value::Null).status
+    };
+    assert_eq!(change(&hq, "PUT", "own"), 200);
+    assert_eq!(change(&hq, "PUT", "backend"), 403);
+    assert!(!fleet.reads(&certificate, "plant-door"));
+    assert_eq!(change(&operator, "PUT", "backend"), 200);
+    assert!(fleet.reads(&certificate, "plant-door"));
+    assert_eq!(change(&operator, "PUT", "nothing"), 200);
+    assert_eq!(
+        change(&hq, "DELETE", "nothing"),
+        403,
+        "the Deny restricts `backend`"
+    );
+    assert_eq!(change(&hq, "DELETE", "backend"), 200);
+
+    let join = |token, groups: Value| {
+        fleet
+            .ask(
+                token,
+                "PATCH",
+                "devices/hq-door",
+                &json!({"groups": groups}),
+            )
+            .status
+    };
+    assert_eq!(join(&hq, json!(["lobby"])), 200);
+    assert_eq!(
+        join(&hq, json!(["hall"])),
+        403,
+        "it inherits from `gateways`"
+    );
+    assert_eq!(join(&operator, json!(["banned"])), 200);
+    assert_eq!(join(&hq, json!([])), 403, "leaving `banned` lifts a Deny");
+    assert_eq!(join(&operator, json!(["hall"])), 200);
+    let inheriting = fleet.enrol(&hq, "hq-door");
+    assert_eq!(
+        inheriting.unwrap_err(),
+        403,
+        "a new certificate gets the group's policies"
+    );
+}
+
+#[test]
+fn a_refused_registration_leaves_no_policy_certificate_or_device() {
+    let fleet = Fleet::start();
+    let (hq, operator) = (fleet.hq_operator(), fleet.token("all", "operator", None));
+    let stored =
+        || ["policies", "certificates", "devices"].map(|all| fleet.must("GET", all, &Value::Null));
+    let before = stored();
+    let csr = json!({"CertificateSigningRequest": fleet.csr, "Status": "ACTIVE"});
+    let inline = json!({"PolicyDocument": policy("Allow", "topic/*").to_string()});
+    let register = |token, thing: Value, policy: &Value| {
+        let body = registration(&thing, &csr, policy);
+        fleet.aws(token, ("POST", "/things"), &[], &body).status
+    };
+    let (own, door) = (
+        json!({"PolicyName": "own"}),
+        json!({"ThingName": "hq-door"}),
+    );
+    assert_eq!(register(&hq, door.clone(), &inline), UNAUTHORIZED);
+    assert_eq!(
+        register(&hq, door.clone(), &json!({"PolicyName": "backend"})),
+        UNAUTHORIZED
+    );
+    assert_eq!(
+        register(&hq, json!({"ThingName": "plant-door"}), &own),
+        UNAUTHORIZED
+    );
+    assert_eq!(
+        register(
+            &hq,
+            json!({"ThingName": "hq-door", "ThingGroups": ["hall"]}),
+            &own
+        ),
+        UNAUTHORIZED
+    );
+    assert_eq!(stored(), before);
+    assert_eq!(register(&hq, door.clone(), &own), 200);
+    assert_eq!(register(&operator, door, &inline), 200);
+}
+
+#[test]
+fn only_a_fleet_wide_caller_gets_the_name_of_a_shared_certificate() {
+    let fleet = Fleet::start();
+    let hq = fleet.hq_operator();
+    assert_eq!(
+        fleet
+            .ask(&hq, "PUT", "devices/cameras", &json!({"site": "hq"}))
+            .status,
+        403
+    );
+    assert_eq!(fleet.enrol(&hq, "cameras").unwrap_err(), 403);
+    let shared = fleet.enrol(&fleet.admin, "cameras").unwrap();
+    assert!(fleet.impersonates(&shared, "plant-camera"));
+    // The administrator's request has put the name at hq.
+    assert_eq!(fleet.enrol(&hq, "cameras").unwrap_err(), 403);
+}
+
+#[test]
+fn a_site_reuses_the_ids_of_its_own_deleted_devices_only() {
+    let fleet = Fleet::start();
+    let hq = fleet.hq_operator();
+    let create = |id: &str| {
+        fleet
+            .ask(&hq, "PUT", &format!("devices/{id}"), &json!({"site": "hq"}))
+            .status
+    };
+    let desired = json!({"desired": {"on": true}});
+    fleet.must("PATCH", "devices/hq-door/shadows/$classic", &desired);
+    fleet.must("PATCH", "devices/prepared/shadows/settings", &desired);
+    fleet.must(
+        "POST",
+        "messages",
+        &json!({"topic": "umbel/devices/kept/x", "payload": "1", "retain": true}),
+    );
+    fleet.must("PUT", "devices/commanded", &json!({"site": "plant"}));
+    fleet.must(
+        "POST",
+        "devices/commanded/commands",
+        &json!({"name": "open"}),
+    );
+    let rollout =
+        json!({"draft": true, "targets": {"devices": ["awaited"]}, "action": {"shadow": desired}});
+    fleet.define("rollouts/pins", &rollout);
+    for id in ["hq-door", "plant-door", "commanded"] {
+        fleet.must("DELETE", &format!("devices/{id}"), &Value::Null);
+    }
+    for id in ["plant-door", "prepared", "kept", "commanded", "awaited"] {
+        assert_eq!(create(id), 403, "{id}");
+        assert_eq!(fleet.enrol(&hq, id).unwrap_err(), 403, "{id}");
+    }
+    assert_eq!([create("hq-door"), create("unused")], [201, 201]);
+    fleet.must("PUT", "devices/plant-door", &json!({"site": "hq"}));
+}
+
+#[test]
+fn a_catalog_change_needs_the_permissions_that_its_policies_grant() {
+    let fleet = Fleet::start();
+    fleet.define("roles/mqtt", &json!({"policy": "backend"}));
+    let kinds = [
+        "users",
+        "roles",
+        "policies",
+        "groups",
+        "templates",
+        "certificates",
+    ];
+    let clerk = fleet.token_for("clerk", &kinds);
+    let put = |path: &str, spec: Value| {
+        fleet
+            .ask(&clerk, "PUT", path, &json!({"spec": spec}))
+            .status
+    };
+    let template = |policy: &str| {
+        let thing = json!({"ThingName": "new"});
+        let certificate =
+            json!({"CertificateId": {"Ref": "AWS::IoT::Certificate::Id"}, "Status": "ACTIVE"});
+        let body = registration(&thing, &certificate, &json!({"PolicyName": policy}));
+        let mut document: Value = body["templateBody"].as_str().unwrap().parse().unwrap();
+        document["Parameters"] = json!({"AWS::IoT::Certificate::Id": {"Type": "String"}});
+        json!({"document": document})
+    };
+    assert_eq!(put("users/eve", json!({"roles": ["mqtt"]})), 403);
+    assert_eq!(put("roles/mine", json!({"policy": "backend"})), 403);
+    assert_eq!(put("policies/own", policy("Allow", "*")), 403);
+    assert_eq!(put("groups/mine", json!({"policies": ["backend"]})), 403);
+    assert_eq!(put("groups/mine", json!({"parent": "gateways"})), 403);
+    assert_eq!(put("templates/mine", template("backend")), 403);
+    assert_eq!(put("templates/mine", template("own")), 201);
+    assert_eq!(put("groups/mine", json!({"policies": ["own"]})), 201);
+
+    let document = json!({"policyDocument": policy("Allow", "*").to_string()});
+    let version = fleet.aws(&clerk, ("POST", "/policies/own/version"), &[], &document);
+    let parent = json!({"parentGroupName": "gateways"});
+    let child = fleet.aws(&clerk, ("POST", "/thing-groups/child"), &[], &parent);
+    assert_eq!([version.status, child.status], [UNAUTHORIZED; 2]);
+}
+
+#[test]
+fn provisioning_permission_does_not_take_over_a_device_in_service() {
+    let fleet = Fleet::start();
+    let station = fleet.token_for("station", &["devices"]);
+    fleet.enrol(&station, "new-lamp").unwrap();
+    fleet.connect("plant-door").disconnect();
+    assert_eq!(fleet.enrol(&station, "plant-door").unwrap_err(), 403);
+    let deleted = fleet.ask(
+        &station,
+        "DELETE",
+        "devices/plant-door?shadows=true",
+        &Value::Null,
+    );
+    assert_eq!(deleted.status, 403);
+}
+
+#[test]
+fn a_caller_cannot_move_a_device_into_the_scope_of_another_of_its_roles() {
+    let fleet = Fleet::start();
+    let all = |kind: &str| json!([{"kinds": [kind], "verbs": ["*"]}]);
+    fleet.define("roles/registry", &json!({"rights": all("devices")}));
+    fleet.define(
+        "roles/hq-shadows",
+        &json!({"rights": all("shadows"), "devices": "site:hq"}),
+    );
+    let spec = json!({"user": "admin", "roles": ["registry", "hq-shadows"]});
+    let made = fleet.define("tokens/both", &spec);
+    let bearer = format!("Bearer {}", made["token"].as_str().unwrap());
+    let headers = [
+        ("authorization", bearer.as_str()),
+        ("content-type", "application/json"),
+    ];
+    let patch = |body: &[u8]| {
+        fleet
+            .node
+            .http("PATCH", "/api/v1/devices/plant-door", &headers, body)
+            .status
+    };
+    assert_eq!(patch(br#"{"site":"hq"}"#), 403);
+    assert_eq!(patch(br#"{"site":"depot"}"#), 200);
+}

@@ -1,0 +1,13 @@
+//! No caller gets more than it was given: privilege escalation, device scopes, and ports without authentication.
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "a test fails by panicking"
+)]
+
+mod client;
+mod fleet;
+mod grants;
+mod ports;
+mod scopes;
+mod sweep;

@@ -1,0 +1,142 @@
+//! A device scope also covers configurations, rollouts, jobs, cursors, metrics and published messages.
+
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use serde_json::{Value, json};
+use umbel_tests::{Receiver, eventually};
+
+use super::fleet::{Fleet, SECRET, Token};
+
+fn names(list: &Value) -> Vec<&str> {
+    let items = list["items"].as_array().unwrap().iter();
+    items.map(|item| item["name"].as_str().unwrap()).collect()
+}
+
+#[test]
+fn configurations_and_rollouts_are_visible_if_they_apply_to_the_scope() {
+    let fleet = Fleet::start();
+    let hq = fleet.hq_operator();
+    let one_device = fleet.token("door", "viewer", Some("id:hq-door"));
+    for (name, site) in [("all", "*"), ("hq", "hq"), ("plant", "plant")] {
+        let spec = json!({"site": site, "versions": {"v1.0": {"wifi": name}}});
+        fleet.define(&format!("configurations/{name}"), &spec);
+    }
+    for (name, targets) in [
+        ("both", json!({"devices": ["hq-door", "plant-door"]})),
+        ("by-name", json!({"devices": ["plant-door"]})),
+        ("by-query", json!({"query": "site:plant"})),
+        ("doors", json!({"query": "id:*-door"})),
+    ] {
+        let spec = json!({"targets": targets, "action": {"job": {"document": {"do": name}}}});
+        fleet.define(&format!("rollouts/{name}"), &spec);
+    }
+    for token in [&hq, &one_device] {
+        assert_eq!(
+            names(&fleet.get(token, "configurations").json()),
+            ["all", "hq"]
+        );
+        let rollouts = fleet.get(token, "rollouts");
+        assert_eq!(names(&rollouts.json()), ["both", "doors"]);
+        assert!(
+            !rollouts.text().contains("plant-door"),
+            "{}",
+            rollouts.text()
+        );
+    }
+    assert_eq!(
+        fleet.get(&hq, "rollout-status?ended=true").json()["count"],
+        2
+    );
+    for path in [
+        "configurations/plant",
+        "configurations/plant/revisions",
+        "rollouts/by-name",
+        "rollouts/by-query/status",
+        "rollouts/by-query/executions",
+    ] {
+        assert_eq!(fleet.get(&hq, path).status, 404, "{path}");
+    }
+    let aws = |path| fleet.aws(&hq, ("GET", path), &[], &json!({}));
+    assert_eq!(aws("/jobs").json()["jobs"].as_array().unwrap().len(), 2);
+    assert_eq!(aws("/jobs/by-name/job-document").status, 404);
+    let job = aws("/jobs/both").text();
+    assert!(
+        job.contains("hq-door") && !job.contains("plant-door"),
+        "{job}"
+    );
+    for counts in ["/metrics", "stream-status", "cluster/configurations"] {
+        assert_eq!(fleet.get(&hq, counts).status, 403, "{counts}");
+        assert_eq!(fleet.get(&fleet.admin, counts).status, 200, "{counts}");
+    }
+}
+
+#[test]
+fn cursors_page_through_the_scope_without_naming_other_devices() {
+    let fleet = Fleet::start();
+    let hq = fleet.hq_operator();
+    fleet.must("PUT", "devices/z-door", &json!({"site": "hq"}));
+    let _connected = ["hq-door", "plant-door", "plant-gate", "z-door"].map(|id| fleet.connect(id));
+    let (mut seen, mut path) = (Vec::new(), "clients?limit=1".to_owned());
+    loop {
+        let page = fleet.get(&hq, &path).json();
+        seen.extend(
+            page["items"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|one| one["id"].clone()),
+        );
+        let Some(next) = page["next"].as_str() else {
+            break;
+        };
+        let bytes = URL_SAFE_NO_PAD.decode(next).unwrap();
+        assert!(!String::from_utf8_lossy(&bytes).contains("plant"));
+        path = format!("clients?limit=1&cursor={next}");
+    }
+    assert_eq!(seen, ["hq-door", "z-door"]);
+}
+
+#[test]
+fn a_published_payload_reports_values_only_for_devices_in_the_scope() {
+    let fleet = Fleet::start();
+    let hq = fleet.hq_operator();
+    fleet.must("PUT", "devices/hq-sensor", &json!({"site": "hq"}));
+    let stream = json!({"topics": ["umbel/devices/+/forwarded"], "device_pointer": "/id"});
+    fleet.define("streams/gateways", &stream);
+    let publish = |id: &str| {
+        let payload = json!({"id": id, "celsius": 21}).to_string();
+        let message = json!({"topic": "umbel/devices/hq-door/forwarded", "payload": payload});
+        fleet.ask(&hq, "POST", "messages", &message).status
+    };
+    let has_value = |id: &str| {
+        fleet
+            .get(&fleet.admin, &format!("devices/{id}/metrics"))
+            .text()
+            .contains("celsius")
+    };
+    eventually("the sensor at hq has its value", || {
+        assert_eq!([publish("plant-door"), publish("hq-sensor")], [403, 204]);
+        has_value("hq-sensor").then_some(())
+    });
+    assert!(!has_value("plant-door"));
+}
+
+#[test]
+fn the_content_of_dead_letters_needs_permission_to_read_events() {
+    let fleet = Fleet::start();
+    let receiver = Receiver::start(|_, _| Some((400, "")));
+    let sink = json!({"type": "webhook", "url": receiver.url("/erp"), "topics": ["readers/#"]});
+    fleet.define("sinks/erp", &sink);
+    let mut reader = fleet.connect("app/1");
+    let letters = |token: &Token| fleet.get(token, "sinks/erp/dead-letters");
+    eventually("the record is a dead letter", || {
+        reader.publish("readers/1", SECRET);
+        letters(&fleet.admin).text().contains(SECRET).then_some(())
+    });
+    let viewer = fleet.token("guest", "viewer", None);
+    let seen = letters(&viewer).text();
+    assert!(
+        seen.contains("readers/1") && !seen.contains(SECRET),
+        "{seen}"
+    );
+    assert_eq!(letters(&fleet.hq_operator()).status, 403);
+}
