@@ -33,7 +33,7 @@ def test_values_count_as_people_type_them(tmp_path, caplog):
     assert (manager.interval_minutes, manager.model, client.config.verify_ssl) == (5, "Facenet", False)
     assert EventValidator.from_config(typed).consistency_threshold == 0.6
     assert load_config(typed)["camera"] == {"index": 2}
-    assert "is cooldown_seconds meant?" in caplog.text
+    assert "did you mean cooldown_seconds?" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -42,7 +42,7 @@ def test_values_count_as_people_type_them(tmp_path, caplog):
         (b"", "line 1, column 1"),
         (b'{\n"device_id": "a",}', "line 2"),
         (b'{"device_id": "T\xfcr"}', "save the file as UTF-8"),
-        (b"[]", "has to be an object"),
+        (b"[]", "must be an object"),
         (b'{"device_id": "a"}', "broker_url is missing"),
         (b'{"dev_mode": true, "dev_mode": false}', "dev_mode is given twice"),
         (json.dumps(NEEDED | {"event_queue": {"max_size": "1,000"}}).encode(), "event_queue.max_size"),
@@ -71,5 +71,5 @@ def test_key_settings_count_at_the_top_too_unless_their_section_has_them(caplog)
     rules = settings["event_validation"]
     assert (rules["confirmation_frames"], rules["cooldown_seconds"], settings["sync"]["interval_minutes"]) == (3, 7, 2)
     assert settings["image_compression"]["quality"] == 50
-    assert "image_quality is passed over" in caplog.text
+    assert "image_quality is ignored" in caplog.text
     assert load_config(settings) == settings

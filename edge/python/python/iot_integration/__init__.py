@@ -1,4 +1,4 @@
-"""The module of face-recognition devices: enrolments in SQLite, validated events, and their way to the broker."""
+"""SDK for face-recognition devices: enrollments in SQLite, event validation, and delivery to the broker."""
 
 from umbel_edge import __version__
 

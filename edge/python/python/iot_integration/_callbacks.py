@@ -1,4 +1,4 @@
-"""Calls into the application."""
+"""Invocation of application callbacks."""
 
 import logging
 import threading
@@ -8,7 +8,7 @@ logger = logging.getLogger(__package__)
 
 
 def notify(callback: Callable[..., object] | None, *arguments: object) -> None:
-    """Calls a callback, if there is one. What it raises is logged, and ends no thread of ours."""
+    """Calls an optional callback. Logs its exceptions, so that they do not end a background thread."""
     if callback is None:
         return
     try:

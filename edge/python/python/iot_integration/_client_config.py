@@ -30,9 +30,9 @@ _HINTS = {
 
 @dataclass
 class IoTClientConfig:
-    """Where the broker is, and how events get there.
+    """The broker's address, credentials and delivery settings.
 
-    `verify_ssl` may name a file of authorities, as `ca_file` does. With `max_queue_size` 0 only the bytes are bounded.
+    `verify_ssl` can be the path of a CA bundle, like `ca_file`. If `max_queue_size` is 0, only the byte limit applies.
     """
 
     device_id: str
@@ -61,17 +61,17 @@ class IoTClientConfig:
             setattr(self, name, convert(name, getattr(self, name), hint))
         self.broker_url = self.broker_url.strip()
         if not _is_base_url(self.broker_url):
-            raise ValueError("broker_url: has to be http:// or https://, a host, and at most a port and a path")
-        # One that was read from a file ends with a line break.
+            raise ValueError("broker_url: must have the form http(s)://HOST[:PORT][/PATH]")
+        # A key that was read from a file often ends with a line break.
         self.api_key = (self.api_key or "").strip() or None
         if not re.fullmatch(r"[ -~]*", self.api_key or ""):
-            raise ValueError("api_key: has characters that an HTTP header cannot hold")
+            raise ValueError("api_key: contains characters that are not valid in an HTTP header")
         if self.key_file and not self.cert_file:
-            raise ValueError("key_file: needs cert_file")
+            raise ValueError("key_file: requires cert_file")
 
     @classmethod
     def from_config(cls, config: ConfigSource) -> "IoTClientConfig":
-        """The settings of a configuration file."""
+        """Reads the settings from a configuration file."""
         settings = load_config(config)
         images, queue, connection = settings["image_compression"], settings["event_queue"], settings["connection"]
         return cls(
@@ -97,7 +97,7 @@ class IoTClientConfig:
 
     @classmethod
     def from_folder(cls, folder: str | os.PathLike[str], key_passphrase: str | None = None) -> "IoTClientConfig":
-        """Name, broker and certificate of a device that was provisioned into a folder."""
+        """Reads the device ID, broker URL and certificate from a provisioned folder."""
         folder = Path(folder).expanduser().absolute()
         settings = load_config(folder / "config/device_config.json")
         return cls(
@@ -111,11 +111,11 @@ class IoTClientConfig:
         )
 
     def queue_file(self) -> Path:
-        """`queue_path`, or a file in the folder where systemd or the XDG rules want a program's state."""
+        """Returns `queue_path`, or by default a file in the systemd or XDG state directory."""
         if self.queue_path:
             return Path(self.queue_path).expanduser().absolute()
         home = os.environ.get("STATE_DIRECTORY", "").partition(":")[0] or os.environ.get("XDG_STATE_HOME")
-        # Pictures that were meant for one broker, in a trial perhaps, are not sent to another.
+        # One file per broker, so that images queued for a test broker never reach another broker.
         digest = hashlib.sha256(f"{self.device_id} {self.broker_url.rstrip('/')}".encode()).hexdigest()
         name = re.sub(r"[^A-Za-z0-9_-]", "_", self.device_id)
         return Path(home or Path.home() / ".local/state") / "umbel-edge" / f"{name}-{digest[:12]}.db"

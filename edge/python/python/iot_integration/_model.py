@@ -1,4 +1,4 @@
-"""Dataclasses that convert their fields to the annotated types, so that numpy's scalars and JSON's texts fit."""
+"""Dataclasses that convert their fields to the annotated types, such as from NumPy scalars and JSON strings."""
 
 import dataclasses
 import enum
@@ -19,7 +19,7 @@ M = TypeVar("M", bound="Model")
 
 @dataclasses.dataclass(frozen=True)
 class Range:
-    """The bounds of an annotated number, both included."""
+    """Inclusive bounds of an annotated number."""
 
     least: float
     most: float = math.inf
@@ -27,12 +27,12 @@ class Range:
     def __call__(self, value: float) -> None:
         if not self.least <= value <= self.most:
             bounds = f"at least {self.least}" if self.most == math.inf else f"from {self.least} to {self.most}"
-            raise ValueError(f"has to be {bounds}, not {value}")
+            raise ValueError(f"must be {bounds}, not {value}")
 
 
 def _check_id(value: str) -> None:
     if not 1 <= len(value.encode()) <= 128 or any(c < " " or "\x7f" <= c <= "\x9f" for c in value):
-        raise ValueError("has to be 1 to 128 bytes without control characters")
+        raise ValueError("must be 1 to 128 bytes without control characters")
 
 
 Id = Annotated[str, _check_id]
@@ -43,12 +43,12 @@ NonNegative = Annotated[float, Range(0)]
 
 
 def utc_now() -> datetime:
-    """The time in UTC without a zone, as all times of this package are."""
+    """Returns the current time as a naive UTC datetime, which this package uses throughout."""
     return datetime.now(timezone.utc).replace(tzinfo=None)
 
 
 def wire_time(time: datetime) -> str:
-    """A time as the broker reads it."""
+    """Formats a time for the broker."""
     return _to_datetime(time).isoformat() + "Z"
 
 
@@ -60,7 +60,7 @@ def _to_datetime(value: object) -> datetime:
     elif isinstance(value, numbers.Real):
         value = datetime.fromtimestamp(float(value), timezone.utc)
     if not isinstance(value, datetime):
-        raise ValueError(f"has to be a time, not {type(value).__name__}")
+        raise ValueError(f"must be a time, not {type(value).__name__}")
     return value if value.tzinfo is None else value.astimezone(timezone.utc).replace(tzinfo=None)
 
 
@@ -71,12 +71,12 @@ def _to_float(value: Any) -> float:
     except (TypeError, ValueError):
         number = math.nan
     if isinstance(value, bool) or not math.isfinite(number):
-        raise ValueError(f"has to be a number, not {value!r}")
+        raise ValueError(f"must be a number, not {value!r}")
     return number
 
 
 def _to_int(value: object) -> int:
-    # Detectors give boxes, and clocks milliseconds, with fractions.
+    # Bounding boxes and millisecond durations often have fractions.
     is_whole = isinstance(value, (int, np.integer)) and not isinstance(value, bool)
     return int(str(value)) if is_whole else round(_to_float(value))
 
@@ -84,7 +84,7 @@ def _to_int(value: object) -> int:
 def _to_bool(value: object) -> bool:
     word = str(value).strip().lower()
     if word not in ("true", "yes", "on", "1", "false", "no", "off", "0"):
-        raise ValueError(f"has to be true or false, not {value!r}")
+        raise ValueError(f"must be true or false, not {value!r}")
     return word in ("true", "yes", "on", "1")
 
 
@@ -92,13 +92,13 @@ def _to_str(value: object) -> str:
     if isinstance(value, enum.Enum):
         value = value.value
     if isinstance(value, bool) or not isinstance(value, (str, int, np.integer, os.PathLike)):
-        raise ValueError(f"has to be a text, not {type(value).__name__}")
+        raise ValueError(f"must be a string, not {type(value).__name__}")
     return str(value)
 
 
 def _to_bytes(value: object) -> bytes:
     if not isinstance(value, (bytes, bytearray, memoryview)):
-        raise ValueError(f"has to be bytes, not {type(value).__name__}")
+        raise ValueError(f"must be bytes, not {type(value).__name__}")
     return bytes(value)
 
 
@@ -123,11 +123,11 @@ def _convert(value: Any, hint: Any) -> Any:
         return None if value is None else _convert(value, arguments[0])
     if origin is Literal:
         if value not in arguments:
-            raise ValueError(f"has to be one of {', '.join(arguments)}, not {value!r}")
+            raise ValueError(f"must be one of {', '.join(arguments)}, not {value!r}")
         return value
     if origin is list:
         if not isinstance(value, (list, tuple, np.ndarray)):
-            raise ValueError(f"has to be a list, not {type(value).__name__}")
+            raise ValueError(f"must be a list, not {type(value).__name__}")
         return [_convert(item, arguments[0]) for item in value]
     if hint in _SCALARS:
         return _SCALARS[hint](value)
@@ -135,7 +135,7 @@ def _convert(value: Any, hint: Any) -> Any:
 
 
 def convert(name: str, value: object, hint: object) -> Any:
-    """A value as the type that is annotated, or a `ValueError` that names it."""
+    """Converts a value to its annotated type, or raises a `ValueError` that names the field."""
     try:
         return _convert(value, hint)
     except (ValueError, OverflowError) as error:
@@ -151,7 +151,7 @@ def _plain(value: object) -> str:
 
 @dataclasses.dataclass(kw_only=True)
 class Model:
-    """The base of records, with the methods that users of pydantic call on them."""
+    """Base class of records, with pydantic-compatible methods."""
 
     def __setattr__(self, name: str, value: object) -> None:
         hint = _hints(type(self)).get(name)
@@ -159,11 +159,11 @@ class Model:
 
     @classmethod
     def model_validate(cls: type[M], members: object) -> M:
-        """Makes one from a mapping, leaving out members that it does not know."""
+        """Creates a record from a mapping. Ignores unknown fields."""
         if isinstance(members, cls):
             return members
         if not isinstance(members, Mapping):
-            raise ValueError(f"has to be an object, not {type(members).__name__}")
+            raise ValueError(f"must be an object, not {type(members).__name__}")
         fields = dataclasses.fields(cls)
         for field in fields:
             if field.default is field.default_factory is dataclasses.MISSING and field.name not in members:
@@ -171,13 +171,13 @@ class Model:
         return cls(**{field.name: members[field.name] for field in fields if field.name in members})
 
     def model_dump(self, *, exclude_none: bool = False) -> dict[str, Any]:
-        """Its fields by name."""
+        """Returns the fields as a dictionary."""
         return dataclasses.asdict(
             self, dict_factory=lambda pairs: {k: v for k, v in pairs if v is not None or not exclude_none}
         )
 
     def model_dump_json(self, *, exclude_none: bool = False) -> str:
-        """The same as JSON, bytes in hexadecimal."""
+        """Returns the fields as JSON, with bytes in hexadecimal."""
         return json.dumps(self.model_dump(exclude_none=exclude_none), default=_plain)
 
     dict = model_dump

@@ -1,4 +1,4 @@
-"""The thread that takes events from the queue on disk to the broker, in their order."""
+"""The thread that sends events from the persistent queue to the broker, in order."""
 
 import json
 import logging
@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 
 EVENTS_PATH = "/api/v1/events"
 _TOPIC = "face-events/"
-# The broker takes 3 MiB.
+# The broker accepts requests of up to 3 MiB.
 _BATCH_BYTES_MAX = 2 * 2**20
 _BACKOFF_SECONDS_MIN = 0.05
 _BACKOFF_SECONDS_MAX = 60.0
@@ -29,7 +29,7 @@ _IDLE_SECONDS = 5.0
 
 
 def enqueue(queue: Queue, event: EventPayload) -> None:
-    """Queues an event as a message: the queue would rewrite an event of its own kind into another form."""
+    """Queues an event as a raw message, because `Queue.send_event` would convert it to another format."""
     queue.publish(_TOPIC + quote(event.event_id), dumps(event.to_broker_json()))
 
 
@@ -38,28 +38,28 @@ def _event_id(entry: Entry) -> str:
 
 
 def batch_body(device_id: str, events: Sequence[bytes]) -> bytes:
-    """The request for events that are JSON already."""
+    """Builds the request body from events that are already serialized."""
     head = json.dumps({"device_id": device_id, "timestamp": wire_time(utc_now())})
     return head[:-1].encode() + b', "events": [' + b",".join(events) + b"]}"
 
 
 def refusals(answer: dict[str, object]) -> dict[str, str]:
-    """The reason for each event of a batch that the broker will never take."""
+    """Returns the reason for each event that the broker rejected permanently."""
     errors = answer.get("errors")
     listed = [error for error in errors if isinstance(error, dict)] if isinstance(errors, list) else []
     return {str(error.get("event_id")): str(error.get("error")) for error in listed}
 
 
 def blames_events(error: BrokerError) -> bool:
-    """Whether the events are at fault. A wrong key or address, or a proxy's 400, can be mended while they wait."""
+    """Whether the events caused the error. After a wrong key or URL, or a proxy's 400, they stay queued."""
     return error.status in (413, 422) or (error.status == 400 and error.code == "INVALID_EVENT_FORMAT")
 
 
 class Sender(threading.Thread):
-    """Removes an event only after the broker's answer. One that is sent twice for that is stored once, by its id."""
+    """Delivers events at least once: removes them only after the broker responds. The broker deduplicates by ID."""
 
     def __init__(self, queue: Queue, transport: Transport, report: Callable[[str, str | None, int], None]) -> None:
-        """`report` is told of each event that has left the queue: its id, why it was refused, and its bytes."""
+        """`report` receives the ID, rejection reason and size of each event that leaves the queue."""
         super().__init__(name="iot-client", daemon=True)
         self.last_error: str | None = None
         self._queue = queue
@@ -70,22 +70,22 @@ class Sender(threading.Thread):
         self._is_finishing = False
         self._is_abandoned = False
         self._backoff = 0.0
-        # Events in a batch: one after a request that got no answer, because a slow line may carry no more in time.
+        # Batch size. It falls to one after a request without a response, because a slow link may time out on more.
         self._window = transport.config.batch_size
-        # What an earlier run left has waited long enough.
+        # Send events from an earlier run immediately.
         self._is_urgent = len(queue) > 0
 
     def wake(self) -> None:
-        """Says that an event was queued."""
+        """Signals that an event was queued."""
         self._wakeup.set()
 
     def hurry(self) -> None:
-        """Sends what waits without waiting for a full batch."""
+        """Sends the queued events without waiting for a full batch."""
         self._is_urgent = True
         self._wakeup.set()
 
     def finish(self, timeout: float) -> None:
-        """Tries once more to send what waits, for at most `timeout` seconds, and ends."""
+        """Tries to send the queued events for at most `timeout` seconds, then stops the thread."""
         self._is_finishing = True
         self._interrupt.set()
         self._wakeup.set()
@@ -105,7 +105,7 @@ class Sender(threading.Thread):
                     self._succeeded()
                 elif is_last_try:
                     return
-            except Exception as error:  # noqa: BLE001 - whatever it is, events must not wait for a thread that has ended
+            except Exception as error:  # noqa: BLE001 - the thread must survive any error, or delivery would stop
                 pause = self._failed(error)
                 if is_last_try:
                     return
@@ -113,15 +113,20 @@ class Sender(threading.Thread):
 
     def _succeeded(self) -> None:
         if self.last_error:
-            logger.info("events are delivered again")
+            logger.info("event delivery resumed")
         self.last_error, self._backoff = None, 0.0
         self._window = min(self._window * 2, self._transport.config.batch_size)
 
     def _failed(self, error: Exception) -> float:
-        """Notes a failure, and says for how many seconds to pause."""
+        """Records a failure, and returns the backoff in seconds."""
         if str(error) != self.last_error:
             is_expected = isinstance(error, (BrokerError, EdgeError))
-            logger.warning("events wait in %s: %s", self._queue.path, error, exc_info=None if is_expected else error)
+            logger.warning(
+                "cannot deliver events, so they stay queued in %s: %s",
+                self._queue.path,
+                error,
+                exc_info=None if is_expected else error,
+            )
         self.last_error, self._is_urgent = str(error), True
         first = max(self._transport.config.retry_backoff, _BACKOFF_SECONDS_MIN)
         self._backoff = min(max(self._backoff * 2, first), _BACKOFF_SECONDS_MAX)
@@ -129,11 +134,11 @@ class Sender(threading.Thread):
         if isinstance(error, BrokerError):
             asked = min(error.retry_after, _RETRY_AFTER_SECONDS_MAX)
             self._window = 1 if error.status in (None, 408, 504) else self._window
-        # The devices of a site that comes back do not all return in the same instant.
+        # Jitter keeps a site's devices from all retrying at once after an outage.
         return asked + self._backoff * random.uniform(0.5, 1)  # noqa: S311
 
     def _next_batch(self) -> list[Entry]:
-        """What is due; nothing after a wait."""
+        """Returns the next batch, or waits and returns an empty list if none is due."""
         config = self._transport.config
         self._wakeup.clear()
         is_urgent, self._is_urgent = self._is_urgent, False

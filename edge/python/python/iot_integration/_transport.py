@@ -1,4 +1,4 @@
-"""HTTP to the broker."""
+"""HTTP transport to the broker."""
 
 import http.client
 import json
@@ -23,7 +23,7 @@ _RETRIED = (408, 429, 500, 502, 503, 504)
 
 
 class BrokerError(Exception):
-    """A request did not succeed. Without a `status` there was no answer."""
+    """A request failed. `status` is None if the broker did not respond."""
 
     def __init__(self, reason: str, status: int | None = None, code: object = None, retry_after: float = 0) -> None:
         super().__init__(reason)
@@ -33,14 +33,14 @@ class BrokerError(Exception):
 
 
 class Transport:
-    """Requests with the device's key or certificate. It follows no redirect, which would take them elsewhere."""
+    """Sends requests with the device's API key or certificate. Never follows redirects, which could leak the key."""
 
     def __init__(self, config: IoTClientConfig) -> None:
         self.config = config
         self._context: tuple[object, ssl.SSLContext] | None = None
 
     def request(self, path: str, body: bytes | None = None, timeout: float | None = None) -> dict[str, Any]:
-        """One GET, or one POST of JSON; the answer, which has to be an object or nothing."""
+        """Sends one GET, or one POST with a JSON body. The response must be a JSON object or empty."""
         config = self.config
         headers = {
             "Content-Type": "application/json",
@@ -56,25 +56,25 @@ class Transport:
                 while len(content) <= _ANSWER_BYTES_MAX and (part := response.read(2**16)):
                     content += part
                 if response.length or len(content) > _ANSWER_BYTES_MAX:
-                    raise BrokerError(f"the answer of {config.broker_url} breaks off, or is over 256 MiB")
+                    raise BrokerError(f"the response from {config.broker_url} is truncated or exceeds 256 MiB")
         except (OSError, http.client.HTTPException) as error:
             raise BrokerError(f"{config.broker_url}: {_cause(error)}") from None
 
         answer = _object(content)
         if answer is None and 200 <= response.status < 300:
-            reason = f"{config.broker_url} answers with something else than JSON, as a captive portal does"
+            reason = f"the response from {config.broker_url} is not JSON: check for a captive portal or proxy"
             raise BrokerError(reason, response.status)
         answer = answer or {}
         if not 200 <= response.status < 300 or (answer.get("success") is False and not answer.get("errors")):
             said = answer.get("error") or answer.get("detail") or answer.get("message") or response.reason
-            reason = f"{config.broker_url} answers {response.status}: {str(said)[:500]}"
+            reason = f"{config.broker_url} returned {response.status}: {str(said)[:500]}"
             raise BrokerError(reason, response.status, answer.get("code"), _seconds(response.headers["Retry-After"]))
         return answer
 
     def request_with_retries(
         self, path: str, body: bytes | None = None, timeout: float | None = None
     ) -> dict[str, Any]:
-        """Tries again while the broker is busy or away: at once, then after 2, 4, ... times `retry_backoff`."""
+        """Retries while the broker is busy or unreachable: immediately, then after 2, 4, ... times `retry_backoff`."""
         for attempt in range(self.config.max_retries):
             try:
                 return self.request(path, body, timeout)
@@ -108,16 +108,16 @@ class Transport:
         try:
             context = ssl.create_default_context(cafile=authorities)
         except OSError as error:
-            raise BrokerError(f"the authorities in {authorities} cannot be read: {error}") from None
+            raise BrokerError(f"cannot read the CA certificates in {authorities}: {error}") from None
         if not config.verify_ssl:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
         if config.cert_file:
             try:
-                # With no passphrase at all OpenSSL would ask at the terminal.
+                # Without any passphrase, OpenSSL would prompt on the terminal.
                 context.load_cert_chain(config.cert_file, config.key_file, config.key_passphrase or "")
             except OSError as error:
-                reason = f"{config.cert_file} and its key cannot be read, or need another key_passphrase: {error}"
+                reason = f"cannot load {config.cert_file} and its key (check the files and key_passphrase): {error}"
                 raise BrokerError(reason) from None
         return context
 
@@ -125,7 +125,7 @@ class Transport:
 def _cause(error: Exception) -> str:
     cause = error.reason if isinstance(error, urllib.error.URLError) else error
     if isinstance(cause, ssl.SSLCertVerificationError):
-        return f"its certificate is not trusted ({cause.verify_message}): name its authority in ca_file"
+        return f"the server certificate is not trusted ({cause.verify_message}): set ca_file to its CA certificate"
     return str(cause) or type(cause).__name__
 
 

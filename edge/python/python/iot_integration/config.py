@@ -1,4 +1,4 @@
-"""The configuration file, as `config_example.json` beside this one shows it."""
+"""Loading of the configuration file. See `config_example.json` in this package for an example."""
 
 import difflib
 import json
@@ -21,7 +21,7 @@ Seconds = Annotated[float, Range(0.001, 86_400)]
 Minutes = Annotated[float, Range(0.001, 525_600)]
 
 _REQUIRED = object()
-# Marks a text that names a file, relative to the folder of the configuration.
+# Marks a string as a path, relative to the folder of the configuration file.
 _FILE = object()
 
 # Each key with its type and its default.
@@ -60,7 +60,7 @@ _KEYS: dict[str, Any] = {
         "key_file": (_FILE, None),
     },
 }
-# Keys that may also stand at the top, with the names that `DeviceConfig` has for them.
+# Keys that are also accepted at the top level, under their names in `DeviceConfig`.
 _AT_TOP = {
     "sync.interval_minutes": "sync_interval_minutes",
     "event_validation.confirmation_frames": "confirmation_frames",
@@ -73,13 +73,13 @@ _AT_TOP = {
 
 
 class ConfigError(ValueError):
-    """A configuration cannot be used; the text names the file, the key and the cause."""
+    """The configuration is invalid. The message names the file, the key and the cause."""
 
 
 def load_config(config_path: ConfigSource) -> dict[str, Any]:
-    """The settings of a JSON file or a mapping, checked, with defaults for those left out.
+    """Loads and validates settings from a JSON file or a mapping, and fills in defaults.
 
-    The application's own keys are kept; one that looks like a slip for one of ours is logged.
+    Keeps unknown keys for the application. Logs a warning if one looks like a misspelled setting.
     """
     is_file = not isinstance(config_path, Mapping)
     try:
@@ -93,14 +93,14 @@ def load_config(config_path: ConfigSource) -> dict[str, Any]:
 
 def _parse(data: bytes) -> object:
     try:
-        # Given bytes, the parser tells UTF-8 from UTF-16 and skips a byte order mark.
+        # Given bytes, the parser detects UTF-8 or UTF-16 and skips a byte order mark.
         return json.loads(data, object_pairs_hook=_once_each)
     except UnicodeDecodeError as error:
         raise ValueError(f"byte {error.start} is neither UTF-8 nor UTF-16: save the file as UTF-8") from None
     except json.JSONDecodeError as error:
         raise ValueError(
             f"line {error.lineno}, column {error.colno}: {error.msg} "
-            "(JSON has straight double quotes, no comments and no comma after the last member)"
+            "(JSON requires straight double quotes, and allows no comments or trailing commas)"
         ) from None
 
 
@@ -117,13 +117,13 @@ def _section(
     given: object, keys: Mapping[str, Any], prefix: str, folder: Path, top: Mapping[str, Any]
 ) -> dict[str, Any]:
     if not isinstance(given, Mapping):
-        raise ValueError(f"{prefix.rstrip('.') or 'the configuration'} has to be an object")
+        raise ValueError(f"{prefix.rstrip('.') or 'the configuration'} must be an object")
     known = [*keys] if prefix else [*keys, *_AT_TOP.values()]
     spelt = {re.sub(r"[-_ ]", "", key): key for key in known}
     settings = _once_each([(spelt.get(re.sub(r"[-_ ]", "", str(k).lower()), str(k)), v) for k, v in given.items()])
     for unknown in settings.keys() - set(known):
         for meant in difflib.get_close_matches(str(unknown), known, n=1, cutoff=0.8):
-            logger.warning("the setting %s%s is not known: is %s meant?", prefix, unknown, meant)
+            logger.warning("unknown setting %s%s: did you mean %s?", prefix, unknown, meant)
     for key, rule in keys.items():
         value = settings.get(key)
         if isinstance(rule, dict):
@@ -136,7 +136,7 @@ def _section(
             if value is None:
                 settings[key] = outer
             elif outer != settings[key]:
-                logger.warning("the setting %s is passed over: %s%s counts", alias, prefix, key)
+                logger.warning("the setting %s is ignored: %s%s takes precedence", alias, prefix, key)
     return settings
 
 

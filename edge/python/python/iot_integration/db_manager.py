@@ -1,4 +1,4 @@
-"""The device's copy of the enrolments, its settings and its own history of events, in SQLite."""
+"""The device's SQLite database of enrollments, settings and local event history."""
 
 import fcntl
 import logging
@@ -21,11 +21,11 @@ from .schemas.db_schemas import SCHEMA
 
 logger = logging.getLogger(__name__)
 
-# How long a call waits for another thread or process that writes: a full sync to an SD card takes seconds.
+# Timeout for the write lock. A full sync to an SD card holds it for seconds.
 _BUSY_TIMEOUT_SECONDS = 30
-# `PRAGMA user_version` of a file that was rewritten without names, and has been given none since.
+# `PRAGMA user_version` of a file from which all names were erased, and to which none were added since.
 _SCRUBBED = 1
-# What SQLite says of a damaged file, and never of one that is locked, full or out of reach. Python 3.10 has no codes.
+# SQLite's messages for a corrupt file, as opposed to a locked, full or inaccessible one. Python 3.10 has no codes.
 _DAMAGE = ("malformed", "is not a database")
 _HEADER = b"SQLite format 3\0"
 _PAGE_BYTES_MIN = 512
@@ -49,11 +49,11 @@ ON CONFLICT (event_id) DO NOTHING
 
 
 class ChecksumError(ValueError):
-    """With an answer applied, the device would not hold what the broker holds."""
+    """After applying a sync response, the device's enrollments would differ from the broker's."""
 
 
 class DatabaseManager:
-    """One SQLite file, for any number of threads and processes.
+    """One SQLite file. Several threads and processes can use it at once.
 
     Unless `dev_mode` is set, names of people are neither stored nor returned, and those in the file are erased.
     """
@@ -65,7 +65,7 @@ class DatabaseManager:
         self._initialized = False
 
     def initialize(self) -> None:
-        """Creates what is missing of file and tables, and replaces a damaged file. The first use does so, too."""
+        """Creates the file and its tables if needed, and replaces a corrupt file. Runs automatically on first use."""
         with self._initializing:
             if self._initialized:
                 return
@@ -76,7 +76,7 @@ class DatabaseManager:
             except sqlite3.Error as error:
                 raise type(error)(f"{self.db_path}: {error}") from None
             if not self.dev_mode:
-                # Names cannot be erased from what development mode has set aside.
+                # Names cannot be erased from a corrupt file that development mode has kept.
                 with suppress(FileNotFoundError):
                     self._beside(".damaged").unlink()
             self._initialized = True
@@ -90,61 +90,61 @@ class DatabaseManager:
         display_name: str | None = None,
         sync_version: int = 0,
     ) -> bool:
-        """Adds or replaces a person. False if the file cannot be written; `ValueError` for what is no embedding."""
+        """Adds or replaces a person. Returns False if the write fails. An invalid embedding raises `ValueError`."""
         return self.bulk_upsert_enrollments([(user_id, embedding, model, detector, display_name, sync_version)]) == 1
 
     def bulk_upsert_enrollments(
         self, enrollments: Iterable[tuple[str, ArrayLike, str, str | None, str | None, int]]
     ) -> int:
-        """Stores all or none, each as the arguments of `upsert_enrollment`, and says how many."""
+        """Stores enrollments atomically, and returns their number. Each holds the arguments of `upsert_enrollment`."""
         records = [EnrollmentRecord.from_numpy(*enrollment) for enrollment in enrollments]
         try:
             with self._transaction() as connection:
                 self._upsert(connection, records)
         except sqlite3.Error as error:
-            logger.error("enrolments were not stored in %s: %s", self.db_path, error)
+            logger.error("cannot store enrollments in %s: %s", self.db_path, error)
             return 0
         return len(records)
 
     def get_enrollment(self, user_id: str) -> EnrollmentRecord | None:
-        """One person's record."""
+        """Returns one person's record, or None."""
         rows = self._query("SELECT * FROM enrolled_users WHERE user_id = ?", str(user_id))
         return self._record(rows[0]) if rows else None
 
     def get_all_enrollments(self, model_filter: str | None = None) -> dict[str, _embeddings.Embedding]:
-        """Embeddings by user id, of one model or of all."""
+        """Returns the embeddings by user ID, optionally for one model only."""
         select = "SELECT user_id, embedding FROM enrolled_users WHERE model = coalesce(?, model)"
         return {user_id: _embeddings.from_bytes(data) for user_id, data in self._query(select, model_filter or None)}
 
     def get_all_enrollment_records(self) -> list[EnrollmentRecord]:
-        """All records, the newest first."""
+        """Returns all records, newest first."""
         return [self._record(row) for row in self._query("SELECT * FROM enrolled_users ORDER BY id DESC")]
 
     def get_enrollment_count(self) -> int:
-        """How many people are enrolled."""
+        """Returns the number of enrolled people."""
         return int(self._query("SELECT count(*) FROM enrolled_users")[0][0])
 
     def get_local_enrollment_count(self) -> int:
-        """How many of them were enrolled on this device, with version 0: the broker does not know them."""
+        """Returns the number of people enrolled only on this device. They have version 0."""
         return int(self._query("SELECT count(*) FROM enrolled_users WHERE coalesce(sync_version, 0) <= 0")[0][0])
 
     def delete_enrollment(self, user_id: str) -> bool:
-        """Removes a person; False if there was none."""
+        """Removes a person. Returns False if the person was not enrolled."""
         return self.bulk_delete_enrollments([user_id]) == 1
 
     def bulk_delete_enrollments(self, user_ids: Iterable[str]) -> int:
-        """Removes people, and says how many there were."""
+        """Removes people, and returns the number removed."""
         with self._transaction() as connection:
             return _delete(connection, user_ids)
 
     def clear_all_enrollments(self) -> int:
-        """Removes everybody, and says how many there were. The next sync begins from nothing."""
+        """Removes all people, and returns their number. The next sync starts from version 0."""
         with self._transaction() as connection:
             _set_config(connection, {"last_sync_version": "0"})
             return connection.execute("DELETE FROM enrolled_users").rowcount
 
     def get_current_sync_version(self) -> int:
-        """The version to ask from. Rows alone do not tell it: a removal leaves none."""
+        """Returns the version of the last sync. It is stored separately, because a removal leaves no row."""
         select = """
         SELECT max(coalesce((SELECT max(sync_version) FROM enrolled_users), 0),
                    coalesce((SELECT CAST(value AS INTEGER) FROM device_config WHERE key = 'last_sync_version'), 0))
@@ -152,9 +152,9 @@ class DatabaseManager:
         return int(self._query(select)[0][0])
 
     def apply_sync(self, response: SyncResponse) -> tuple[int, int]:
-        """Applies an answer and notes its version, all or nothing; says how many people were added and removed.
+        """Applies a sync response and stores its version atomically. Returns the numbers of additions and removals.
 
-        Raises `ChecksumError` if the result is not the broker's list. Local enrolments, of version 0, are not summed.
+        Raises `ChecksumError` if the result differs from the broker's list. The checksum excludes local enrollments.
         """
         records = (
             EnrollmentRecord.from_numpy(
@@ -175,7 +175,7 @@ class DatabaseManager:
             self._upsert(connection, records)
             synced = "SELECT user_id, embedding FROM enrolled_users WHERE +sync_version > 0 ORDER BY user_id"
             if response.checksum and response.checksum != _embeddings.checksum(connection.execute(synced)):
-                raise ChecksumError(f"the enrolments do not have the checksum of version {response.sync_version}")
+                raise ChecksumError(f"the enrollments do not match the checksum of version {response.sync_version}")
             version, now = str(response.sync_version), utc_now().isoformat()
             _set_config(connection, {"last_sync_version": version, "last_sync_at": now})
         return len(response.additions), removed
@@ -186,40 +186,40 @@ class DatabaseManager:
             _set_config(connection, {key: value})
 
     def get_config(self, key: str, default: str | None = None) -> str | None:
-        """A setting, or `default`."""
+        """Returns a setting, or `default`."""
         rows = self._query("SELECT value FROM device_config WHERE key = ?", key)
         return str(rows[0][0]) if rows else default
 
     def get_all_config(self) -> dict[str, str]:
-        """All settings."""
+        """Returns all settings."""
         return {row["key"]: row["value"] for row in self._query("SELECT key, value FROM device_config")}
 
     def save_device_config(self, config: DeviceConfig) -> None:
-        """Stores each of its fields as a setting."""
+        """Stores each field of `config` as a setting."""
         with self._transaction() as connection:
             _set_config(connection, config.to_dict())
 
     def load_device_config(self) -> DeviceConfig | None:
-        """What `save_device_config` stored, if it was called."""
+        """Returns the settings from `save_device_config`, or None."""
         settings = {key: value for key, value in self.get_all_config().items() if value}
         return DeviceConfig.model_validate({"broker_url": ""} | settings) if "device_id" in settings else None
 
     def store_event(self, event: LocalEventRecord) -> bool:
-        """Adds to the local history. False if the id is there already, or the file cannot be written."""
+        """Adds an event to the local history. Returns False if its ID exists or the write fails."""
         try:
             with self._transaction() as connection:
                 return connection.execute(_INSERT_EVENT, _columns(event)).rowcount == 1
         except sqlite3.Error as error:
-            logger.error("event %s was not stored in %s: %s", event.event_id, self.db_path, error)
+            logger.error("cannot store event %s in %s: %s", event.event_id, self.db_path, error)
             return False
 
     def get_pending_events(self, limit: int = 100) -> list[LocalEventRecord]:
-        """Events of the local history that are not marked as transmitted, the oldest first."""
+        """Returns the local events that are not marked as transmitted, oldest first."""
         rows = self._query("SELECT * FROM local_events WHERE transmitted = 0 ORDER BY timestamp LIMIT ?", int(limit))
         return [LocalEventRecord.model_validate(dict(row)) for row in rows]
 
     def mark_event_transmitted(self, event_id: str) -> bool:
-        """Marks an event of the local history; False if there is none."""
+        """Marks a local event as transmitted. Returns False if it does not exist."""
         update = "UPDATE local_events SET transmitted = 1, transmitted_at = ? WHERE event_id = ?"
         with self._transaction() as connection:
             return connection.execute(update, (utc_now().isoformat(), event_id)).rowcount == 1
@@ -227,7 +227,7 @@ class DatabaseManager:
     def get_recent_events(
         self, limit: int = 100, user_id: str | None = None, event_type: str | None = None
     ) -> list[LocalEventRecord]:
-        """The local history, the newest first."""
+        """Returns local events, newest first."""
         select = """
         SELECT * FROM local_events WHERE user_id = coalesce(?, user_id) AND event_type = coalesce(?, event_type)
         ORDER BY timestamp DESC LIMIT ?
@@ -236,8 +236,8 @@ class DatabaseManager:
         return [LocalEventRecord.model_validate(dict(row)) for row in rows]
 
     def _prepare(self) -> str | None:
-        """Makes the file ready, or says how it is damaged."""
-        # Embeddings are biometric data. A file that is there is not opened: closing it would drop SQLite's locks.
+        """Prepares the file. Returns SQLite's error message if the file is corrupt."""
+        # Embeddings are biometric data. Do not open an existing file: closing it would drop SQLite's locks.
         with suppress(FileExistsError):
             self._beside("").touch(mode=0o600, exist_ok=False)
         try:
@@ -262,7 +262,7 @@ class DatabaseManager:
             fcntl.flock(folder, fcntl.LOCK_EX)
             damage = self._prepare()
             if damage and _was_database(file):
-                logger.error("%s is damaged, and begins anew with the next sync: %s", self.db_path, damage)
+                logger.error("%s is corrupt and will be rebuilt by the next sync: %s", self.db_path, damage)
                 for ending in ("-journal", "-wal", "-shm"):
                     self._beside(ending).unlink(missing_ok=True)
                 if self.dev_mode:
@@ -280,7 +280,7 @@ class DatabaseManager:
         return Path(f"{self.db_path.resolve()}{ending}")
 
     def _connect(self) -> sqlite3.Connection:
-        # One for each call: a connection belongs to one thread, and does not survive a fork.
+        # One connection per call: a connection belongs to one thread, and does not survive a fork.
         connection = sqlite3.connect(self.db_path, timeout=_BUSY_TIMEOUT_SECONDS, isolation_level=None)
         connection.row_factory = sqlite3.Row
         connection.execute("PRAGMA secure_delete = ON")
@@ -314,18 +314,18 @@ class DatabaseManager:
             connection.executescript("PRAGMA user_version = 0; UPDATE enrolled_users SET display_name = NULL")
         if connection.execute("PRAGMA user_version").fetchone()[0] == _SCRUBBED:
             return
-        # Names of rows that were changed or deleted earlier lie in free space and in a write-ahead log.
+        # Names of rows that were changed or deleted earlier remain in free pages and in the write-ahead log.
         try:
             connection.execute("VACUUM")
             if connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]:
-                raise sqlite3.OperationalError("another program is reading it")
+                raise sqlite3.OperationalError("another program is reading the database")
             connection.execute(f"PRAGMA user_version = {_SCRUBBED}")
         except sqlite3.OperationalError as error:
             logger.error("free space of %s may hold names until the next start: %s", self.db_path, error)
 
 
 def _was_database(file: Path) -> bool:
-    """Whether it has the header or the size of one. A wrong `db_path` must not cost somebody's file."""
+    """Whether a file has the header or size of a database. A wrong `db_path` must not destroy an unrelated file."""
     with file.open("rb") as content:
         return content.read(len(_HEADER)) == _HEADER or file.stat().st_size % _PAGE_BYTES_MIN == 0
 

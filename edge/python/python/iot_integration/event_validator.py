@@ -1,6 +1,6 @@
-"""Turns what a recogniser says of single frames into few events that can be believed.
+"""Debounces per-frame recognition results into confirmed events.
 
-Durations are measured by a clock that nobody sets: devices without a battery learn the time after they have started.
+Durations use the monotonic clock, because devices without a real-time clock set their time after they start.
 """
 
 import math
@@ -21,7 +21,7 @@ from .schemas import EmotionCode, EmotionEvent, EventMetadata, FacialIdEvent
 K = TypeVar("K")
 V = TypeVar("V")
 
-# An emotion that was not seen for so long has ended.
+# An emotion ends when it has not been detected for this long.
 _EMOTION_GAP_SECONDS = 5.0
 
 
@@ -50,9 +50,9 @@ def _expire(oldest_first: OrderedDict[K, V], is_over: Callable[[V], bool]) -> in
 
 
 class EventValidator:
-    """One event for a track, once `consistency_threshold` of its last `confirmation_frames` show the same person.
+    """Emits one event per track, once `consistency_threshold` of its last `confirmation_frames` show one person.
 
-    The same person gives no other event for `cooldown_seconds`. Any number of threads may use one validator.
+    That person then causes no further event for `cooldown_seconds`. The validator is thread-safe.
     """
 
     def __init__(
@@ -67,7 +67,7 @@ class EventValidator:
         *,
         clock: Callable[[], float] | None = None,
     ) -> None:
-        """`clock` gives seconds, for a recording that is played faster or slower than it was made."""
+        """`clock` returns seconds. Set it to process a recording faster or slower than real time."""
         self.device_id: str = convert("device_id", device_id, Id)
         self.confirmation_frames: int = convert("confirmation_frames", confirmation_frames, PositiveCount)
         self.consistency_threshold: float = convert("consistency_threshold", consistency_threshold, Ratio)
@@ -83,14 +83,14 @@ class EventValidator:
             "tracks_created": 0,
             "tracks_expired": 0,
         }
-        self._clock = clock or (lambda: time.monotonic())  # noqa: PLW0108 - found late, so that tests can patch it
+        self._clock = clock or (lambda: time.monotonic())  # noqa: PLW0108 - late binding, so that tests can patch it
         self._lock = threading.Lock()
         self._tracks: OrderedDict[str, _Track] = OrderedDict()
         self._last_events: OrderedDict[str, float] = OrderedDict()
 
     @classmethod
     def from_config(cls, config: ConfigSource) -> "EventValidator":
-        """A validator with the settings of a configuration file."""
+        """Creates a validator from a configuration file."""
         settings = load_config(config)
         rules = settings["event_validation"]
         return cls(
@@ -108,9 +108,9 @@ class EventValidator:
         distance: float,
         frame_id: int,  # noqa: ARG002 - skipped frames do not matter
         face_bbox: Box | None = None,
-        frame: Frame | None = None,  # noqa: ARG002 - a picture is given to `send_event`
+        frame: Frame | None = None,  # noqa: ARG002 - pass the image to `send_event`
     ) -> FacialIdEvent | None:
-        """Takes one result, and gives the event if this one completes it. No person, or no finite distance, is none."""
+        """Processes one result, and returns an event if it confirms one. A match needs a user and a finite distance."""
         match = self._match(user_id, distance)
         box = convert("face_bbox", face_bbox, list[int] | None)
         with self._lock:
@@ -121,23 +121,23 @@ class EventValidator:
         return event
 
     def reset_track(self, track_id: str) -> None:
-        """Forgets a track, when its face is lost."""
+        """Discards a track. Call it when the tracker loses the face."""
         with self._lock:
             self._tracks.pop(track_id, None)
 
     def clear_cooldown(self, user_id: str) -> None:
-        """Lets a person give an event at once."""
+        """Ends a person's cooldown."""
         with self._lock:
             self._last_events.pop(str(user_id), None)
 
     def reset(self) -> None:
-        """Forgets all tracks and cooldowns."""
+        """Discards all tracks and cooldowns."""
         with self._lock:
             self._tracks.clear()
             self._last_events.clear()
 
     def get_active_tracks(self) -> dict[str, dict[str, Any]]:
-        """How far each track is, and its `age` in seconds."""
+        """Returns the progress of each track, and its `age` in seconds."""
         with self._lock:
             now = self._advance()
             return {
@@ -151,7 +151,7 @@ class EventValidator:
             }
 
     def get_cooldown_status(self) -> dict[str, float]:
-        """Seconds that are left, for each person who has to wait."""
+        """Returns the remaining cooldown of each person, in seconds."""
         with self._lock:
             now = self._advance()
             return {user_id: at + self.cooldown_seconds - now for user_id, at in self._last_events.items()}
@@ -198,7 +198,7 @@ class EventValidator:
 
 
 class EmotionEventValidator:
-    """One event for an emotion that a person shows for `min_duration_ms`, then none of it for `cooldown_seconds`."""
+    """Emits an event when a person shows an emotion for `min_duration_ms`, at most once per `cooldown_seconds`."""
 
     def __init__(
         self,
@@ -213,7 +213,7 @@ class EmotionEventValidator:
         self.min_duration_ms: float = convert("min_duration_ms", min_duration_ms, NonNegative)
         self.confidence_threshold: float = convert("confidence_threshold", confidence_threshold, Ratio)
         self.cooldown_seconds: float = convert("cooldown_seconds", cooldown_seconds, NonNegative)
-        self._clock = clock or (lambda: time.monotonic())  # noqa: PLW0108 - found late, so that tests can patch it
+        self._clock = clock or (lambda: time.monotonic())  # noqa: PLW0108 - late binding, so that tests can patch it
         self._lock = threading.Lock()
         self._shown: OrderedDict[tuple[str, EmotionCode], _Emotion] = OrderedDict()
         self._last_events: OrderedDict[tuple[str, EmotionCode], float] = OrderedDict()
@@ -225,7 +225,7 @@ class EmotionEventValidator:
         confidence: float,
         frame_id: int,  # noqa: ARG002 - skipped frames do not matter
     ) -> EmotionEvent | None:
-        """Takes one result, and gives the event if this one completes it."""
+        """Processes one result, and returns an event if it confirms one."""
         key = convert("user_id", user_id, Id), convert("emotion_code", emotion_code, EmotionCode)
         confidence = min(1.0, convert("confidence", confidence, float)) if math.isfinite(confidence) else -1
         if confidence < self.confidence_threshold:
@@ -251,7 +251,7 @@ class EmotionEventValidator:
         )
 
     def reset_user(self, user_id: str) -> None:
-        """Forgets what a person has been showing."""
+        """Discards the emotion history of a person."""
         with self._lock:
             for code in EmotionCode:
                 self._shown.pop((str(user_id), code), None)

@@ -1,4 +1,4 @@
-"""Pictures and embeddings for events. Arrays are in OpenCV's order: grey, BGR or BGRA."""
+"""Images and embeddings for events. Arrays use OpenCV's channel order: grayscale, BGR or BGRA."""
 
 import base64
 import io
@@ -32,10 +32,10 @@ def compress_image_for_event(
     face_bbox: Box | None = None,
     padding_ratio: float = 0.3,
 ) -> str | None:
-    """A JPEG in base64 of the face `[x, y, width, height]` with a margin, or of the whole frame.
+    """Returns a base64 JPEG of the face `[x, y, width, height]` with a margin, or of the whole frame.
 
-    The quality is lowered until it fits `target_size_kb`; at `min_quality` it is taken whatever its size.
-    None if there is no picture: the cause is logged.
+    Lowers the quality until the image fits `target_size_kb`, but not below `min_quality`.
+    If the input is invalid, logs the cause and returns None.
     """
     if image is None:
         return None
@@ -48,39 +48,39 @@ def compress_image_for_event(
             if jpeg.tell() <= target_size_kb * 1024:
                 break
     except (ValueError, OSError) as error:
-        logger.error("no picture was made: %s", error)
+        logger.error("cannot compress the image: %s", error)
         return None
     return base64.b64encode(jpeg.getvalue()).decode()
 
 
 def decode_event_image(b64_string: str) -> NDArray[np.uint8] | None:
-    """The picture of an event as a BGR array, or None if it is none."""
+    """Decodes an event's image to a BGR array. Returns None if the data is not an image."""
     try:
         return _to_bgr(Image.open(io.BytesIO(base64.b64decode(b64_string)), formats=["JPEG", "PNG"]))
     except (TypeError, ValueError, OSError, Image.DecompressionBombError) as error:
-        logger.error("the picture cannot be read: %s", error)
+        logger.error("cannot decode the image: %s", error)
         return None
 
 
 def extract_face_thumbnail(image: Frame, face_bbox: Box, size: int = 128) -> NDArray[np.uint8] | None:
-    """The face with a margin as a square BGR array, or None if there is no picture."""
+    """Returns the face with a margin as a square BGR array, or None if the input is invalid."""
     try:
         return _to_bgr(_picture(image, face_bbox, _THUMBNAIL_PADDING).resize((size, size)))
     except ValueError as error:
-        logger.error("no thumbnail was made: %s", error)
+        logger.error("cannot create the thumbnail: %s", error)
         return None
 
 
 def encode_embedding_b64(embedding: ArrayLike) -> str:
-    """An embedding as it is sent."""
+    """Encodes an embedding as base64."""
     return base64.b64encode(_embeddings.to_bytes(embedding)).decode()
 
 
 def decode_embedding_b64(b64_string: str, dim: int = 512) -> _embeddings.Embedding:
-    """The vector of an embedding that was sent, which has to have `dim` numbers."""
+    """Decodes a base64 embedding, which must have `dim` numbers."""
     data = base64.b64decode(b64_string)
     if len(data) != dim * 4:
-        raise ValueError(f"an embedding of {dim} numbers has {dim * 4} bytes, not {len(data)}")
+        raise ValueError(f"an embedding of {dim} numbers must have {dim * 4} bytes, not {len(data)}")
     return _embeddings.from_bytes(data)
 
 
@@ -91,7 +91,7 @@ def _picture(image: Frame, box: Box | None, padding: float) -> Image.Image:
     if frame.ndim == 3 and frame.shape[2] == 1:
         frame = frame[:, :, 0]
     if frame.size == 0 or frame.dtype.kind not in "buif" or frame.ndim < 2 or frame.shape[2:] not in ((), (3,), (4,)):
-        raise ValueError(f"a frame is height x width with 1, 3 or 4 numbers each, not {frame.dtype} {frame.shape}")
+        raise ValueError(f"a frame must be height x width with 1, 3 or 4 channels, not {frame.dtype} {frame.shape}")
     pixels = frame if box is None else _crop(frame, box, padding)
     if pixels.ndim == 3:
         pixels = pixels[:, :, 2::-1]
@@ -101,7 +101,7 @@ def _picture(image: Frame, box: Box | None, padding: float) -> Image.Image:
 
 
 def _white(frame: NDArray[Any]) -> int:
-    """The value of white: a type does not tell it, because cameras put 8, 10 or 12 bits into wider numbers."""
+    """Estimates the value of white. The dtype is not enough: cameras store 8, 10 or 12 bits in wider integers."""
     brightest = np.max(frame, initial=0, where=np.isfinite(frame))
     if frame.dtype.kind in "bf":
         # Filters overshoot a little.
@@ -112,14 +112,14 @@ def _white(frame: NDArray[Any]) -> int:
 def _crop(frame: NDArray[Any], box: Box, padding: float) -> NDArray[Any]:
     numbers: list[int] = convert("face_bbox", np.ravel(box), list[int])
     if len(numbers) != 4:
-        raise ValueError(f"face_bbox has to be [x, y, width, height], not {numbers}")
+        raise ValueError(f"face_bbox must be [x, y, width, height], not {numbers}")
     x, y, width, height = numbers
     margin_x, margin_y = int(width * padding), int(height * padding)
     rows = slice(max(0, y - margin_y), max(0, y + height + margin_y))
     columns = slice(max(0, x - margin_x), max(0, x + width + margin_x))
     face = frame[rows, columns]
     if face.size == 0:
-        logger.warning("face_bbox %s has no pixel of the frame, which is taken whole", numbers)
+        logger.warning("face_bbox %s contains no pixel of the frame: using the whole frame", numbers)
         return frame
     return face
 

@@ -1,4 +1,4 @@
-"""The device's requests to the broker: events, enrolment sync and heartbeats."""
+"""The device's requests to the broker: events, enrollment sync and heartbeats."""
 
 import atexit
 import logging
@@ -30,10 +30,10 @@ _POLL_SECONDS = 0.05
 
 
 class IoTClient:
-    """Sends events through a queue on disk, where they outlast an outage, a kill and a power cut.
+    """Sends events through a persistent queue, which survives outages, crashes and power loss.
 
-    `on_event_sent(event_id)` is called when the broker has an event, `on_event_failed(event_id, reason)` when it will
-    never have it. Any number of threads may use one client.
+    `on_event_sent(event_id)` is called when the broker has stored an event. `on_event_failed(event_id, reason)` is
+    called when an event has failed permanently. The client is thread-safe.
     """
 
     def __init__(self, config: IoTClientConfig) -> None:
@@ -67,7 +67,7 @@ class IoTClient:
 
     @property
     def queue(self) -> Queue:
-        """The queue, with its counters and the events that the broker refused. Its file is made at the first use."""
+        """The queue, with its counters and the events that the broker rejected. Its file is created on first use."""
         with self._lock:
             if self._queue is None:
                 config = self.config
@@ -77,11 +77,11 @@ class IoTClient:
                 try:
                     self._queue = Queue(config.queue_file(), limits)
                 except FileError as error:
-                    raise type(error)(f"{error}; queue_path names another file for the queue of events") from None
+                    raise type(error)(f"{error}; set queue_path to store the event queue elsewhere") from None
             return self._queue
 
     def start(self) -> None:
-        """Begins to send, first what an earlier run left. Needs no network."""
+        """Starts sending, beginning with the events from earlier runs. Works offline."""
         with self._lock:
             if self._sender is None:
                 self._sender = Sender(self.queue, self._transport, self._report)
@@ -89,28 +89,28 @@ class IoTClient:
                 atexit.register(self._stop_at_exit)
 
     def stop(self, timeout: float = 5.0) -> None:
-        """Sends what waits for at most `timeout` seconds. The rest stays on disk for the next `start`."""
+        """Sends queued events for at most `timeout` seconds, then stops. The rest stay on disk for the next `start`."""
         atexit.unregister(self._stop_at_exit)
         self._finish(timeout)
 
     def is_running(self) -> bool:
-        """Whether it was started and not stopped."""
+        """Whether the client is running."""
         return self._sender is not None
 
     def send_event(
         self, event: EventPayload, image: Frame | None = None, face_bbox: Box | None = None, blocking: bool = False
     ) -> bool:
-        """Queues an event, which is on disk when this returns True. False if the queue or the disk is full.
+        """Queues an event, which is on disk when this returns True. Returns False if the queue or the disk is full.
 
-        With `blocking` it waits up to `timeout_seconds` for room in the queue.
+        With `blocking`, waits up to `timeout_seconds` for space in the queue.
         """
         self._attach(event, image, face_bbox)
         return self._enqueue(event, self.config.timeout_seconds if blocking else 0)
 
     def send_event_sync(self, event: EventPayload, image: Frame | None = None, face_bbox: Box | None = None) -> bool:
-        """Sends an event now, ahead of those that wait, and says whether the broker has it.
+        """Sends an event immediately, ahead of queued events. Returns whether the broker has stored it.
 
-        Unless the broker refused it, it is queued if not.
+        If sending fails, the event is queued, unless the broker rejected it permanently.
         """
         self._attach(event, image, face_bbox)
         payload = dumps(event.to_broker_json()).encode()
@@ -119,7 +119,7 @@ class IoTClient:
             refusal = refusals(answer).get(event.event_id)
         except BrokerError as error:
             if not blames_events(error):
-                logger.warning("event %s is queued: %s", event.event_id, error)
+                logger.warning("cannot send event %s now, so it is queued: %s", event.event_id, error)
                 self._enqueue(event, 0)
                 return False
             refusal = str(error)
@@ -127,7 +127,7 @@ class IoTClient:
         return refusal is None
 
     def flush(self, timeout: float = 30.0) -> bool:
-        """Waits until the queue is empty; False if it is not after `timeout` seconds, or the client does not run."""
+        """Waits until the queue is empty. Returns False on timeout, or if the client is not running."""
         deadline = time.monotonic() + timeout
         while self.get_queue_size():
             sender = self._sender
@@ -140,7 +140,7 @@ class IoTClient:
     def request_sync(
         self, since_version: int = 0, force_full: bool = False, current_count: int | None = None, model: str = "ArcFace"
     ) -> SyncResponse | None:
-        """Asks what changed among the enrolments. None if there is no usable answer: `last_sync_error` says why."""
+        """Fetches enrollment changes. On failure, returns None and sets `last_sync_error`."""
         asked = SyncRequest(
             device_id=self.config.device_id,
             since_version=since_version,
@@ -159,8 +159,8 @@ class IoTClient:
             answer = self._transport.request_with_retries(f"/api/v1/enrollments/sync?{urlencode(query)}")
             response = SyncResponse.model_validate(answer)
         except (BrokerError, ValueError) as error:
-            self.last_sync_error = str(error) if isinstance(error, BrokerError) else f"the answer is wrong: {error}"
-            logger.error("enrolments were not fetched: %s", self.last_sync_error)
+            self.last_sync_error = str(error) if isinstance(error, BrokerError) else f"invalid response: {error}"
+            logger.error("cannot fetch enrollments: %s", self.last_sync_error)
             self._count("sync_failures")
             return None
         self.last_sync_error = None
@@ -170,7 +170,7 @@ class IoTClient:
     def send_heartbeat(
         self, metrics: Mapping[str, object] | None = None, cv_stats: Mapping[str, object] | None = None
     ) -> bool:
-        """Says that the device is there, which the broker expects every 30 seconds. Sets `config_update_available`."""
+        """Sends a heartbeat, which the broker expects every 30 seconds. Sets `config_update_available`."""
         heartbeat = {
             "timestamp": wire_time(utc_now()),
             "status": "operational",
@@ -181,20 +181,20 @@ class IoTClient:
         path = f"/api/v1/devices/{quote(self.config.device_id, safe='')}/heartbeat"
         timeout = min(_HEARTBEAT_TIMEOUT_SECONDS, self.config.timeout_seconds)
         try:
-            # The mean of no frames is NaN; the device is alive all the same.
+            # An average over zero frames is NaN, which must not prevent the heartbeat.
             answer = self._transport.request_with_retries(path, dumps(heartbeat, nan_as_null=True).encode(), timeout)
         except BrokerError as error:
-            logger.warning("the heartbeat was not delivered: %s", error)
+            logger.warning("cannot send the heartbeat: %s", error)
             return False
         self.config_update_available = answer.get("config_update_available") is True
         return True
 
     def get_queue_size(self) -> int:
-        """How many events wait, those of earlier runs included."""
+        """Returns the number of queued events, including those from earlier runs."""
         return len(self.queue) if self._queue is not None or self.config.queue_file().exists() else 0
 
     def get_stats(self) -> dict[str, Any]:
-        """The counters since this client was made, and in `last_error` why events wait."""
+        """Returns the counters since this client was created. `last_error` explains a delivery backlog."""
         sender = self._sender
         with self._lock:
             counters = dict(self.stats)
@@ -236,7 +236,7 @@ class IoTClient:
             self._count("bytes_sent", size)
             notify(self.on_event_sent, event_id)
         else:
-            logger.error("event %s is not delivered: %s", event_id, failure)
+            logger.error("event %s will not be delivered: %s", event_id, failure)
             self._count("events_failed")
             notify(self.on_event_failed, event_id, failure)
 

@@ -1,4 +1,4 @@
-"""Keeps the device's enrolments equal to the broker's."""
+"""Synchronizes the device's enrollments with the broker."""
 
 import atexit
 import logging
@@ -20,13 +20,13 @@ from .iot_client import IoTClient, IoTClientConfig
 
 logger = logging.getLogger(__name__)
 
-# After a failure a periodic sync does not wait its whole interval: somebody may have been removed meanwhile.
+# A failed periodic sync is retried before its next interval, because a person may have been removed.
 _RETRY_SECONDS = 10.0
 _STOP_TIMEOUT_SECONDS = 5.0
 
 
 class SyncManager:
-    """Fetches what changed and applies it in one transaction, so that readers see the old list or the new one.
+    """Fetches changes and applies them in one transaction, so that readers see the old list or the new one.
 
     `on_sync_complete(additions, removals, version)` is called after each sync that succeeded.
     """
@@ -60,14 +60,14 @@ class SyncManager:
         self._local_count = 0
 
     def sync_now(self, force_full: bool = False) -> bool:
-        """Syncs, after a sync that is under way. If it fails nothing has changed, and `last_error` says why."""
+        """Waits for any running sync, then syncs. A failed sync changes nothing and sets `last_error`."""
         with self._syncing:
             self._is_triggered = False
             try:
                 additions, removals, version = self._sync(force_full)
             except (ConnectionError, ValueError, OSError, sqlite3.Error) as error:
                 if not isinstance(error, ConnectionError):
-                    logger.error("enrolments were not stored: %s", error)
+                    logger.error("cannot store enrollments: %s", error)
                 self.last_error = str(error)
                 self.stats["syncs_failed"] += 1
                 return False
@@ -76,19 +76,19 @@ class SyncManager:
             self.stats["total_additions"] += additions
             self.stats["total_removals"] += removals
             self.stats.update(last_sync_at=utc_now().isoformat(), last_sync_version=version)
-        logger.info("enrolments are at version %d: %d added, %d removed", version, additions, removals)
+        logger.info("enrollments are at version %d: %d added, %d removed", version, additions, removals)
         notify(self.on_sync_complete, additions, removals, version)
         return True
 
     def trigger_sync(self) -> None:
-        """Syncs in the background. Calls that come before it begins are one."""
+        """Syncs in the background. Calls made before the sync starts are coalesced."""
         with self._control:
             if not self._is_triggered:
                 self._is_triggered = True
                 threading.Thread(target=self.sync_now, name="enrollment-sync", daemon=True).start()
 
     def start_periodic_sync(self, interval_minutes: float | None = None) -> None:
-        """Syncs now and then again and again, in the background: every 15 minutes unless it was given another time."""
+        """Syncs now, and then periodically in the background. The default interval is 15 minutes."""
         with self._control:
             if self._periodic is not None:
                 return
@@ -101,7 +101,7 @@ class SyncManager:
             atexit.register(self._stop_at_exit)
 
     def stop(self) -> None:
-        """Ends the periodic sync."""
+        """Stops the periodic sync."""
         atexit.unregister(self._stop_at_exit)
         self._finish(_STOP_TIMEOUT_SECONDS)
 
@@ -110,7 +110,7 @@ class SyncManager:
         return self._synced_at is None or time.monotonic() - self._synced_at >= self.interval_minutes * 60
 
     def get_sync_status(self) -> dict[str, Any]:
-        """How far the database is, and how the syncs of this run went."""
+        """Returns the database's version and the sync statistics of this run."""
         return {
             "running": self._periodic is not None,
             "interval_minutes": self.interval_minutes,
@@ -123,12 +123,12 @@ class SyncManager:
         }
 
     def _sync(self, force_full: bool) -> tuple[int, int, int]:
-        # An entry may change while a long answer is sent. If the sum differs twice, it is the copy here that is wrong.
+        # An entry can change during a long response. After a second checksum mismatch, the local data is wrong.
         for is_full in (force_full, force_full):
             try:
                 return self._fetch_and_apply(is_full)
             except ChecksumError as error:
-                logger.warning("%s: asking again", error)
+                logger.warning("%s: retrying", error)
         return self._fetch_and_apply(force_full=True)
 
     def _fetch_and_apply(self, force_full: bool) -> tuple[int, int, int]:
@@ -143,12 +143,12 @@ class SyncManager:
         return additions, removals, response.sync_version
 
     def _warn_of_local_enrollments(self) -> None:
-        # The sync is stored, and has not failed if this does.
+        # The sync is already committed, so an error here does not fail it.
         with suppress(sqlite3.Error):
             before, self._local_count = self._local_count, self.db.get_local_enrollment_count()
             if not self.db.dev_mode and self._local_count not in (0, before):
                 logger.warning(
-                    "%d enrolled on this device only, whom the broker cannot remove: sync_now(force_full=True) does",
+                    "%d enrolled on this device only: the broker cannot remove them; sync_now(force_full=True) can",
                     self._local_count,
                 )
 
@@ -176,7 +176,7 @@ class SyncManager:
 
 
 class SyncManagerFactory:
-    """Makes a manager with its database and its client. The client is not started; its queue is beside the database."""
+    """Creates a manager, its database and its client. The client is not started. Its queue is beside the database."""
 
     @staticmethod
     def create(
@@ -187,18 +187,18 @@ class SyncManagerFactory:
         model: str = "ArcFace",
         dev_mode: bool = False,
     ) -> tuple[SyncManager, DatabaseManager, IoTClient]:
-        """The three for a device, with default settings."""
+        """Creates the three objects with default settings."""
         return _assemble(DatabaseManager(db_path, dev_mode), IoTClientConfig(device_id, broker_url, api_key), model)
 
     @staticmethod
     def from_config(
         config: ConfigSource, db_path: str | os.PathLike[str] | None = None
     ) -> tuple[SyncManager, DatabaseManager, IoTClient]:
-        """The three with the settings of a configuration file, in which `db_path` may stand as well."""
+        """Creates the three objects from a configuration file, which can also set `db_path`."""
         settings = load_config(config)
         path = db_path or settings["db_path"]
         if not path:
-            raise ConfigError("db_path is missing: give it as an argument, or in the configuration")
+            raise ConfigError("db_path is missing: pass it as an argument, or set it in the configuration")
         db = DatabaseManager(path, settings["dev_mode"])
         manager, _, client = _assemble(db, IoTClientConfig.from_config(settings), settings["sync"]["model"])
         manager.interval_minutes = settings["sync"]["interval_minutes"]

@@ -1,4 +1,4 @@
-"""The device's side of Umbel: `provision` it once, then run a `Client` on its folder."""
+"""Device SDK for Umbel. Call `provision` once, then run a `Client` on the device's folder."""
 
 from ._native import VERSION, Door, Entry, Response, Secret
 from .client import Client

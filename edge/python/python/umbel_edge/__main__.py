@@ -1,4 +1,4 @@
-"""The command `umbel-edge`."""
+"""Entry point of the `umbel-edge` command."""
 
 import signal
 import sys
@@ -7,7 +7,7 @@ from . import _native
 
 
 def main() -> int:
-    """Runs the crate's program in this process."""
+    """Runs the Rust command-line program in this process."""
     # Python would act on Ctrl-C only after the program has returned.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     return _native.run_program(["umbel-edge", *sys.argv[1:]])

@@ -1,4 +1,4 @@
-"""JSON of what applications hold."""
+"""JSON serialization of application values."""
 
 import dataclasses
 import json
@@ -9,13 +9,13 @@ from .errors import InvalidError
 
 
 def dumps(value: object, *, nan_as_null: bool = False) -> str:
-    """JSON, also of numpy's scalars and arrays, dataclasses and times. A time without a zone is local, as in Python."""
+    """Serializes a value, including NumPy values, dataclasses and datetimes. A naive datetime is local time."""
     try:
         if nan_as_null:
             value = json.loads(json.dumps(value, default=_plain), parse_constant=lambda _: None)
         return json.dumps(value, default=_plain, allow_nan=False, separators=(",", ":"))
     except (TypeError, ValueError, RecursionError) as error:
-        raise InvalidError(f"this cannot be sent as JSON: {error}") from None
+        raise InvalidError(f"cannot serialize the value as JSON: {error}") from None
 
 
 def _plain(value: object) -> object:
@@ -25,7 +25,7 @@ def _plain(value: object) -> object:
         return dict(value)
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return dataclasses.asdict(value)
-    # Whoever has no arrays does not pay for importing numpy.
+    # Duck typing avoids importing NumPy in applications that do not use it.
     if callable(tolist := getattr(value, "tolist", None)):
         return tolist()
-    raise TypeError(f"it holds {type(value).__name__}")
+    raise TypeError(f"unsupported type {type(value).__name__}")

@@ -1,4 +1,4 @@
-"""Passes what the crate logs to the logger `umbel_edge`."""
+"""Forwards the Rust library's log records to the `umbel_edge` logger."""
 
 import functools
 import logging
@@ -11,7 +11,7 @@ logger = logging.getLogger(__package__)
 
 @functools.cache
 def forward() -> None:
-    """Begins with it. Not at import: the command has a log of its own."""
+    """Starts forwarding. Not called at import, because the command-line program has its own logger."""
     threading.Thread(target=_run, args=(_native.Log(),), name="umbel-edge-log", daemon=True).start()
 
 

@@ -1,4 +1,4 @@
-# The binding in edge/python/src. JSON crosses it as text.
+# Types of the Rust binding in edge/python/src. JSON values are passed as strings.
 
 import os
 from collections.abc import Mapping, Sequence
@@ -30,47 +30,47 @@ VERSION: str
 
 @final
 class Door:
-    """What lets a device in, and by which way."""
+    """A provisioning method, with its credentials."""
 
     @staticmethod
     def bootstrap(cert_file: _Path, key_file: _Path) -> Door:
-        """Registration with a maker's certificate for bootstrap."""
+        """HTTPS registration with a manufacturer's bootstrap certificate."""
     @staticmethod
     def token(token: str) -> Door:
-        """Registration with the token of somebody who may change devices."""
+        """HTTPS registration with an API token that has write permission for devices."""
     @staticmethod
     def est(cert_file: _Path, key_file: _Path) -> Door:
-        """EST with a certificate for bootstrap."""
+        """EST with a bootstrap certificate."""
     @staticmethod
     def est_token(token: str) -> Door:
-        """EST with a token."""
+        """EST with an API token."""
     @staticmethod
     def claim(cert_file: _Path, key_file: _Path, template: str, parameters: dict[str, str] | None = None) -> Door:
-        """Fleet provisioning as on AWS, over MQTT."""
+        """AWS IoT fleet provisioning with a claim certificate, over MQTT."""
     @staticmethod
     def certificate(cert_file: _Path, key_file: _Path) -> Door:
-        """A certificate that names the device already."""
+        """An existing device certificate."""
 
 @final
 class Secret:
-    """What the device's key is encrypted with."""
+    """The source of the passphrase that encrypts the device's private key."""
 
     @staticmethod
     def passphrase(passphrase: str) -> Secret:
         """This text."""
     @staticmethod
     def file(path: _Path) -> Secret:
-        """What stands in a file."""
+        """The contents of a file."""
     @staticmethod
     def command(program: _Path, *arguments: _Path) -> Secret:
-        """What a program prints, such as that of a key store."""
+        """The output of a program, such as a key store's client."""
     @staticmethod
     def systemd_credential(name: str) -> Secret:
-        """A credential that systemd gives to the service."""
+        """A systemd credential of the service."""
 
 @final
 class Entry:
-    """Something that waits in a queue."""
+    """An entry of a queue."""
 
     @property
     def id(self) -> str: ...
@@ -85,7 +85,7 @@ class Entry:
 
 @final
 class Response:
-    """An answer of the server."""
+    """An HTTP response from the server."""
 
     @property
     def status(self) -> int: ...

@@ -1,4 +1,4 @@
-"""The device at work."""
+"""The device client."""
 
 import atexit
 import inspect
@@ -27,7 +27,7 @@ HealthCheck = TypeVar("HealthCheck", bound=Callable[[], bool | None])
 ExecutionHandler = TypeVar("ExecutionHandler", bound=Callable[[Execution], Outcome | Mapping[str, object] | None])
 DeltaHandler = TypeVar("DeltaHandler", bound=Callable[[dict[str, Any]], object])
 
-# Waits are cut into such pieces, between which Python acts on Ctrl-C.
+# Native waits last at most this long, so that Python can handle Ctrl-C between them.
 _SLICE_SECONDS = 0.1
 _EXIT_TIMEOUT_SECONDS = 3.0
 
@@ -35,8 +35,8 @@ _EXIT_TIMEOUT_SECONDS = 3.0
 class Client(Outbox):
     """Connects, delivers the queue, renews the certificate and calls handlers, all in the background.
 
-    Give it its handlers, then use it in a `with`, or call `start` and `stop`. Any number of threads may use it, and no
-    call holds the GIL while it waits. Durations are seconds.
+    Register the handlers first. Then use the client in a `with` statement, or call `start` and `stop`. The client is
+    thread-safe and releases the GIL while it waits. Durations are in seconds.
     """
 
     def __init__(
@@ -60,12 +60,13 @@ class Client(Outbox):
         healthy_for: float = 10,
         configuration_shadow: str = "config",
     ) -> None:
-        """A provisioned folder needs nothing more; `server`, `mqtt` and `ca` replace what stands in it.
+        """Creates a client. For a provisioned folder, `server`, `mqtt` and `ca` override the stored settings.
 
-        Another folder needs `server`, `device_id`, and a `token` or the files of a `certificate` and its key.
-        Events leave when `batch_size` wait or the oldest has waited for `linger`. `backoff` is the first and the
-        longest pause between attempts. A new configuration is kept if the health check passes for `healthy_for`
-        on end, before `confirm_within` is over.
+        Any other folder requires `server`, `device_id`, and either `token` or `certificate` (certificate and key file).
+        The client sends events when `batch_size` are queued, or when the oldest has waited for `linger`.
+        `backoff` is the initial and the maximum delay between retries.
+        The client keeps a new configuration if the health check passes continuously for `healthy_for`, within
+        `confirm_within`. Otherwise it rolls back.
         """
         self.folder = Path(folder).absolute()
         self._options = {
@@ -101,40 +102,44 @@ class Client(Outbox):
         self.stop()
 
     def on_configuration(self, handler: ConfigurationHandler) -> ConfigurationHandler:
-        """Applies a configuration: a new one, or the last good one to go back. It refuses by raising or with False.
+        """Registers the handler that applies a new configuration, or the last good one during a rollback.
 
-        It is not called at each start: `configuration()` says what to start with.
+        To reject a configuration, raise an exception or return False. The handler is not called at every start:
+        read the initial settings with `configuration()`.
         """
         self._register("configuration", handler)
         return handler
 
     def health_check(self, handler: HealthCheck) -> HealthCheck:
-        """Says whether the application works with the configuration on trial: not if this raises or is False."""
+        """Registers the health check for new configurations. The check fails if it raises or returns False."""
         self._register("health", handler)
         return handler
 
     def on_command(self, handler: ExecutionHandler) -> ExecutionHandler:
-        """Carries out a command, at most once. It has failed if this raises; a mapping is the result of a success."""
+        """Registers the command handler, which runs at most once per command.
+
+        An exception fails the command. A returned mapping becomes the result of a successful command.
+        """
         self._register("command", handler)
         return handler
 
     def on_job(self, handler: ExecutionHandler) -> ExecutionHandler:
-        """The same for a job."""
+        """Registers the job handler. It follows the same rules as `on_command`."""
         self._register("job", handler)
         return handler
 
     def on_interrupted(self, handler: ExecutionHandler) -> ExecutionHandler:
-        """Says what became of a command or job during which the process ended, by a reboot for instance."""
+        """Registers the handler that returns the outcome of a command or job that a crash or reboot interrupted."""
         self._register("interrupted", handler)
         return handler
 
     def on_delta(self, handler: DeltaHandler, *, shadow: str | None = None) -> DeltaHandler:
-        """Is given what is desired and not reported in a shadow, when that changes and after each connect."""
+        """Registers the handler that receives a shadow's delta, when the delta changes and after each connect."""
         self._register("delta", handler, shadow)
         return handler
 
     def start(self) -> None:
-        """Starts its threads. Needs no network."""
+        """Starts the background threads. Works offline."""
         if self._native is not None:
             return
         _log.forward()
@@ -145,15 +150,15 @@ class Client(Outbox):
         threading.Thread(target=dispatch, args=(self._native, self._handlers), name="umbel-edge", daemon=True).start()
 
     def stop(self, timeout: float | None = 30) -> None:
-        """Disconnects, after the handlers that run. What waits stays on disk: `flush` first to have it delivered.
+        """Waits for running handlers, then disconnects. Queued entries stay on disk; call `flush` first to send them.
 
-        Raises `TimedOutError` if a handler takes longer; the client then stops when that has returned.
+        Raises `TimedOutError` if a handler exceeds `timeout`. The client then stops when that handler returns.
         """
         native = self._native
         if native is None or self._process != os.getpid():
             return
         if isinstance(threading.current_thread(), HandlerThread):
-            # The crate waits for this very handler.
+            # Stopping waits for the calling handler, so doing it on this thread would deadlock.
             threading.Thread(target=self.stop, args=(None,), name="umbel-edge-stop", daemon=True).start()
             return
         _patiently(native.stop, timeout)
@@ -162,17 +167,17 @@ class Client(Outbox):
         self._stopped.set()
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Waits until a handler or another thread has stopped the client, or for Ctrl-C. False after `timeout`."""
+        """Blocks until a handler or another thread stops the client, or until Ctrl-C. Returns False on timeout."""
         return self._native is None or self._stopped.wait(timeout)
 
     @property
     def device_id(self) -> str:
-        """The name of the device."""
+        """The device ID."""
         return self._running().device_id()
 
     @property
     def queue(self) -> Queue:
-        """Its queue, for counters and dead letters."""
+        """The client's queue, which provides counters and dead letters."""
         path = self.folder / "data/pending_events.db"
         return Queue(path) if self._native is None else Queue._of(path, self._running().queue())
 
@@ -181,16 +186,16 @@ class Client(Outbox):
         _patiently(self._running().wait_connected, timeout)
 
     def flush(self, timeout: float | None = 30) -> None:
-        """Waits until the server has all that was queued, or raises `TimedOutError`."""
+        """Waits until the server has received all queued entries, or raises `TimedOutError`."""
         _patiently(self._running().flush, timeout)
 
     def shadow(self, name: str | None = None) -> dict[str, Any] | None:
-        """The whole document of the classic shadow or a named one, from the server; None if there is none."""
+        """Fetches the classic shadow, or the shadow `name`. Returns None if the shadow does not exist."""
         document: dict[str, Any] | None = json.loads(self._running().shadow(name))
         return document
 
     def update_shadow(self, state: Mapping[str, object], *, name: str | None = None) -> dict[str, Any]:
-        """Changes `reported` or `desired` now, and gives the server's answer. `report` works offline, too."""
+        """Updates `reported` or `desired` and returns the server's response. To update offline, use `report`."""
         accepted: dict[str, Any] = json.loads(self._running().update_shadow(name, dumps(state)))
         return accepted
 
@@ -199,19 +204,19 @@ class Client(Outbox):
         self._running().delete_shadow(name)
 
     def configuration(self) -> Configuration:
-        """The configuration that the device runs."""
+        """Returns the configuration that the device currently uses."""
         return configuration_of(self._running().configuration())
 
     def renew(self) -> Identity:
-        """Gets a new certificate now. The client does so by itself when two thirds of the old one's life are over."""
+        """Renews the certificate now. The client also renews it automatically after two thirds of its lifetime."""
         return identity_of(self._running().renew())
 
     def request(self, method: str, path: str, body: object = None) -> _native.Response:
-        """One request to the server's API as this device, with `body` as JSON. No status is an exception."""
+        """Calls the HTTP API as this device, with `body` as JSON. An error status does not raise an exception."""
         return self._running().request(method, path, None if body is None else dumps(body))
 
     def status(self) -> Status:
-        """How the device is doing."""
+        """Returns the status of the device."""
         return status_of(self._running().status())
 
     def _push(self, items: list[Item]) -> list[str]:
@@ -219,20 +224,20 @@ class Client(Outbox):
 
     def _register(self, hook: str, handler: Callable[..., object], shadow: str | None = None) -> None:
         if self._native is not None:
-            raise RuntimeError("handlers are given before the client starts")
+            raise RuntimeError("cannot register a handler on a running client: register it before start()")
         if not callable(handler) or inspect.iscoroutinefunction(handler):
-            raise TypeError("a handler is a plain function: it runs in a thread of its own")
+            raise TypeError("a handler must be a regular function, not a coroutine: it runs in its own thread")
         self._handlers[hook, shadow] = handler
 
     def _running(self) -> _native.Client:
         if self._native is None:
-            raise NotConnectedError("the client does not run: use it in a `with`, or call start()")
+            raise NotConnectedError("the client is not running: use it in a `with` statement, or call start()")
         if self._process != os.getpid():
-            raise NotConnectedError("the client runs in the process that this one was forked from: use a Queue here")
+            raise NotConnectedError("the client belongs to the parent process: use a Queue in a forked process")
         return self._native
 
     def _stop_at_exit(self) -> None:
-        # A handler that takes longer is cut as by a kill, which the next start makes good.
+        # A slower handler is interrupted as in a crash, and the next start recovers from that.
         if self._native is not None and self._process == os.getpid():
             with suppress(TimedOutError):
                 self._native.stop(_EXIT_TIMEOUT_SECONDS)
@@ -244,7 +249,7 @@ def _patiently(wait: Callable[[float], None], timeout: float | None) -> None:
         try:
             return wait(_SLICE_SECONDS)
         except (TimedOutError, NotConnectedError):
-            # It did not wait, because that is of no use: the client has stopped, or speaks no MQTT.
+            # An immediate failure is permanent: the client has stopped, or MQTT is disabled.
             if time.monotonic() - began < _SLICE_SECONDS / 2:
                 raise
     return wait(max(0, deadline - time.monotonic()))

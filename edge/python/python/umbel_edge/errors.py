@@ -1,15 +1,15 @@
-"""One exception for each cause. Its text says what helps."""
+"""Exceptions, with one class per cause. Each message suggests a remedy."""
 
 
 class EdgeError(Exception):
-    """The base of them all."""
+    """Base class of this package's exceptions."""
 
     is_transient: bool = False
     """Whether the same call may succeed later."""
 
 
 class InvalidError(EdgeError, ValueError):
-    """An argument cannot be used."""
+    """An argument is invalid."""
 
 
 class FileError(EdgeError, OSError):
@@ -17,15 +17,15 @@ class FileError(EdgeError, OSError):
 
 
 class DiskFullError(FileError):
-    """The disk has no room."""
+    """The disk is full."""
 
 
 class QueueFullError(EdgeError):
-    """The queue is at its limit and refuses what is new."""
+    """The queue is full and rejects new entries."""
 
 
 class DatabaseError(EdgeError):
-    """The file of the queue cannot be used."""
+    """The queue's database file cannot be used."""
 
 
 class NotProvisionedError(EdgeError):
@@ -41,11 +41,11 @@ class PassphraseError(EdgeError):
 
 
 class UnreachableError(EdgeError, ConnectionError):
-    """The server does not answer."""
+    """The server is unreachable."""
 
 
 class NotConnectedError(EdgeError, ConnectionError):
-    """This needs the MQTT connection, and there is none now."""
+    """The call requires an MQTT connection, and the client is not connected."""
 
 
 class UntrustedError(EdgeError):
@@ -57,17 +57,17 @@ class DeniedError(EdgeError):
 
 
 class RefusedError(EdgeError):
-    """The server answered with an error."""
+    """The server responded with an error."""
 
     status: int = 0
-    """The status, as HTTP numbers them."""
+    """The HTTP status code, or its equivalent for an MQTT request."""
     retry_after: float | None = None
-    """Seconds after which the server wants to be asked again."""
+    """Seconds to wait before a retry, if the server specified them."""
 
 
 class ProtocolError(EdgeError):
-    """The server's answer is not understood."""
+    """The server's response is malformed."""
 
 
 class TimedOutError(EdgeError, TimeoutError):
-    """What was waited for did not come in time."""
+    """The operation timed out."""

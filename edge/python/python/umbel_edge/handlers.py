@@ -1,4 +1,4 @@
-"""What handlers are given and give back, and the threads in which they run."""
+"""Arguments and results of handlers, and the threads that run them."""
 
 import json
 import threading
@@ -13,7 +13,7 @@ from ._log import logger
 
 @dataclass(frozen=True)
 class Configuration:
-    """What the device should run. Before the first one, `version` is None and `body` is empty."""
+    """A version of the device's settings. Until the first one arrives, `version` is None and `body` is empty."""
 
     version: str | None
     body: dict[str, Any]
@@ -21,7 +21,7 @@ class Configuration:
 
 @dataclass(frozen=True)
 class Execution:
-    """One command or job. `document` is its `payload` as JSON, or None if that is no JSON."""
+    """One command or job. `document` is the parsed `payload`, or None if the payload is not JSON."""
 
     id: str
     kind: Literal["command", "job"]
@@ -31,7 +31,7 @@ class Execution:
 
 @dataclass(frozen=True)
 class Outcome:
-    """What became of an execution. Operators see `reason` and `details`."""
+    """The result of a command or job. Operators see `reason` and `details`."""
 
     status: Literal["succeeded", "failed", "rejected"]
     reason: str = ""
@@ -39,32 +39,32 @@ class Outcome:
 
     @classmethod
     def succeeded(cls, /, **details: object) -> "Outcome":
-        """It was done."""
+        """The execution succeeded."""
         return cls("succeeded", "", details)
 
     @classmethod
     def failed(cls, reason: str, /, **details: object) -> "Outcome":
-        """It was tried in vain."""
+        """The device attempted the execution, and it failed."""
         return cls("failed", reason, details)
 
     @classmethod
     def rejected(cls, reason: str, /, **details: object) -> "Outcome":
-        """It was not tried."""
+        """The device did not attempt the execution."""
         return cls("rejected", reason, details)
 
 
 Handlers = dict[tuple[str, str | None], Callable[..., object]]
-"""By the name of the hook, and for deltas that of the shadow."""
+"""Handlers by hook name and, for deltas, by shadow name."""
 
 
 def configuration_of(text: str) -> Configuration:
-    """The configuration in the crate's JSON."""
+    """Parses a configuration from the Rust library's JSON."""
     told = json.loads(text)
     return Configuration(told["version"], told["body"])
 
 
 class HandlerThread(threading.Thread):
-    """Runs one handler, and answers the crate whatever the handler does."""
+    """Runs one handler. Always responds to the Rust library, even if the handler raises."""
 
     def __init__(self, call: _native.Call, handler: Callable[..., object]) -> None:
         super().__init__(name=f"umbel-edge-{call.hook}", daemon=True)
@@ -72,12 +72,12 @@ class HandlerThread(threading.Thread):
         self._handler = handler
 
     def run(self) -> None:
-        """Turns what the handler returns or raises into an answer."""
+        """Converts the handler's return value or exception to a response."""
         try:
             outcome = self._outcome()
             details = [(name, v if isinstance(v, str) else dumps(v)) for name, v in outcome.details.items()]
             self._call.answer(outcome.status, _text(outcome.reason), details)
-        except BaseException as error:  # noqa: BLE001 - the crate waits for an answer, after sys.exit() too
+        except BaseException as error:  # noqa: BLE001 - Rust waits for a response, even after sys.exit()
             logger.exception("the handler for %s failed", self._call.hook)
             self._call.answer("failed", _text(f"{type(error).__name__}: {error}"), [])
 
@@ -86,10 +86,16 @@ class HandlerThread(threading.Thread):
         match call.hook:
             case "health":
                 is_healthy = self._handler()
-                return Outcome.succeeded() if is_healthy is None or is_healthy else Outcome.failed("it is not healthy")
+                return (
+                    Outcome.succeeded()
+                    if is_healthy is None or is_healthy
+                    else Outcome.failed("the health check failed")
+                )
             case "configuration":
                 is_refused = self._handler(configuration_of(call.json)) is False
-                return Outcome.failed("the application refused it") if is_refused else Outcome.succeeded()
+                return (
+                    Outcome.failed("the application rejected the configuration") if is_refused else Outcome.succeeded()
+                )
             case "delta":
                 self._handler(json.loads(call.json))
                 return Outcome.succeeded()
@@ -99,21 +105,21 @@ class HandlerThread(threading.Thread):
             return result
         if result is None or isinstance(result, Mapping):
             return Outcome("succeeded", "", result or {})
-        raise TypeError(f"a handler returns an Outcome, a mapping or None, not {type(result).__name__}")
+        raise TypeError(f"a handler must return an Outcome, a mapping or None, not {type(result).__name__}")
 
 
 def dispatch(client: _native.Client, handlers: Handlers) -> None:
-    """Gives each call of the crate a thread, until the client has stopped.
+    """Starts a thread for each callback from the Rust library, until the client stops.
 
-    The crate's own threads never run Python: the interpreter could not end while one of them does.
+    Rust threads never run Python code, because that would block the interpreter's shutdown.
     """
     while (call := client.next_call()) is not None:
         try:
             HandlerThread(call, handlers[call.hook, call.shadow]).start()
         except RuntimeError as error:
-            call.answer("failed", f"its handler was not run: {error}", [])
+            call.answer("failed", f"cannot start a thread for the handler: {error}", [])
 
 
 def _text(reason: object) -> str:
-    # Names of files that are no UTF-8 get into the texts of exceptions.
+    # Exception messages can contain file names that are not valid UTF-8.
     return str(reason).encode(errors="replace").decode()

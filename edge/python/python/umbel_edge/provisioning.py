@@ -1,4 +1,4 @@
-"""How a device gets its certificate."""
+"""Provisioning: obtaining a device certificate."""
 
 import json
 import os
@@ -13,7 +13,7 @@ from ._native import Door, Secret
 
 @dataclass(frozen=True, kw_only=True)
 class Identity:
-    """Who a device is, by its certificate. A client renews it at `renew_at`."""
+    """The identity in a device's certificate. A client renews the certificate at `renew_at`."""
 
     device_id: str
     fingerprint: str
@@ -23,7 +23,7 @@ class Identity:
 
 
 def identity_of(text: str) -> Identity:
-    """The identity in the crate's JSON."""
+    """Parses an identity from the Rust library's JSON."""
     told = json.loads(text)
     times = ("not_before", "not_after", "renew_at")
     return Identity(
@@ -45,11 +45,11 @@ def provision(
     facts: Mapping[str, object] | None = None,
     again: bool = False,
 ) -> Identity:
-    """Puts key, certificate and addresses into a folder. It may be called at each start.
+    """Obtains a certificate, and stores it in `folder` with its private key and the server addresses.
 
-    It goes on where an earlier call stopped, and does nothing if that was done, unless `again` is set. `server` is like
-    `https://host:8444`, `mqtt` like `host:8883`. With a `secret` the key is stored encrypted. `facts` is what the
-    device says of itself, such as `device_type`.
+    The call is idempotent. It resumes an interrupted attempt, and does nothing for a provisioned folder unless `again`
+    is set. `door` selects the provisioning method. `server` has the form `https://host:8444`, and `mqtt` the form
+    `host:8883`. `secret` encrypts the stored key. `facts` holds the device's attributes, such as `device_type`.
     """
     _log.forward()
     options = {

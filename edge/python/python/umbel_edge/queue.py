@@ -1,4 +1,4 @@
-"""The queue on disk, in which everything waits until the server has it."""
+"""The persistent queue, which keeps outgoing data until the server acknowledges it."""
 
 import abc
 import dataclasses
@@ -16,7 +16,7 @@ from ._native import Entry, Item
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Limits:
-    """How much a queue holds, and what gives way when it is full."""
+    """The capacity of a queue, and its overflow policy."""
 
     max_bytes: int = 64 * 2**20
     max_items: int | None = None
@@ -26,7 +26,7 @@ class Limits:
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class QueueStats:
-    """What waits, and what became of all that was ever queued in this file."""
+    """The current size of a queue, and counters since its file was created."""
 
     items: int
     bytes: int
@@ -44,29 +44,29 @@ class QueueStats:
 
 @dataclasses.dataclass(frozen=True)
 class DeadLetter:
-    """What the server will not take, and why."""
+    """An entry that the server rejected permanently, with the reason."""
 
     entry: Entry
     reason: str
 
 
 class Outbox(abc.ABC):
-    """What a device can send. Each is on disk when the call returns, and is delivered in this order."""
+    """Methods that queue outgoing data. An entry is on disk when the call returns. Entries are delivered in order."""
 
     def send_event(self, event: Mapping[str, object]) -> str:
-        """Queues an event and gives its id. The server stores an id once, however often it comes.
+        """Queues an event and returns its ID. The server deduplicates events by ID.
 
-        It has any of `id`, `kind`, `at`, `ended_at`, `person`, `confidence`, `data` and `attachments`; other members
-        become part of `data`. `id` and `at` are added if they are missing.
+        The optional fields are `id`, `kind`, `at`, `ended_at`, `person`, `confidence`, `data` and `attachments`. Other
+        fields become part of `data`. `id` and `at` are generated if they are missing.
         """
         return self.send_events([event])[0]
 
     def send_events(self, events: Iterable[Mapping[str, object]]) -> list[str]:
-        """Queues all or none, with one flush of the disk."""
+        """Queues several events atomically, with one disk sync."""
         return self._push([Item.event(dumps(event)) for event in events])
 
     def send_telemetry(self, values: Mapping[str, object]) -> None:
-        """Queues measurements: each number becomes a metric, of now unless there is a `timestamp`."""
+        """Queues telemetry. Each number becomes a metric. The field `timestamp` defaults to the current time."""
         self._push([Item.telemetry(dumps(values))])
 
     def report(self, reported: Mapping[str, object], *, shadow: str | None = None) -> None:
@@ -82,13 +82,13 @@ class Outbox(abc.ABC):
 
 
 class Queue(Outbox):
-    """A queue by itself, for any number of threads and processes.
+    """A queue without a client. Several threads and processes can use the same file.
 
-    What is put into `FOLDER/data/pending_events.db` is delivered by the client that runs on that folder.
+    The client that runs on `FOLDER` delivers the entries of `FOLDER/data/pending_events.db`.
     """
 
     def __init__(self, path: str | os.PathLike[str], limits: Limits | None = None) -> None:
-        """Opens or creates the file. `limits` are kept in it, and stay as they are if none are given."""
+        """Opens or creates the file. `limits` replaces the limits that are stored in the file."""
         _log.forward()
         self.path = Path(path).absolute()
         self._native = _native.Queue(self.path)
@@ -106,7 +106,7 @@ class Queue(Outbox):
 
     @property
     def limits(self) -> Limits:
-        """Its bounds."""
+        """The limits that are stored in the queue's file."""
         return Limits(**self._native.limits())
 
     @limits.setter
@@ -114,32 +114,32 @@ class Queue(Outbox):
         self._native.set_limits(limits)
 
     def stats(self) -> QueueStats:
-        """Its counters."""
+        """Returns the queue's size and counters."""
         stats = json.loads(self._native.stats())
         return QueueStats(**{field.name: stats[field.name] for field in dataclasses.fields(QueueStats)})
 
     def peek(self, count: int = 100, max_bytes: int = 2**20) -> list[Entry]:
-        """The oldest entries, which stay until they are removed or rejected. The first comes whatever its size."""
+        """Returns the oldest entries without removing them. Includes the first even if it exceeds `max_bytes`."""
         return self._native.peek(count, max_bytes)
 
     def remove(self, entries: Iterable[Entry]) -> None:
-        """Takes out what was delivered. A client does this by itself."""
+        """Removes delivered entries. A `Client` does this automatically."""
         self._native.remove(list(entries))
 
     def reject(self, entry: Entry, reason: str) -> None:
-        """Makes an entry a dead letter."""
+        """Moves an entry to the dead letters."""
         self._native.reject(entry, reason)
 
     def dead_letters(self) -> list[DeadLetter]:
-        """What the server refused."""
+        """Returns the entries that the server rejected."""
         return [DeadLetter(entry, reason) for entry, reason in self._native.dead_letters()]
 
     def retry_dead_letters(self) -> int:
-        """Queues them again, and says how many."""
+        """Queues all dead letters again, and returns their number."""
         return self._native.retry_dead_letters()
 
     def clear_dead_letters(self) -> int:
-        """Deletes them, and says how many."""
+        """Deletes all dead letters, and returns their number."""
         return self._native.clear_dead_letters()
 
     def _push(self, items: list[Item]) -> list[str]:

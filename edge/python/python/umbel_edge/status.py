@@ -1,4 +1,4 @@
-"""How a device is doing."""
+"""The status of a device."""
 
 import json
 import os
@@ -10,7 +10,7 @@ from . import _native
 
 @dataclass(frozen=True)
 class Status:
-    """What `umbel-edge status` shows: as text by `str`, and in `details` as its JSON has it."""
+    """The output of `umbel-edge status`. `str()` returns the text, and `details` holds the JSON."""
 
     details: dict[str, Any]
     problems: list[str]
@@ -21,11 +21,11 @@ class Status:
 
     @staticmethod
     def read(folder: str | os.PathLike[str]) -> "Status":
-        """The status of a folder, whether or not a client runs on it."""
+        """Reads the status from a folder, whether or not a client runs on it."""
         return status_of(_native.read_status(folder))
 
 
 def status_of(told: tuple[str, list[str], str]) -> Status:
-    """The status that the crate gives."""
+    """Converts the Rust library's status."""
     details, problems, text = told
     return Status(json.loads(details), problems, text)

@@ -1,4 +1,4 @@
-"""Records on the wire and in the database. Their times are UTC without a zone; one with a zone is converted."""
+"""Records for the API and the database. Their times are naive UTC datetimes; aware datetimes are converted."""
 
 from .db_schemas import DeviceConfig, EnrollmentRecord, LocalEventRecord
 from .event_schemas import EmotionCode, EmotionEvent, EventMetadata, EventPayload, FacialIdEvent

@@ -1,4 +1,4 @@
-"""The tables of the database, and their rows. Files in the field have exactly these columns, in this order."""
+"""The tables of the database, and their rows. Deployed databases have exactly these columns, in this order."""
 
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -67,7 +67,7 @@ class EnrollmentRecord(Model):
         display_name: str | None = None,
         sync_version: int = 0,
     ) -> "EnrollmentRecord":
-        """A record for a vector of any real type."""
+        """Creates a record from a vector of any real type."""
         data = _embeddings.to_bytes(embedding)
         return cls(
             user_id=user_id,
@@ -81,13 +81,13 @@ class EnrollmentRecord(Model):
         )
 
     def get_embedding_array(self) -> _embeddings.Embedding:
-        """The embedding as a vector."""
+        """Returns the embedding as a vector."""
         return _embeddings.from_bytes(self.embedding)
 
 
 @dataclass(kw_only=True)
 class DeviceConfig(Model):
-    """Settings as they are kept in `device_config`."""
+    """The settings that are stored in `device_config`."""
 
     device_id: str
     broker_url: str
@@ -102,7 +102,7 @@ class DeviceConfig(Model):
     image_max_size_kb: int = 50
 
     def to_dict(self) -> dict[str, str]:
-        """Each setting as the text that is stored."""
+        """Returns each setting as the string that is stored."""
         texts = {key: str(value) for key, value in self.model_dump().items()}
         last_sync_at = self.last_sync_at.isoformat() if self.last_sync_at else ""
         return texts | {"last_sync_at": last_sync_at, "dev_mode": str(int(self.dev_mode))}

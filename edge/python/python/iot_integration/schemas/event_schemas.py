@@ -1,4 +1,4 @@
-"""Events: somebody was recognised, or showed an emotion."""
+"""Face-recognition and emotion events."""
 
 import enum
 import secrets
@@ -24,7 +24,7 @@ class EmotionCode(str, enum.Enum):
 
 
 def generate_event_id(event_type: str, emotion_code: str | None = None) -> str:
-    """A new id: the code of the event, milliseconds since 1970, and eight random digits."""
+    """Returns a new ID: the event code, the Unix time in milliseconds, and eight random hexadecimal digits."""
     code = "EV1" if event_type == "facial_id" else "EV0"
     if event_type == "emotion" and emotion_code:
         code = EmotionCode(emotion_code).value
@@ -33,7 +33,7 @@ def generate_event_id(event_type: str, emotion_code: str | None = None) -> str:
 
 @dataclass(kw_only=True)
 class EventMetadata(Model):
-    """What else is known of an event."""
+    """Optional details of an event."""
 
     distance: NonNegative | None = None
     frames_tracked: PositiveCount | None = None
@@ -43,13 +43,13 @@ class EventMetadata(Model):
     face_bbox: list[int] | None = None
 
 
-# Stands for an id that was not given, until the type of the event is known.
+# Placeholder for a missing ID, which is generated once the event type is known.
 _GENERATED = "<generated>"
 
 
 @dataclass(kw_only=True)
 class EventPayload(Model):
-    """What all events have. `image` is a JPEG in base64."""
+    """The fields that all events share. `image` is a JPEG in base64."""
 
     event_id: Id = _GENERATED
     device_id: Id
@@ -63,13 +63,13 @@ class EventPayload(Model):
             self.event_id = generate_event_id(self.event_type, getattr(self, "emotion_code", None))
 
     def to_broker_json(self) -> dict[str, Any]:
-        """The event as it is sent."""
+        """Returns the event in the broker's format."""
         return self.model_dump(exclude_none=True) | {"timestamp": wire_time(self.timestamp), "image": self.image}
 
 
 @dataclass(kw_only=True)
 class FacialIdEvent(EventPayload):
-    """Somebody was recognised."""
+    """A person was recognized."""
 
     event_type: Literal["facial_id"] = "facial_id"
     confidence: Ratio
@@ -78,7 +78,7 @@ class FacialIdEvent(EventPayload):
 
 @dataclass(kw_only=True)
 class EmotionEvent(EventPayload):
-    """Somebody showed an emotion."""
+    """A person showed an emotion."""
 
     event_type: Literal["emotion"] = "emotion"
     emotion_code: EmotionCode
@@ -86,5 +86,5 @@ class EmotionEvent(EventPayload):
     metadata: EventMetadata | None = None
 
     def to_broker_json(self) -> dict[str, Any]:
-        """The event as it is sent."""
+        """Returns the event in the broker's format."""
         return super().to_broker_json() | {"emotion_code": self.emotion_code.value}

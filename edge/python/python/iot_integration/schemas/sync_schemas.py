@@ -1,4 +1,4 @@
-"""Question and answer of an enrolment sync."""
+"""Request and response of an enrollment sync."""
 
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -29,7 +29,7 @@ class EnrollmentRemoval(Model):
 
 @dataclass(kw_only=True)
 class SyncRequest(Model):
-    """What a device asks for."""
+    """A device's sync request."""
 
     device_id: str
     since_version: Count = 0
@@ -40,7 +40,7 @@ class SyncRequest(Model):
 
 @dataclass(kw_only=True)
 class SyncResponse(Model):
-    """What changed since a version; with `full_sync_required`, all there is."""
+    """The changes since a version, or the whole list if `full_sync_required` is set."""
 
     sync_version: Annotated[int, Range(0, 2**63 - 1)]
     additions: list[EnrollmentAddition] = field(default_factory=list)
@@ -53,7 +53,7 @@ class SyncResponse(Model):
 
 @dataclass(kw_only=True)
 class SyncStatus(Model):
-    """How far a device is."""
+    """The sync status of a device."""
 
     last_sync_version: int = 0
     last_sync_at: datetime | None = None
