@@ -20,7 +20,7 @@ test('on a phone an alert leads to its devices, and is acknowledged and silenced
   await page.setViewportSize({ width: 390, height: 800 });
   await page.goto('/alerts');
   const row = page.getByRole('listitem').filter({ hasText: 'site cape-town-port' });
-  await expect(row).toContainText(/firing.*Their side/s, { timeout: 120_000 });
+  await expect(row).toContainText(/firing.*Device or network/s, { timeout: 120_000 });
   await expectAccessible(page);
   await row.getByRole('link').click();
   await expect(page.getByRole('region', { name: 'Delivery log' })).toContainText(/pager.*delivered/s);
@@ -30,7 +30,7 @@ test('on a phone an alert leads to its devices, and is acknowledged and silenced
 
   await page.getByRole('region', { name: 'Devices' }).getByRole('link', { name: 'sim-0024' }).click();
   await expect(page.getByRole('region', { name: 'State' })).toContainText(
-    /Offline for .*19 of 19 devices at cape-town-port are away/s,
+    /Offline for .*19 of 19 devices at cape-town-port are down/s,
   );
   expect(await page.evaluate(() => document.documentElement.scrollWidth)).toBe(390);
 
@@ -54,7 +54,7 @@ test('on a phone an alert leads to its devices, and is acknowledged and silenced
   await page.goto('/alerts?tab=silences');
   await expect(page.getByRole('row', { name: /port-dark/ })).toContainText(/in [78] h/);
   await page.getByRole('button', { name: /^End now/ }).click();
-  await page.getByRole('button', { name: 'End it' }).click();
+  await page.getByRole('button', { name: 'End silence' }).click();
   await expect.poll(state).not.toBe('silenced');
 
   await page.getByRole('link', { name: 'Notifications' }).click();

@@ -8,13 +8,13 @@ test('the device page says what a device runs, and a trace shows a shadow edit a
 }) => {
   await page.goto('/devices/sim-0016');
   await expect(page.getByRole('region', { name: 'State' })).toContainText('Online for');
-  await expect(page.getByRole('region', { name: 'Runs' })).toContainText(/Does run\s*v1\.\d\s*as it should/);
-  await expect(page.getByRole('region', { name: 'Last said' })).toContainText('humidity');
+  await expect(page.getByRole('region', { name: 'Configuration' })).toContainText(/Reported\s*v1\.\d\s*up to date/);
+  await expect(page.getByRole('region', { name: 'Latest telemetry' })).toContainText('humidity');
   await expect(page.getByRole('region', { name: 'Timeline' })).toContainText('Online');
   await expectAccessible(page);
 
   await page.getByRole('link', { name: 'Trace', exact: true }).click();
-  await page.getByLabel('With payloads').check();
+  await page.getByLabel('Include payloads').check();
   await page.getByRole('button', { name: 'Trace for 5 minutes' }).click();
   await expect(page.getByText('recording for another')).toBeVisible();
 
@@ -24,9 +24,9 @@ test('the device page says what a device runs, and a trace shows a shadow edit a
   await page.getByRole('textbox', { name: 'Desired' }).fill('{"counter": 9007199254740993, "label": "שער <b>"}');
   await api.patch(SHADOW, { desired: { interval: 7 } });
   await page.getByRole('button', { name: 'Save' }).click();
-  await expect(page.getByRole('alert')).toContainText('somebody else changed it');
+  await expect(page.getByRole('alert')).toContainText('another client changed the desired state');
   await expectAccessible(page);
-  await page.getByRole('button', { name: 'Put mine on top' }).click();
+  await page.getByRole('button', { name: 'Reapply my change' }).click();
   await page.getByRole('button', { name: 'Save' }).click();
   const reported = page.getByRole('region', { name: 'Reported' });
   await expect(reported).toContainText('in sync');

@@ -50,7 +50,7 @@ test('a query is completed, corrected, saved, exported and changed as a whole', 
   await page.getByRole('button', { name: 'Change all…' }).click();
   await page.getByLabel('Tag', { exact: true }).fill('shelf');
   await page.getByLabel('Value').fill('top');
-  await expect(page.getByText('This reaches 2 devices')).toBeVisible();
+  await expect(page.getByText('This affects 2 devices')).toBeVisible();
   await page.getByLabel('Type 2 to confirm').fill('2');
   await page.getByRole('button', { name: 'Apply' }).click();
   await expect(page.getByRole('region', { name: 'History' })).toContainText('Done');

@@ -13,7 +13,7 @@ test('the events of a person are found with their pictures, and deleted', async 
     ],
   });
   await page.goto('/events');
-  await page.getByLabel('Person id').fill('EMP-<b>1');
+  await page.getByLabel('Person ID').fill('EMP-<b>1');
   await page.keyboard.press('Enter');
   const events = page.getByRole('listitem').filter({ hasText: 'EMP-' });
   await expect(events).toHaveCount(1);
@@ -22,10 +22,10 @@ test('the events of a person are found with their pictures, and deleted', async 
 
   await page.getByRole('button', { name: 'Delete person…' }).click();
   const dialog = page.getByRole('dialog');
-  await expect(dialog).toContainText('1 event, 1 file and 0 enrolments');
+  await expect(dialog).toContainText('1 event, 1 file and 0 enrollments');
   await dialog.getByLabel('to confirm').fill('EMP-<b>1');
   await dialog.getByRole('button', { name: 'Delete' }).click();
-  await expect(page.getByText('No such events')).toBeVisible();
+  await expect(page.getByText('No matching events')).toBeVisible();
   await page.goto('/devices/gate-box?tab=events');
   await expect(events).toHaveText([/EMP-2/]);
   await expect(events).toContainText('gate: <i>J2');

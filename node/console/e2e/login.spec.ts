@@ -17,7 +17,7 @@ test('a first login leads to the page that was asked for, and offers what the ro
   const password = 'a long walk through the park';
   await api.put('users/night-shift', { spec: { roles: ['viewer'], password } });
   const logIn = async (typed: string) => {
-    await page.getByLabel('Name').fill('night-shift');
+    await page.getByLabel('User name').fill('night-shift');
     await page.getByLabel('Password').fill(typed);
     await page.keyboard.press('Enter');
   };

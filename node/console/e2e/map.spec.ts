@@ -19,7 +19,7 @@ test('the map leads to a dark site by keyboard, replays the time before, and a l
   await page.goto(`${page.url()}&at=${new Date(Date.parse(since) - 1000).toISOString()}`);
   await expect(page.getByRole('button', { name: /cape-town-port/ })).toHaveText(/cape-town-port\s*19 online/);
   await page.getByRole('slider', { name: 'Time' }).press('Home');
-  await expect(page.getByText('No devices here')).toBeVisible();
+  await expect(page.getByText('No devices in view')).toBeVisible();
   await page.keyboard.press('End');
   await expect(page).not.toHaveURL(/at=/);
 
@@ -43,4 +43,22 @@ test('the map leads to a dark site by keyboard, replays the time before, and a l
   await page.getByRole('link', { name: 'Open 19 devices' }).click();
   await expect(page.getByRole('combobox', { name: 'Device query' })).toHaveValue(/^region:mea polygon:18\./);
   await expect(page.getByRole('row').nth(1)).toContainText('cape-town-port');
+});
+
+test('the map does not count an offline device in maintenance as offline', async ({ page, api }) => {
+  await expect
+    .poll(async () => (await api.get<{ state: string }>('devices/sim-0024')).state, { timeout: 120_000 })
+    .toBe('offline');
+  await api.patch('devices/sim-0024', { maintenance: true });
+  try {
+    await page.goto('/map?q=site:cape-town-port OR id:none');
+    const inView = page.getByRole('region', { name: 'In view' });
+    await expect(inView.getByRole('button', { name: /^sim-0024|in maintenance/ })).toContainText('in maintenance');
+    await expect(page.getByRole('main')).toContainText(/18 offline\s*0 never seen\s*1 in maintenance/);
+  } finally {
+    await api.patch('devices/sim-0024', { maintenance: null });
+  }
+
+  await page.goto('/map?q=site:a OR stat:never');
+  await expect(page.getByRole('alert')).toContainText('Column 11');
 });

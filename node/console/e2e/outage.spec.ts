@@ -1,22 +1,22 @@
 import type { Schemas } from '../src/lib/api';
 import { cluster, consoleOf, expect, expectAccessible, settled, test } from './fixtures';
 
-test('the overview leads to a site that is dark, and the site says why', async ({ page }) => {
+test('the overview leads to a site with an outage, and the site shows the cause', async ({ page }) => {
   await page.goto('/');
   const attention = page.getByRole('region', { name: 'Needs attention' });
   const concern = attention.getByRole('listitem').filter({ hasText: 'cape-town-port' }).first();
-  await expect(concern).toContainText('Their side', { timeout: 120_000 });
-  await expect(concern).toContainText('began');
+  await expect(concern).toContainText('Device or network', { timeout: 120_000 });
+  await expect(concern).toContainText('started');
   await expectAccessible(page);
 
   const sites = page.getByRole('region', { name: 'Sites' });
   await expect(sites.getByRole('row').nth(1)).toContainText('cape-town-port');
   await sites.getByRole('link', { name: 'cape-town-port' }).click();
   await expect(page.getByText(/devices went down .*: (connection lost|keep-alive timeout)/)).toBeVisible();
-  await expect(page.getByText('check power and network')).toBeVisible();
+  await expect(page.getByText('Check their power and network')).toBeVisible();
   await expectAccessible(page);
 
-  await page.getByRole('region', { name: 'Why devices are down' }).getByRole('link').first().click();
+  await page.getByRole('region', { name: 'Reasons for down devices' }).getByRole('link').first().click();
   await expect(page.getByRole('combobox', { name: 'Device query' })).toHaveValue(/^site:cape-town-port .*reason:/);
   await expect(page.getByRole('row').nth(1)).toContainText(/offline|stale/);
 });
@@ -38,14 +38,14 @@ test('a node that hangs is named by the others, and its own console says that it
       .getByRole('listitem')
       .filter({ hasText: /node 3/i })
       .first();
-    await expect(concern).toContainText('Our side');
-    await expect(page.getByText('What you see is old')).toBeVisible();
+    await expect(concern).toContainText('Platform');
+    await expect(page.getByText('This data is out of date')).toBeVisible();
     await expect(ownRow).toBeVisible();
   } finally {
     process.kill(pid, 'SIGCONT');
   }
 
-  await expect(page.getByText('What you see is old')).toBeHidden();
+  await expect(page.getByText('This data is out of date')).toBeHidden();
   await expect(page.getByRole('banner')).toContainText('Live');
   await expect.poll(async () => (await api.get<Schemas['Cluster']>('cluster')).shards_ok).toBe(6);
   // For the stories that follow.

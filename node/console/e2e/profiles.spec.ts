@@ -6,10 +6,10 @@ test('a profile is tried on a message, and its commands have a form', async ({ p
   await api.put('devices/plug-1', { type: 'plug' });
 
   await page.goto('/catalog/profiles/plug');
-  const trial = page.getByRole('region', { name: 'Try it' });
+  const trial = page.getByRole('region', { name: 'Test' });
   await trial.getByLabel('Topic').fill('plugs/plug-1/state');
   await trial.getByLabel('Payload').fill('{"watts": 7.5, "on": true}');
-  await trial.getByRole('button', { name: 'Try' }).click();
+  await trial.getByRole('button', { name: 'Run test' }).click();
   await expect(trial.getByRole('status')).toContainText('"watts": 7.5');
   await expectAccessible(page);
 

@@ -21,7 +21,7 @@ test('a stolen device is revoked, goes, stays out, and the audit log says who di
     await expect(dialog.getByRole('button', { name: 'Revoke' })).toBeDisabled();
     await dialog.getByLabel('Type lamp to confirm').fill('lamp');
     await dialog.getByRole('button', { name: 'Revoke' }).click();
-    await expect(page.getByText('lamp is out: 1 certificate revoked')).toBeVisible();
+    await expect(page.getByText('Revoked 1 certificate of lamp')).toBeVisible();
     await expect.poll(online).toBe(0);
   } finally {
     lamp.kill();

@@ -23,7 +23,7 @@ test('by keyboard alone, a configuration is rolled out, stopped by its gate and 
   await expectAccessible(page);
   await press('link', 'Roll out v7.1');
 
-  await expect(page.getByText('This reaches 4 devices')).toBeVisible();
+  await expect(page.getByText('This affects 4 devices')).toBeVisible();
   await expectAccessible(page);
   await tabTo(page, 'textbox', 'Type 4 to confirm');
   await keyboard.type('4');
@@ -31,7 +31,7 @@ test('by keyboard alone, a configuration is rolled out, stopped by its gate and 
 
   await expect(page.getByText(/Paused .* by Umbel/)).toBeVisible();
   await expect(page.getByText(/The gate of stage 2: 1 of 1 devices? \(100%\) failed/)).toBeVisible();
-  await expect(page.getByRole('list', { name: 'Stages' })).toContainText('Stopped here');
+  await expect(page.getByRole('list', { name: 'Stages' })).toContainText('Paused at this gate');
   await expect(page.getByRole('region', { name: 'Devices' })).toContainText('the sensor is too slow');
   await expectAccessible(page);
   const name = await page.getByRole('heading', { level: 1 }).innerText();

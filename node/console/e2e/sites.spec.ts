@@ -1,10 +1,17 @@
+import { readFile } from 'node:fs/promises';
+import { join } from 'node:path';
 import { startDev } from './dev.js';
 import { consoleOf, expect, expectAccessible, test } from './fixtures';
 
 test('a linked site shows what waits for it, and what was lost in a merge', async ({ page, api }) => {
   const { cluster: site, stop } = await startDev([], { UMBEL__CLUSTER__SHARDS: '2' });
   const atSite = async (method: string, path: string, body?: object) => {
-    const options = { method, headers: { 'Content-Type': 'application/json' }, body: body && JSON.stringify(body) };
+    const token = (await readFile(join(site.data, 'state/local-admin-token'), 'utf8')).trim();
+    const options = {
+      method,
+      headers: { 'Content-Type': 'application/json', Authorization: `Bearer ${token}` },
+      body: body && JSON.stringify(body),
+    };
     const answer = await fetch(`http://${site.nodes[0]?.http ?? ''}/api/v1/${path}`, options);
     expect(answer.ok, await answer.text()).toBe(true);
   };
@@ -25,7 +32,7 @@ test('a linked site shows what waits for it, and what was lost in a merge', asyn
     await expect(row).toBeVisible();
     await expectAccessible(page);
     await row.getByRole('link', { name: 'depot' }).click();
-    await expect(page.getByText('the oldest from')).toBeVisible();
+    await expect(page.getByText('oldest change')).toBeVisible();
     await expect(page.getByText('"<b>night</b>"')).toBeVisible();
     await expectAccessible(page);
   } finally {

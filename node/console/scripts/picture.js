@@ -20,7 +20,7 @@ try {
   });
   page.setDefaultTimeout(300_000);
   await page.goto(cluster.link);
-  await page.getByText('cape-town-port\u2069 is dark').waitFor();
+  await page.getByText('Outage at site \u2068cape-town-port').waitFor();
   const url = `http://${cluster.nodes[0]?.http ?? ''}/api/v1/rollouts/thermostats-v1-1`;
   const put = {
     method: 'PUT',
@@ -31,9 +31,8 @@ try {
   const alert = page.getByRole('link', { name: 'Open alert', exact: true }).first();
   await alert.waitFor();
   await page.reload();
-  for (const shown of [alert, page.getByText('somebody has to approve'), page.getByText('messages a second')])
-    await shown.waitFor();
-  await page.getByText('This is incomplete').first().waitFor({ state: 'hidden' });
+  for (const shown of [alert, page.getByText('approv'), page.getByText('messages per second')]) await shown.waitFor();
+  await page.getByText('Incomplete data').first().waitFor({ state: 'hidden' });
   await page.screenshot({ path: process.argv[2] ?? '../../docs/console.png' });
 } finally {
   await browser.close();

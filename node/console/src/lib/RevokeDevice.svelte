@@ -1,4 +1,4 @@
-<!-- @component Throws a stolen device out of the cluster, or lets one that was refused by its name come again. -->
+<!-- @component Revokes a device's certificates and blocks its ID, or unblocks it. -->
 <script lang="ts">
   import { api, ok } from './api';
   import { clock } from './clock.svelte';
@@ -11,19 +11,19 @@
 
   const DAY_MS = 86_400_000;
   let isOpen = $state(false);
-  /** Days for which the device is refused by its name; 0 for none, -1 to end that. */
-  let days = $state(365);
+  /** Days to block the device ID; 0 does not block, -1 unblocks. The default outlasts `umbel ca issue`'s certificates. */
+  let days = $state(3650);
 
   async function send() {
     const params = { path: { id } };
     if (days < 0) {
       await ok(api.POST('/api/v1/devices/{id}/certificates/readmit', { params, body: {} }));
-      toast(`${id} may come again with a certificate that is not revoked`);
+      toast(`${id} is unblocked. It can connect with a certificate that is not revoked.`);
     } else {
       const body = days > 0 ? { until: new Date(clock.now + days * DAY_MS).toISOString() } : {};
       const done = await ok(api.POST('/api/v1/devices/{id}/certificates/revoke', { params, body }));
-      const fate = done.remaining.length > 0 ? 'goes as soon as its node answers' : 'is out';
-      toast(`${id} ${fate}: ${plural(done.certificates.length, 'certificate')} revoked`);
+      const pending = done.remaining.length > 0 ? '. It will be disconnected when its node responds.' : '';
+      toast(`Revoked ${plural(done.certificates.length, 'certificate')} of ${id}${pending}`);
     }
     onchange?.();
   }
@@ -36,22 +36,25 @@
 {#if isOpen}
   <Dialog
     title="Revoke {id}"
-    submit={days < 0 ? 'Readmit' : 'Revoke'}
+    submit={days < 0 ? 'Unblock' : 'Revoke'}
     danger={days >= 0}
     confirm={days < 0 ? undefined : id}
     onsubmit={send}
     onclose={() => (isOpen = false)}
   >
     <p>
-      Every node refuses the certificates that are known of this device, for ever, and ends connections that use them.
-      Its record and shadows stay.
+      This permanently revokes the device's recorded certificates and closes the connections that use them. The device's
+      record and shadows are kept.
     </p>
-    <Field label="Certificates that are not on record" hint="Those that the device gets from now on are good.">
+    <Field
+      label="Unrecorded certificates"
+      hint="Choose a period that outlasts these certificates. Certificates issued from now on are not blocked."
+    >
       <select bind:value={days}>
-        <option value={365}>Refuse them too, for a year</option>
-        <option value={3650}>Refuse them too, for ten years</option>
-        <option value={0}>Leave them alone</option>
-        <option value={-1}>Revoke nothing, and stop refusing them</option>
+        <option value={365}>Block them for one year</option>
+        <option value={3650}>Block them for ten years</option>
+        <option value={0}>Do not block them</option>
+        <option value={-1}>Unblock them, and revoke nothing</option>
       </select>
     </Field>
   </Dialog>

@@ -4,11 +4,11 @@ import { toast } from './toast.svelte';
 export interface Action<Arguments extends unknown[]> {
   readonly pending: boolean;
   readonly error: Error | undefined;
-  /** Whether it worked. A second press while it is pending does nothing. */
+  /** Resolves to true on success. A call is ignored while another is pending. */
   run: (...given: Arguments) => Promise<boolean>;
 }
 
-/** Something that a button does: whether it is under way, and why it failed. */
+/** Wraps a button's async handler, and tracks its pending state and its error. */
 export function action<Arguments extends unknown[]>(
   work: (...given: Arguments) => unknown,
   done?: string,

@@ -1,4 +1,4 @@
-/** Resources of the catalog, of any kind. `kinds` is the plural that paths and rights have. */
+/** Catalog resources of any kind. `kinds` is the plural, as used in paths and permissions. */
 import { raw, request, type Schemas } from './api';
 import { parseExact } from './json';
 
@@ -12,7 +12,7 @@ export interface Listing<S = Spec> {
 }
 
 export interface Conditions {
-  /** The revision that was edited: somebody else's change since then is not overwritten. */
+  /** The revision that was edited. The write fails if the resource has changed since. */
   revision?: number;
   dryRun?: boolean;
   signal?: AbortSignal;
@@ -21,7 +21,7 @@ export interface Conditions {
 const path = (kinds: string, name: string) => `/api/v1/${kinds}/${encodeURIComponent(name)}`;
 
 function options({ revision, dryRun, signal }: Conditions) {
-  // What is built in has no revision to match.
+  // A built-in resource has no revision.
   return { query: { dry_run: dryRun }, headers: revision ? { 'If-Match': `"${revision}"` } : undefined, signal };
 }
 
@@ -52,12 +52,13 @@ export const catalog = {
     exactly<Resource>(raw('PUT', path(kinds, name), { body: { spec }, ...options(conditions) })),
   merge: (kinds: string, name: string, spec: object, conditions: Conditions = {}) =>
     exactly<Resource>(raw('PATCH', path(kinds, name), { body: { spec }, ...options(conditions) })),
-  async remove(kinds: string, name: string): Promise<void> {
-    await raw('DELETE', path(kinds, name));
+  /** With `force`, deletes the resource even if it has dependents. */
+  async remove(kinds: string, name: string, { force = false } = {}): Promise<void> {
+    await raw('DELETE', path(kinds, name), { query: { force: force || undefined } });
   },
 };
 
-/** Who changed something; the cluster signs as `$umbel`. */
+/** Display name of an author. Changes by the cluster itself have the author `$umbel`. */
 export function author(by: string): string {
   return by === '$umbel' ? 'Umbel' : by;
 }

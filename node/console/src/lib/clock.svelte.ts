@@ -1,11 +1,11 @@
 import { timestamp } from './format';
 import { Stored, isBoolean } from './stored.svelte';
 
-/** Less is the way of a frame, not a wrong clock. */
+/** A smaller difference is network latency, not clock skew. */
 const SKEW_NOTICED_MS = 3000;
 
 class Clock {
-  /** The node's time in milliseconds, so that "2 min ago" is true on a laptop whose clock is not. */
+  /** The node's time in milliseconds, so that relative times are correct even if the browser's clock is wrong. */
   now = $state(Date.now());
   readonly #utc = new Stored('utc', false, isBoolean);
   #skew = 0;
@@ -22,7 +22,7 @@ class Clock {
     this.#utc.value = !this.#utc.value;
   }
 
-  /** The node says what time it is. */
+  /** Adopts the node's time. */
   agree(at: string): void {
     const skew = Date.parse(at) - Date.now();
     this.#skew = Math.abs(skew) > SKEW_NOTICED_MS ? skew : 0;

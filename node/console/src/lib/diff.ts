@@ -1,13 +1,13 @@
 import { isObject } from './json';
 
 export interface Difference {
-  /** The names that lead to the member, with dots. */
+  /** The dotted path of the field. */
   path: string;
   before: unknown;
   after: unknown;
 }
 
-/** Where two JSON values differ, member by member. Lists are compared whole, as a merge patch replaces them whole. */
+/** Compares two JSON values field by field. Arrays are compared as a whole, because a merge patch replaces them. */
 export function differences(before: unknown, after: unknown, path = ''): Difference[] {
   const members = (value: unknown) => (isObject(value) ? value : value === undefined ? {} : undefined);
   const [old, next] = [members(before), members(after)];

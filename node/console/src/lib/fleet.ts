@@ -1,4 +1,4 @@
-/** The fleet in numbers, and what a group of silent devices has in common. */
+/** Device counts, and the likely cause of an outage. */
 import { api, ok, type Schemas } from './api';
 import { load, type Load } from './load.svelte';
 import { STATES, blameOf, type Blame } from './presence';
@@ -9,7 +9,7 @@ import type { Tone } from './ui';
 export type Counts = Schemas['StateCounts'];
 export type Place = Schemas['PlaceCounts'];
 
-/** Devices to worry about. */
+/** Query for devices that are unexpectedly offline or stale. */
 export const DOWN = 'state:(offline OR stale) maintenance:false';
 const SAMPLE = 50;
 
@@ -22,7 +22,7 @@ export function loadFleet(): Load<Schemas['FleetSummary'] | undefined> {
 }
 
 export const down = (counts: Counts) => counts.offline + counts.stale;
-/** Those that should be there. */
+/** The number of devices that should be online. */
 export const expected = (counts: Counts) => counts.online + down(counts);
 export const total = (counts: Counts) => expected(counts) + counts.never + counts.maintenance;
 
@@ -35,22 +35,22 @@ export function parts(counts: Counts): { value: number; tone: Tone; label: strin
   ];
 }
 
-/** A place in one word. It is dark when half of it or more is gone, and that is more than one device. */
+/** Status of a site or region. An outage means that at least half of its devices are down, and at least two. */
 export function health(counts: Counts): { tone: Tone; label: string } {
-  if (expected(counts) === 0) return { tone: 'idle', label: 'no devices up yet' };
-  if (down(counts) > 1 && down(counts) * 2 >= expected(counts)) return { tone: 'bad', label: 'dark' };
-  return down(counts) * 10 >= expected(counts) ? { tone: 'warn', label: 'degraded' } : { tone: 'ok', label: 'well' };
+  if (expected(counts) === 0) return { tone: 'idle', label: 'no active devices' };
+  if (down(counts) > 1 && down(counts) * 2 >= expected(counts)) return { tone: 'bad', label: 'outage' };
+  return down(counts) * 10 >= expected(counts) ? { tone: 'warn', label: 'degraded' } : { tone: 'ok', label: 'healthy' };
 }
 
 export interface Outage {
   /** The most frequent reason. */
   reason: string;
   blame: Blame | undefined;
-  /** When half of those with that reason were gone: one that broke last year does not date the outage. */
+  /** The median time at which devices with that reason went down. One long-dead device does not affect it. */
   since: string | undefined;
 }
 
-/** Judged by a sample of the devices of a query that are down. */
+/** Estimates the cause and start of an outage from a sample of the query's down devices. */
 export async function outage(query: string, signal: AbortSignal): Promise<Outage | null> {
   const q = both(query, DOWN);
   const counted = await ok(

@@ -1,4 +1,4 @@
-/** Numbers and times as people read them. */
+/** Display formats for numbers and times. */
 
 const WHOLE = new Intl.NumberFormat('en');
 const UNITS = [
@@ -12,12 +12,20 @@ export function count(value: number): string {
   return WHOLE.format(value);
 }
 
+export const UNKNOWN = 'unknown';
+
+/** Formats a count. If shards or nodes are `missing`, the count is a lower bound, and zero means unknown. */
+export function partialCount(value: number, missing: number[] | undefined): string {
+  if (!missing?.length) return count(value);
+  return value > 0 ? `≥ ${count(value)}` : UNKNOWN;
+}
+
 /** `plural(2, 'device')` is "2 devices". */
 export function plural(value: number, one: string, many = `${one}s`): string {
   return `${count(value)} ${value === 1 ? one : many}`;
 }
 
-/** A share, never rounded to 0% or 100% unless it is that. */
+/** Formats a percentage. Never rounds to 0% or 100%. */
 export function percent(part: number, whole: number): string {
   if (whole <= 0) return '–';
   const share = (100 * part) / whole;
@@ -59,7 +67,7 @@ export function timestamp(at: string | number, utc: boolean): string {
   return `${text} ${utc ? 'UTC' : zone}`;
 }
 
-/** A word of the API as people write it: `rolling_back` is "rolling back". */
+/** Converts an API identifier to words: `rolling_back` becomes "rolling back". */
 export function words(name: string): string {
   return name.replace(/[_-]/g, ' ').toLowerCase();
 }

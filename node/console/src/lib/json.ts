@@ -1,6 +1,6 @@
-/** JSON whose numbers keep every digit: what people edit must not come back with 64-bit ids rounded. */
+/** JSON parsing that preserves every digit, so that editing a resource does not round its 64-bit IDs. */
 
-/** Not yet in every browser, nor in TypeScript's library. Without it, numbers are as JavaScript has them. */
+/** Not yet in every browser, nor in TypeScript's library. Without it, large numbers are rounded. */
 const exact = JSON as { rawJSON?: (text: string) => unknown; isRawJSON?: (value: unknown) => boolean };
 
 export function parseExact(text: string): unknown {
@@ -16,15 +16,15 @@ export function isObject(value: unknown): value is Record<string, unknown> {
   return typeof value === 'object' && value !== null && !Array.isArray(value) && !exact.isRawJSON?.(value);
 }
 
-/** The object that somebody typed; `what` names it in the complaint. */
+/** Parses user input as a JSON object. `what` names the input in the error message. */
 export function parseObject(text: string, what: string): Record<string, unknown> {
   let value: unknown;
   try {
     value = parseExact(text.replace(/^\uFEFF/, ''));
   } catch (cause) {
-    throw new Error(`${what} is not JSON: ${cause instanceof Error ? cause.message : ''}`, { cause });
+    throw new Error(`${what} is not valid JSON: ${cause instanceof Error ? cause.message : ''}`, { cause });
   }
-  if (!isObject(value)) throw new Error(`${what} has to be a JSON object, like {"name": "value"}`);
+  if (!isObject(value)) throw new Error(`${what} must be a JSON object, such as {"name": "value"}`);
   return value;
 }
 

@@ -1,19 +1,20 @@
-/** What the general editor knows of each kind of the catalog. The node checks; this only shows. */
+/** Display settings for each resource kind. Only the node validates resources. */
 import type { Resource, Spec } from './catalog';
+import { words } from './format';
 import { isObject } from './json';
 
 export interface Kind {
   label: string;
-  /** As in documents and `umbel ctl`. */
+  /** The name in resource files and in `umbel ctl`. */
   singular: string;
   about: string;
-  /** Members of `spec` that the list shows. */
+  /** Fields of `spec` that the list shows. */
   columns: string[];
-  /** What a new one begins as. */
+  /** The initial spec of a new resource. */
   example: Spec;
-  /** What makes the first one, if not `umbel ctl apply`. */
+  /** The command that creates the first resource. Default: `umbel ctl apply`. */
   command?: string;
-  /** The page that lists them, if it is not the catalog. */
+  /** The page that lists these resources. Default: the catalog. */
   home?: string;
 }
 
@@ -21,14 +22,14 @@ export const KINDS: Record<string, Kind> = {
   streams: {
     label: 'Streams',
     singular: 'stream',
-    about: 'A stream says which messages are telemetry, whose they are and how to decode them.',
+    about: 'A stream selects telemetry messages by topic, identifies their device and decodes their payload.',
     columns: ['topics'],
     example: { topics: ['plant/{device}/climate'] },
   },
   profiles: {
     label: 'Profiles',
     singular: 'profile',
-    about: 'A profile says how devices of somebody else speak, and how they are given commands.',
+    about: 'A profile maps the topics and payloads of third-party devices to telemetry, shadows and commands.',
     columns: ['description'],
     example: {
       messages: [{ topics: ['plugs/{device}/state'], metrics: [{ pointer: '/watts' }], shadow: { on: '{/on}' } }],
@@ -39,56 +40,56 @@ export const KINDS: Record<string, Kind> = {
   sinks: {
     label: 'Sinks',
     singular: 'sink',
-    about: 'A sink takes telemetry to Kafka, Postgres, a webhook or another broker.',
+    about: 'A sink forwards telemetry to Kafka, Postgres, a webhook or another broker.',
     columns: ['type', 'streams', 'topics'],
     example: { type: 'webhook', url: 'http://localhost:9000/telemetry', streams: ['*'] },
   },
   'alert-rules': {
     label: 'Alert rules',
     singular: 'alert-rule',
-    about: 'A rule says when somebody has to look.',
+    about: 'An alert rule defines the condition under which an alert fires.',
     columns: ['type', 'by', 'above', 'for', 'severity', 'disabled'],
     example: { type: 'offline', by: 'site', above: '50%', min_devices: 5, for: '60s', severity: 'critical' },
   },
   channels: {
     label: 'Channels',
     singular: 'channel',
-    about: 'A channel tells people of alerts: by webhook, Slack, Telegram, e-mail or MQTT.',
+    about: 'A channel sends alert notifications by webhook, Slack, Telegram, e-mail or MQTT.',
     columns: ['type', 'min_severity', 'disabled'],
     example: { type: 'webhook', url: 'http://localhost:9000/alerts' },
   },
   silences: {
     label: 'Silences',
     singular: 'silence',
-    about: 'While a silence lasts, nobody is told of the alerts that it is for.',
+    about: 'A silence suppresses the notifications of matching alerts for a period.',
     columns: ['rule', 'group', 'devices', 'ends_at', 'comment'],
-    example: { group: 'eu-north', ends_at: '2030-01-31T12:00:00Z', comment: 'works' },
+    example: { group: 'eu-north', ends_at: '2030-01-31T12:00:00Z', comment: 'planned maintenance' },
   },
   groups: {
     label: 'Groups',
     singular: 'group',
-    about: 'Devices that belong together: put there by somebody, or found by a query.',
+    about: 'A group is a set of devices. Add devices to it individually, or define its members with a query.',
     columns: ['query', 'parent', 'description'],
     example: { query: 'type:camera site:hq' },
   },
   types: {
     label: 'Types',
     singular: 'type',
-    about: 'What devices are.',
+    about: 'A type classifies devices, such as cameras or meters.',
     columns: ['description', 'deprecated'],
     example: { description: 'Cameras of the second generation' },
   },
   commands: {
     label: 'Commands',
     singular: 'command',
-    about: 'What is sent to a device under the name of a command.',
+    about: 'A command defines the payload that devices receive when you send the command by name.',
     columns: ['description', 'payload'],
     example: { payload: { command: 'reboot', delay: 5 } },
   },
   policies: {
     label: 'Policies',
     singular: 'policy',
-    about: 'What devices and apps may do over MQTT.',
+    about: 'A policy defines the MQTT permissions of devices and apps.',
     columns: [],
     example: {
       Version: '2012-10-17',
@@ -98,14 +99,14 @@ export const KINDS: Record<string, Kind> = {
   settings: {
     label: 'Settings',
     singular: 'setting',
-    about: 'There is one, called events: which events of AWS are published.',
+    about: 'The only setting is named events. It selects which AWS registry events Umbel publishes.',
     columns: [],
     example: { thing: true },
   },
   sites: {
     label: 'Sites',
     singular: 'site',
-    about: 'A place with devices.',
+    about: 'A site is a physical location with devices.',
     columns: ['address', 'time_zone'],
     example: { address: '1 Main St', time_zone: 'Europe/Berlin', zones: [{ name: 'lobby', floors: [0] }] },
     home: '/sites',
@@ -114,7 +115,7 @@ export const KINDS: Record<string, Kind> = {
     label: 'Configurations',
     singular: 'configuration',
     about:
-      'What devices should run, in versions. All devices of its type and site get the active one as soon as it is made.',
+      'A configuration holds versioned device settings. When you create it, all devices of its type and site receive the active version immediately.',
     columns: ['type', 'site', 'active'],
     example: { type: 'sensor', active: 'v1.0', versions: { 'v1.0': { interval: 30 } } },
     home: '/configurations',
@@ -122,7 +123,7 @@ export const KINDS: Record<string, Kind> = {
   rollouts: {
     label: 'Rollouts',
     singular: 'rollout',
-    about: 'One change for many devices, in stages.',
+    about: 'A rollout applies one change to many devices, in stages.',
     columns: ['description'],
     example: { draft: true, targets: { query: 'site:hq' }, action: { command: { name: 'reboot' } } },
     home: '/rollouts',
@@ -130,7 +131,7 @@ export const KINDS: Record<string, Kind> = {
   templates: {
     label: 'Templates',
     singular: 'template',
-    about: 'What a new device becomes that asks as on AWS.',
+    about: 'A provisioning template defines the ID, attributes and policies of a new device, in the AWS IoT format.',
     columns: ['enabled', 'hook', 'policies', 'description'],
     example: {
       enabled: true,
@@ -148,9 +149,10 @@ export const KINDS: Record<string, Kind> = {
     home: '/provisioning/templates',
   },
   authorities: {
-    label: 'Authorities',
+    label: 'CAs',
     singular: 'authority',
-    about: 'Certificate authorities that all nodes trust. With a key, they sign for new devices.',
+    about:
+      'All nodes trust these certificate authorities (CAs). A CA that has a private key also issues device certificates.',
     columns: ['site', 'key', 'bootstrap', 'newcomers', 'description'],
     example: { certificate: '-----BEGIN CERTIFICATE-----\n…\n-----END CERTIFICATE-----\n', newcomers: 'register' },
     command: 'umbel ca create fleet',
@@ -159,16 +161,24 @@ export const KINDS: Record<string, Kind> = {
   roles: {
     label: 'Roles',
     singular: 'role',
-    about: 'viewer, operator and admin are built in. A role of your own can be for some devices only.',
+    about:
+      'A role is a set of permissions. The roles viewer, operator and admin are built in. A custom role can be limited to some devices.',
     columns: ['devices', 'rights', 'description'],
     example: { devices: 'site:hq', rights: [{ kinds: ['devices', 'shadows'], verbs: ['read', 'write'] }] },
     home: '/admin/roles',
   },
-  users: { label: 'Users', singular: 'user', about: 'Who may log in.', columns: [], example: {}, home: '/admin/users' },
+  users: {
+    label: 'Users',
+    singular: 'user',
+    about: 'A user can log in to the console and the API.',
+    columns: [],
+    example: {},
+    home: '/admin/users',
+  },
   tokens: {
     label: 'Tokens',
     singular: 'token',
-    about: 'What programs show.',
+    about: 'Programs authenticate with an API token.',
     columns: [],
     example: {},
     home: '/admin/tokens',
@@ -183,17 +193,22 @@ export function kindOf(kinds: string): Kind {
   return KINDS[kinds] ?? { label: kinds, singular: kinds, about: '', columns: [], example: {} };
 }
 
+/** The name of one resource in a sentence. */
+export function nounOf(kinds: string): string {
+  return kinds === 'authorities' ? 'CA' : words(kindOf(kinds).singular);
+}
+
 export function homeOf(kinds: string): string {
   return kindOf(kinds).home ?? `/catalog/${kinds}`;
 }
 
-/** The page that shows a resource best. */
+/** The URL of a resource's detail page. */
 export function pageOf(kinds: string, name: string): string {
   const hasOwn = ['sites', 'configurations', 'rollouts'].includes(kinds);
   return `${hasOwn ? '' : '/catalog'}/${kinds}/${encodeURIComponent(name)}`;
 }
 
-/** A member of a spec in one line. */
+/** Formats a field of a spec as one line. */
 export function cell(resource: Resource, member: string): string {
   const text = (value: unknown): string => {
     if (typeof value === 'boolean') return value ? 'yes' : 'no';
@@ -204,7 +219,7 @@ export function cell(resource: Resource, member: string): string {
   return text(resource.spec[member]);
 }
 
-/** What makes the first one of a kind. */
+/** The example command that an empty list shows. */
 export function firstCommand(kinds: string): string {
   const { singular, example, command } = kindOf(kinds);
   const document = JSON.stringify({ kind: singular, name: kinds === 'settings' ? 'events' : 'first', spec: example });

@@ -1,4 +1,4 @@
-/** The addresses of pages. */
+/** URLs of pages. */
 const part = encodeURIComponent;
 
 export const link = {

@@ -1,6 +1,6 @@
 /**
- * The one event stream of a page. It says once a second what kinds of things changed, and pages read those again: so a
- * viewer costs the same at ten events a second and at ten thousand. After a break everything is read again.
+ * The page's event stream. Once per second it reports which kinds of data changed, and pages reload those. The cost per
+ * viewer is therefore independent of the event rate. After a reconnect, pages reload everything.
  */
 import type { Schemas } from './api';
 import { clock } from './clock.svelte';
@@ -15,23 +15,23 @@ interface Digest {
   events: FleetEvent[];
 }
 
-/** The node speaks every five seconds at least. */
+/** The node sends a digest at least every five seconds. */
 const SILENCE_MS = 12_000;
 const BACKOFF_MS = [500, 1000, 2000, 5000];
 
-/** Hears what changed; `undefined` if anything may have. */
+/** Receives the changed topics, or `undefined` if events may have been missed. */
 type Listener = (changed: Topic[] | undefined) => void;
 
 class Live {
   state = $state<'connecting' | 'live' | 'broken'>('connecting');
-  /** When the node was last heard. */
+  /** Time of the last digest. */
   heardAt = $state(clock.now);
   #followed = $state.raw<{ device: string; hear?: (event: FleetEvent) => void }>();
   #listeners: Listener[] = [];
   #failures = 0;
   #hasMissed = false;
 
-  /** Narrows the stream to one device for as long as the calling component lives. */
+  /** Limits the stream to one device while the calling component is mounted. */
   follow(device: () => string, hear?: (event: FleetEvent) => void): void {
     $effect(() => {
       const followed = { device: device(), hear };
@@ -47,7 +47,7 @@ class Live {
     return () => (this.#listeners = this.#listeners.filter((other) => other !== listener));
   }
 
-  /** Keeps the stream open for as long as the calling component lives, and its tab is seen. */
+  /** Keeps the stream open while the calling component is mounted and its tab is visible. */
   open(isSeen: () => boolean): void {
     $effect(() => {
       if (isSeen() && session.may('devices')) return this.#connect(this.#followed?.device);
@@ -62,7 +62,7 @@ class Live {
       clearTimeout(timer);
       timer = setTimeout(then, ms);
     };
-    // Browsers try again by themselves, but not after a refusal, and they do not notice a link that is silently gone.
+    // `EventSource` does not reconnect after an error status, and does not detect a dead connection.
     const broke = () => {
       source?.close();
       this.#hasMissed = true;
@@ -95,7 +95,7 @@ class Live {
     this.state = 'live';
     this.heardAt = Date.parse(digest.at);
     this.#failures = 0;
-    // Rights are in the catalog, too.
+    // A catalog change can change the user's permissions.
     if (digest.changed.includes('catalog')) void session.refresh();
     for (const event of digest.events) this.#followed?.hear?.(event);
     for (const listener of this.#listeners) listener(this.#hasMissed ? undefined : digest.changed);

@@ -3,7 +3,7 @@ import { ApiError, asError } from './api';
 import { live, type Topic } from './live.svelte';
 
 export interface Load<T> {
-  /** The last answer. It stays while a refresh fails, and goes when something else is asked for. */
+  /** The last response. It is kept when a refresh fails, and cleared when the request changes. */
   readonly value: T | undefined;
   readonly error: Error | undefined;
   readonly loading: boolean;
@@ -11,21 +11,21 @@ export interface Load<T> {
 }
 
 export interface Refresh {
-  /** Read again when the live stream says that one of these changed. */
+  /** Reload when the event stream reports a change of one of these topics. */
   on?: Topic[];
-  /** And after so many seconds, for what no event tells of. */
+  /** Poll interval in seconds, for changes that have no event. */
   every?: number;
-  /** However much changes, seconds between two readings. */
+  /** Minimum interval between reloads, in seconds. */
   pace?: number;
-  /** Nothing is read again while this is false: the past does not change. */
+  /** Reloading is suspended while this returns false, such as for historical data. */
   while?: () => boolean;
 }
 
 const RETRY_MS = 5000;
 
 /**
- * Keeps something of the API at hand for as long as the calling component lives. `read` runs again when state changes that
- * it looked at before its first `await`.
+ * Loads data and keeps it fresh while the calling component is mounted. `read` runs again when any state changes that
+ * it accessed before its first `await`.
  */
 export function load<T>(
   read: (signal: AbortSignal) => Promise<T>,

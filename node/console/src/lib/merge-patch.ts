@@ -3,7 +3,7 @@ import { isObject } from './json';
 
 type Members = Record<string, unknown>;
 
-/** What makes `after` of `before`; `undefined` if they are the same. */
+/** Returns the patch that turns `before` into `after`, or `undefined` if they are equal. */
 export function mergePatch(before: unknown, after: unknown): unknown {
   if (!isObject(before) || !isObject(after))
     return JSON.stringify(before) === JSON.stringify(after) ? undefined : after;

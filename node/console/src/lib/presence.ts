@@ -1,4 +1,4 @@
-/** Why a device is not there, in words, and whose fault that probably is. */
+/** Labels for presence states and reasons, and the likely cause of each reason. */
 import type { Schemas } from './api';
 import { words } from './format';
 import type { Tone } from './ui/tone';
@@ -16,35 +16,38 @@ export const STATES: Record<State, { tone: Tone; label: string }> = {
 const REASONS: Record<string, [text: string, blame?: Blame]> = {
   NEVER_CONNECTED: ['never connected'],
   CONNECTED: ['connected'],
-  HEARD_AGAIN: ['heard again'],
-  GATEWAY_LOST: ['its node was lost', 'cluster'],
-  SERVER_ERROR: ['error in the node', 'cluster'],
-  SERVER_INITIATED_DISCONNECT: ['closed by the node', 'cluster'],
-  THROTTLED: ['sent too much', 'device'],
-  HEARTBEAT_LATE: ['heartbeats stopped', 'network'],
-  SITE_AWAY: ['its site does not sync', 'site'],
+  HEARD_AGAIN: ['active again'],
+  GATEWAY_LOST: ['gateway node down', 'cluster'],
+  SERVER_ERROR: ['server error', 'cluster'],
+  SERVER_INITIATED_DISCONNECT: ['disconnected by server', 'cluster'],
+  THROTTLED: ['rate limit or quota exceeded', 'device'],
+  HEARTBEAT_LATE: ['heartbeat timeout', 'network'],
+  SITE_AWAY: ['edge site not syncing', 'site'],
   MQTT_KEEP_ALIVE_TIMEOUT: ['keep-alive timeout', 'network'],
   CONNECTION_LOST: ['connection lost', 'network'],
-  CLIENT_INITIATED_DISCONNECT: ['said goodbye', 'device'],
-  CLIENT_ERROR: ['broke the protocol', 'device'],
-  DUPLICATE_CLIENTID: ['another client took its name', 'device'],
-  AUTH_ERROR: ['not let in any more', 'access'],
-  FORBIDDEN_ACCESS: ['forbidden by its policy', 'access'],
-  WEBSOCKET_TTL_EXPIRATION: ['its WebSocket expired', 'access'],
-  CUSTOMAUTH_TTL_EXPIRATION: ['its authorisation expired', 'access'],
-  API_INITIATED_DISCONNECT: ['disconnected over the API', 'operator'],
+  CLIENT_INITIATED_DISCONNECT: ['disconnected by client', 'device'],
+  CLIENT_ERROR: ['protocol error', 'device'],
+  DUPLICATE_CLIENTID: ['duplicate client ID', 'device'],
+  AUTH_ERROR: ['not authorized', 'access'],
+  FORBIDDEN_ACCESS: ['denied by policy', 'access'],
+  WEBSOCKET_TTL_EXPIRATION: ['WebSocket session expired', 'access'],
+  CUSTOMAUTH_TTL_EXPIRATION: ['authorization expired', 'access'],
+  API_INITIATED_DISCONNECT: ['disconnected through the API', 'operator'],
 };
 
 export const BLAME: Record<Blame, { short: string; advice: string }> = {
-  cluster: { short: 'Our side', advice: 'Look at the nodes of the cluster first.' },
-  network: { short: 'Their side', advice: 'They fell silent without a goodbye: check power and network there.' },
+  cluster: { short: 'Platform', advice: 'Check the nodes of the cluster first.' },
+  network: { short: 'Device or network', advice: 'The devices stopped responding. Check their power and network.' },
   site: {
-    short: 'Site away',
-    advice: 'The devices may be fine: check the line to their site, and the Umbel that runs there.',
+    short: 'Site link',
+    advice: 'The devices may still be running. Check the link to the edge site, and the Umbel nodes at that site.',
   },
-  device: { short: 'Their side', advice: 'The devices ended their connections, or caused their end.' },
-  access: { short: 'Access', advice: 'Check their certificates and policies.' },
-  operator: { short: 'On purpose', advice: 'The audit log says who did it.' },
+  device: {
+    short: 'Device or network',
+    advice: 'The devices closed their connections, or caused Umbel to close them.',
+  },
+  access: { short: 'Authorization', advice: 'Check the certificates and policies of the devices.' },
+  operator: { short: 'Operator', advice: 'The audit log shows which user disconnected the devices.' },
 };
 
 export function reasonText(reason: string | null | undefined): string {

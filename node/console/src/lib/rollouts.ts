@@ -1,4 +1,4 @@
-/** Rollouts: the shape of their specs, which the API leaves open, and their states in words. */
+/** Types of rollout specs, which the OpenAPI document leaves open, and labels for rollout states. */
 import type { Schemas } from './api';
 import { words } from './format';
 import type { Tone } from './ui';
@@ -61,12 +61,12 @@ export function parts(counts: Counts): { value: number; tone: Tone; label: strin
   return [
     { value: sum(counts, ['succeeded']), tone: 'ok', label: 'succeeded' },
     { value: sum(counts, FAILURES), tone: 'bad', label: 'failed' },
-    { value: sum(counts, UNDER_WAY), tone: 'info', label: 'under way' },
+    { value: sum(counts, UNDER_WAY), tone: 'info', label: 'in progress' },
     { value: sum(counts, ['waiting', 'reverted', ...LEFT_OUT]), tone: 'idle', label: 'waiting or unchanged' },
   ];
 }
 
-/** How many devices each stage adds, and how many of these were released. The arithmetic is that of the node. */
+/** The number of devices that each stage adds, and how many of them were released. Matches the node's arithmetic. */
 export function stageSizes(stages: Stage[], counts: Counts): { size: number; released: number }[] {
   const targets = sum(counts) - sum(counts, ['skipped']);
   const released = targets - sum(counts, ['waiting', 'canceled']);
@@ -89,12 +89,12 @@ export function gateWords(gate: Gate = {}): string[] {
     gate.wait && `wait ${gate.wait}`,
     gate.not_before && `not before ${gate.not_before}`,
     gate.offline && `at most ${gate.offline.max} of ${gate.offline.query} offline`,
-    gate.webhook && 'a webhook agrees',
-    gate.approval && 'somebody approves',
+    gate.webhook && 'webhook approval',
+    gate.approval && 'manual approval',
   ].filter((one) => typeof one === 'string');
 }
 
-/** A name that says what and when, like `reboot-20270131-220000`. */
+/** Builds a name from the action and the time, such as `reboot-20270131-220000`. */
 export function rolloutName(what: string, now: number): string {
   const time = new Date(now).toISOString().slice(0, 19).replace(/[-:]/g, '').replace('T', '-');
   return `${

@@ -1,11 +1,11 @@
-/** The address holds every state that somebody may want to send to a colleague. */
+/** The router. All view state is stored in the URL, so that users can share it. */
 /* eslint-disable svelte/prefer-svelte-reactivity -- addresses are only taken apart here, never kept */
 import { untrack } from 'svelte';
 
 export { link } from './links';
 
 const url = $state({ pathname: '', search: '' });
-/** One by one, so that what depends on one parameter does not load again for another. */
+/** One reactive field per parameter, so that changing one does not reload data that depends on another. */
 const params = $state<Record<string, string>>({});
 
 function follow(): void {
@@ -28,7 +28,7 @@ export const router = {
   get here(): string {
     return url.pathname + url.search;
   },
-  /** A parameter of the query; empty if it is absent. */
+  /** Returns a query parameter, or an empty string. */
   param(name: string): string {
     return params[name] ?? '';
   },
@@ -37,7 +37,7 @@ export const router = {
     else history.pushState(null, '', to);
     follow();
   },
-  /** Changes parameters of the query; `null` or nothing takes one away. With `push`, Back undoes it. */
+  /** Sets query parameters. An empty value removes one. `push` adds a history entry. */
   set(changes: Record<string, string | null | undefined>, { push = false } = {}): void {
     const next = new URL(location.href);
     for (const [name, value] of Object.entries(changes)) {

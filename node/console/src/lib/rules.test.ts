@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { differences } from './diff';
 import { csvLine } from './download';
-import { duration, percent, timestamp } from './format';
+import { duration, partialCount, percent, timestamp } from './format';
 import { both, mistake, term, typing } from './query';
 import { stageSizes } from './rollouts';
 import { audience, nextVersion, versions } from './versions';
@@ -49,6 +49,21 @@ test('times are short, and exact on demand', () => {
 
 test('an export runs nothing in a spreadsheet', () => {
   expect(csvLine(['=1+1', ' @x', '-3.5', 'a;"b"', 'x\ny'])).toBe(`'=1+1,' @x,-3.5,"a;""b""","x\ny"\r\n`);
+});
+
+test.each([';', ',', '|', '\t', '\r', '\n'])('an export guards a formula after the separator %j', (separator) => {
+  for (const cell of [`a${separator}=SUM(1)`, `${separator}+1`, `a${separator} "@x`, `=1${separator}-2+3`]) {
+    const parts = csvLine([cell]).split(separator);
+    expect(
+      parts.filter((part) => /^[\s"]*[=+\-@]/.test(part)),
+      cell,
+    ).toEqual([]);
+  }
+  expect(csvLine([`a${separator}b=1`])).not.toContain("'");
+});
+
+test('an incomplete count is a lower bound, and never zero', () => {
+  expect([partialCount(0, []), partialCount(1200, [3]), partialCount(0, [3])]).toEqual(['0', '≥ 1,200', 'unknown']);
 });
 
 test('differences are told member by member, whatever the members are called', () => {

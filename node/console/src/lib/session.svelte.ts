@@ -1,30 +1,33 @@
-/** Who uses the console, and what they may do. */
+/** The current user and their permissions. */
 import { ApiError, api, asError, credentials, ok, type Schemas } from './api';
 
 export type Verb = 'read' | 'write' | 'delete';
 
 class Session {
-  /** `undefined` until the node has answered, `null` for somebody who has to log in. */
+  /** `undefined` until the node has responded. `null` if the user must log in. */
   me = $state.raw<Schemas['Me'] | null>();
-  /** Why it is not known. */
+  /** The error from loading the user. */
   error = $state.raw<Error>();
-  /** Whether there was a session that ended by itself. */
+  /** Whether a session expired or was ended elsewhere. */
   hasEnded = $state(false);
   #asking: Promise<void> | undefined;
 
   constructor() {
-    // A 401 may also mean that this route needs more than being on the node's machine.
+    // A 401 can also mean that the route is closed to the user `local`, so check the session.
     credentials.onRefused = () => {
       if (this.me) void this.refresh();
     };
   }
 
-  /** Whether a right reaches anywhere. An area is `devices`, `cluster`, `audit`, … or a kind of the catalog. */
+  /**
+   * Whether the user has a permission for at least some devices. An area is `devices`, `cluster`, `audit`, … or a
+   * resource kind.
+   */
   may(area: string, verb: Verb = 'read'): boolean {
     return this.reach(area, verb) !== undefined;
   }
 
-  /** The query of the devices that a right is for; `*` for all. */
+  /** The device query that limits a permission, or `*` if it is unlimited. */
   reach(area: string, verb: Verb = 'read'): string | undefined {
     return this.me?.rights[area]?.[verb];
   }
@@ -40,7 +43,7 @@ class Session {
 
   async logout(): Promise<void> {
     await ok(api.POST('/api/v1/logout'));
-    // Nothing that was loaded stays in memory for the next person.
+    // A full reload clears the loaded data before the next user logs in.
     location.assign('/');
   }
 
@@ -48,7 +51,7 @@ class Session {
     this.hasEnded = me === null && Boolean(this.me);
     credentials.csrf = me?.csrf ?? undefined;
     this.error = undefined;
-    // Whatever asks for rights would load again.
+    // Assigning an equal value would reload everything that depends on permissions.
     if (JSON.stringify(me) !== JSON.stringify(this.me)) this.me = me;
   }
 

@@ -1,4 +1,4 @@
-/** The link between a site's own cluster and the cloud's, in words. */
+/** Labels for the link between an edge site and the cloud. */
 import type { Schemas } from './api';
 import { count } from './format';
 import type { Tone } from './ui/tone';
@@ -10,5 +10,5 @@ export function linkStatus({ state }: Schemas['SiteLink']): { tone: Tone; label:
 }
 
 export function toSend(link: Schemas['SiteLink']): string {
-  return count(link.to_send) + (link.events_to_send ? ', and events' : '');
+  return count(link.to_send) + (link.events_to_send ? ', plus events' : '');
 }

@@ -1,9 +1,9 @@
-/** A preference that the browser keeps. Without storage, as in some private windows, it lasts as long as the page. */
+/** A preference in `localStorage`. Without storage, as in some private windows, it lasts until the page reloads. */
 export class Stored<T> {
   #value: T;
   readonly #key: string;
 
-  /** `fits` says whether what an earlier version left behind is still of use. */
+  /** `fits` validates the stored value, which an earlier version may have written. */
   constructor(name: string, fallback: T, fits: (value: unknown) => value is T) {
     this.#key = `umbel.${name}`;
     const found = this.#read();
@@ -19,7 +19,7 @@ export class Stored<T> {
     try {
       localStorage.setItem(this.#key, JSON.stringify(value));
     } catch {
-      // See above.
+      // Storage is unavailable: keep the value in memory.
     }
   }
 

@@ -4,7 +4,7 @@ import { Stored, isBoolean } from './stored.svelte';
 const system = new MediaQuery('prefers-color-scheme: dark');
 const chosen = new Stored<boolean | null>('dark', null, isBoolean);
 
-/** Dark or light: as the system has it, until somebody says otherwise. */
+/** The theme follows the system setting unless the user overrides it. */
 export const theme = {
   get dark(): boolean {
     return chosen.value ?? system.current;

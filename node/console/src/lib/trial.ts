@@ -1,12 +1,12 @@
 import { catalog } from './catalog';
 import { load, type Load } from './load.svelte';
 
-/** So long after the last key, the node is asked. */
+/** Debounce delay for the dry run. */
 const TYPING_MS = 300;
 
 /**
- * Tries a rollout without making it, whenever its spec changes: how many devices it reaches, `null` if the node cannot say.
- * `spec` gives nothing while the form is not filled in.
+ * Dry-runs a rollout whenever its spec changes. The result is the number of affected devices, or `null` if it is
+ * unknown. `spec` returns `undefined` while the form is incomplete.
  */
 export function dryRun(name: () => string, spec: () => object | undefined): Load<number | null> {
   return load(async (signal) => {
@@ -17,7 +17,7 @@ export function dryRun(name: () => string, spec: () => object | undefined): Load
   }) as Load<number | null>;
 }
 
-/** What has to be typed before something is done to so many devices. */
+/** The text that the user must type to confirm a change to this many devices. */
 export function confirmation(devices: number | null | undefined): string | undefined {
   if (devices === null) return 'all';
   return devices !== undefined && devices > 1 ? String(devices) : undefined;

@@ -9,13 +9,13 @@ export interface ConfigurationSpec {
   versions: Record<string, unknown>;
 }
 
-/** As queries and counts have it: `v2.3` is 2000003. */
+/** Encodes a version as in queries and counts: `v2.3` is 2000003. */
 export function versionNumber(version: string): number {
   const [major = 0, minor = 0] = version.slice(1).split('.').map(Number);
   return major * 1_000_000 + minor;
 }
 
-/** The latest first. */
+/** Newest first. */
 export function versions(spec: ConfigurationSpec): string[] {
   return Object.keys(spec.versions).sort((one, other) => versionNumber(other) - versionNumber(one));
 }
@@ -28,7 +28,7 @@ export function nextVersion(spec: ConfigurationSpec): string {
   return (versions(spec)[0] ?? 'v1.0').replace(/\d+$/, (minor) => String(Number(minor) + 1));
 }
 
-/** The query of the devices that it is for. */
+/** The query for the devices that a configuration applies to. */
 export function audience(spec: ConfigurationSpec): string {
   const said = (field: 'type' | 'site') => (spec[field] && spec[field] !== '*' ? term(field, spec[field]) : '');
   return both(said('type'), said('site')) || '*';

@@ -12,7 +12,7 @@
   });
 
   void session.refresh();
-  // The page's code comes while the node says who asks.
+  // Preload the page's code while the session loads.
   match(location.pathname)
     ?.page()
     .catch(() => undefined);

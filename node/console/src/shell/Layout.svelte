@@ -1,4 +1,4 @@
-<!-- @component What is around every page: the way to the others, search, and whether what is shown is fresh. -->
+<!-- @component The frame around every page: navigation, search and connection status. -->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { clock } from '$lib/clock.svelte';
@@ -26,12 +26,14 @@
   let shownPath = router.path;
 
   const places = $derived(
-    SECTIONS.flatMap((section) => section.places).filter((place) => place.areas.some((area) => session.may(area))),
+    SECTIONS.flatMap((section) => section.places).filter(
+      (place) => place.areas.length === 0 || place.areas.some((area) => session.may(area)),
+    ),
   );
 
   live.open(() => visibilityState === 'visible');
 
-  // As after a real navigation: the keyboard goes on at the beginning of the new page.
+  // Move the focus to the new page, as a real navigation does.
   $effect(() => {
     if (router.path === shownPath) return;
     shownPath = router.path;
@@ -40,7 +42,7 @@
     scrollTo(0, 0);
   });
 
-  /** The name of a device leads to it, the beginning of one to a list, and anything else is a query. */
+  /** A device ID opens the device, another word searches by ID prefix, site and type, and anything else is a query. */
   const search = action(async () => {
     const id = sought.trim();
     const isWord = /^\w[\w.-]*$/.test(id);
@@ -57,7 +59,7 @@
 
 <div class="frame">
   <aside class={{ open: isMenuOpen }} aria-label="Console">
-    <button class="skip" onclick={() => main.focus()}>Skip to the page</button>
+    <button class="skip" onclick={() => main.focus()}>Skip to content</button>
     <a class="home wide-only" href="/"><Logo /></a>
     <Navigation {places} />
     <a class="account" href="/account" aria-label="Account of {name}">
@@ -96,7 +98,7 @@
       </form>
       <span class="freshness muted">
         {#if live.state === 'live'}<Status tone="ok" label="Live" />
-        {:else if live.state === 'broken'}<Status tone="warn" label="Not live" />
+        {:else if live.state === 'broken'}<Status tone="warn" label="Disconnected" />
         {:else}<Status tone="idle" label="Connecting" />{/if}
       </span>
     {/if}
@@ -117,8 +119,9 @@
   <main bind:this={main} tabindex="-1">
     {#if live.state === 'broken'}
       <p class="notice warn old">
-        <strong role="alert">What you see is old.</strong>
-        This node was last heard <Time at={live.heardAt} />. The console keeps trying; every other node serves it, too.
+        <strong role="alert">This data is out of date.</strong>
+        The node last responded <Time at={live.heardAt} />. The console is reconnecting. You can also open it on another
+        node.
       </p>
     {/if}
     <Outlet />

@@ -11,7 +11,7 @@
   let password = $state('');
   let hasProvider = $state(false);
 
-  /** Whoever was sent a link to a page arrives there. */
+  /** After the login, open the page that the user requested. */
   const destination = $derived(router.path === '/login' ? '/' : router.here);
 
   const enter = action(async (code?: string) => {
@@ -22,7 +22,7 @@
   });
 
   onMount(() => {
-    // Behind `#`, the code of a login link reaches no log; and it does not stay in the history.
+    // The code of a login link is in the fragment, which reaches no server log. Also remove it from the history.
     const code = new URLSearchParams(location.hash.slice(1)).get('code');
     if (code) {
       router.go(router.here, { replace: true });
@@ -47,8 +47,8 @@
   <Card>
     <form class="stack" onsubmit={send}>
       <h1>Log in</h1>
-      {#if session.hasEnded}<p class="notice info">Your session has ended. Log in to go on where you were.</p>{/if}
-      <Field label="Name">
+      {#if session.hasEnded}<p class="notice info">Your session has ended. Log in to continue.</p>{/if}
+      <Field label="User name">
         <input
           bind:value={name}
           {@attach (input) => input.focus()}
@@ -72,7 +72,7 @@
   <details>
     <summary class="muted">No account yet?</summary>
     <div class="stack tight">
-      <p class="muted">On the machine of a node:</p>
+      <p class="muted">Run this command on a node's machine:</p>
       <Command text="umbel user add NAME --role admin" />
     </div>
   </details>

@@ -1,4 +1,4 @@
-<!-- @component The page of the present path. Its code is fetched when it is first needed. -->
+<!-- @component Renders the page for the current path, and loads its code on first use. -->
 <script lang="ts">
   import { asError } from '$lib/api';
   import { router } from '$lib/router.svelte';
@@ -6,8 +6,10 @@
   import { match } from './routes';
 
   const found = $derived(match(router.path));
-  // After an update of the node, the files that this page knows of are gone.
-  const NOT_FETCHED = new Error('This page could not be fetched: the node is away, or was updated');
+  // After a node upgrade, the chunks that this page refers to no longer exist.
+  const NOT_FETCHED = new Error(
+    'Cannot load this page. The node is unreachable or was upgraded. Retry to reload the console.',
+  );
 </script>
 
 {#key found}
@@ -16,13 +18,13 @@
       <svelte:boundary onerror={(error) => console.error(error)}>
         <Shown {...found.props} />
         {#snippet failed(error, reset)}
-          <Page title="This page failed"><Problem error={asError(error)} retry={reset} /></Page>
+          <Page title="Page error"><Problem error={asError(error)} retry={reset} /></Page>
         {/snippet}
       </svelte:boundary>
     {:catch}
-      <Page title="Not loaded"><Problem error={NOT_FETCHED} retry={() => location.reload()} /></Page>
+      <Page title="Page not loaded"><Problem error={NOT_FETCHED} retry={() => location.reload()} /></Page>
     {/await}
   {:else}
-    <Page title="Not found"><Empty title="There is no such page"><a href="/">Go to the overview</a></Empty></Page>
+    <Page title="Not found"><Empty title="This page does not exist"><a href="/">Go to the overview</a></Empty></Page>
   {/if}
 {/key}

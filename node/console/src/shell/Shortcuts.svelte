@@ -1,4 +1,4 @@
-<!-- @component Keys that work on every page, and the list of them. -->
+<!-- @component Global keyboard shortcuts, and the dialog that lists them. -->
 <script lang="ts">
   import { clock } from '$lib/clock.svelte';
   import { router } from '$lib/router.svelte';
@@ -10,15 +10,15 @@
   let { places, isListed = $bindable() }: { places: Place[]; isListed: boolean } = $props();
 
   const SECOND_KEY_MS = 1500;
-  // Speech input types letters, so keys of one letter can be turned off (WCAG 2.1.4).
+  // Speech input types letters, so users can turn off single-key shortcuts (WCAG 2.1.4).
   const isOn = new Stored('shortcuts', true, isBoolean);
   let goingUntil = 0;
 
   const KEYS: Record<string, [what: string, run: () => void]> = {
     '/': ['Search devices', search],
-    '?': ['This list', () => (isListed = true)],
-    t: ['Dark or light', () => theme.toggle()],
-    u: ['UTC or local time', () => clock.toggle()],
+    '?': ['Show this list', () => (isListed = true)],
+    t: ['Switch theme', () => theme.toggle()],
+    u: ['Switch between UTC and local time', () => clock.toggle()],
   };
 
   function search() {
@@ -27,7 +27,7 @@
   }
 
   function onkeydown(event: KeyboardEvent) {
-    // The path reaches into editors that live in a shadow root.
+    // The composed path includes editors inside a shadow root.
     const [target] = event.composedPath();
     const isTyping =
       target instanceof HTMLElement &&
@@ -47,7 +47,7 @@
 <svelte:window {onkeydown} />
 
 {#if isListed}
-  <Dialog title="Keyboard" onclose={() => (isListed = false)}>
+  <Dialog title="Keyboard shortcuts" onclose={() => (isListed = false)}>
     <div class="fields">
       <dl class="facts">
         {#each Object.entries(KEYS) as [key, [what]] (key)}<dt><kbd>{key}</kbd></dt>
@@ -60,6 +60,6 @@
           <dd>{place.label}</dd>{/each}
       </dl>
     </div>
-    <label class="row"><input type="checkbox" bind:checked={isOn.value} /> Use these keys</label>
+    <label class="row"><input type="checkbox" bind:checked={isOn.value} /> Enable shortcuts</label>
   </Dialog>
 {/if}

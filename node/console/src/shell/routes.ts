@@ -1,4 +1,4 @@
-/** Which page a path shows. `node/http/src/console/mod.rs` has the first part of each path, too: only these get the page. */
+/** Maps paths to pages. The first segment of each path must also be listed in `node/http/src/console/mod.rs`. */
 import type { Component } from 'svelte';
 import type { IconName } from '$lib/ui/icons';
 
@@ -36,6 +36,7 @@ const ROUTES: [pattern: string, page: string][] = [
   ['/admin', 'admin'],
   ['/admin/:tab', 'admin'],
   ['/account', 'account'],
+  ['/reference', 'reference'],
 ];
 
 export interface Match {
@@ -57,7 +58,7 @@ export function match(path: string): Match | undefined {
       );
       return { page, props: Object.fromEntries(named) };
     } catch {
-      // A stray percent sign.
+      // Invalid percent-encoding.
       return undefined;
     }
   }
@@ -68,15 +69,15 @@ export interface Place {
   label: string;
   href: string;
   icon: IconName;
-  /** After `g`. */
+  /** The shortcut key, pressed after `g`. */
   key: string;
-  /** Shown to whoever may read one of these. */
+  /** A user sees the entry with read permission for one of these areas. Empty: every user sees it. */
   areas: string[];
 }
 
 export const SECTIONS: { label: string; places: Place[] }[] = [
   {
-    label: 'Watch',
+    label: 'Monitor',
     places: [
       { label: 'Overview', href: '/', icon: 'overview', key: 'o', areas: ['devices', 'cluster'] },
       { label: 'Alerts', href: '/alerts', icon: 'alert', key: 'a', areas: ['alerts', 'alert-rules'] },
@@ -90,7 +91,7 @@ export const SECTIONS: { label: string; places: Place[] }[] = [
     ],
   },
   {
-    label: 'Change',
+    label: 'Manage',
     places: [
       { label: 'Configurations', href: '/configurations', icon: 'configuration', key: 'c', areas: ['configurations'] },
       { label: 'Rollouts', href: '/rollouts', icon: 'rollout', key: 'r', areas: ['rollouts'] },
@@ -110,6 +111,7 @@ export const SECTIONS: { label: string; places: Place[] }[] = [
         areas: ['streams', 'groups', 'sites', 'policies'],
       },
       { label: 'Admin', href: '/admin', icon: 'shield', key: 'u', areas: ['users', 'roles', 'tokens', 'audit'] },
+      { label: 'API reference', href: '/reference', icon: 'code', key: 'i', areas: [] },
     ],
   },
 ];

@@ -34,6 +34,7 @@ const PAGES: &[&str] = &[
     "login",
     "map",
     "provisioning",
+    "reference",
     "rollouts",
     "sites",
     "telemetry",

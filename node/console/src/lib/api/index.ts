@@ -1,11 +1,11 @@
-/** The console's only way to the node: its public API, with types from its OpenAPI document. */
+/** The client of the node's public API, typed from its OpenAPI document. */
 import createClient from 'openapi-fetch';
 import { ApiError } from './error';
 import type { components, paths } from './schema';
 
-export { ApiError, asError, optional } from './error';
+export { ApiError, asError, optional, type Dependent } from './error';
 export type Schemas = components['schemas'];
-/** What a GET of this path answers. */
+/** The response body of a GET of this path. */
 export type Answer<Path extends keyof paths> = paths[Path] extends {
   get: { responses: { 200: { content: { 'application/json': infer Body } } } };
 }
@@ -17,7 +17,7 @@ export const credentials = { csrf: undefined as string | undefined, onRefused: (
 
 async function send(request: Request): Promise<Response> {
   if (credentials.csrf && request.method !== 'GET') request.headers.set('X-CSRF-Token', credentials.csrf);
-  // OpenAPI's client knows one type of JSON.
+  // openapi-fetch always sends `application/json`.
   if (request.method === 'PATCH') request.headers.set('Content-Type', 'application/merge-patch+json');
   let response: Response;
   try {
@@ -31,7 +31,7 @@ async function send(request: Request): Promise<Response> {
 
 export const api = createClient<paths>({ fetch: send });
 
-/** The body of an answer; a refusal is thrown as `ApiError`. */
+/** Returns the response body, or throws `ApiError` for an error status. */
 export async function ok<T>(answer: Promise<{ data?: T; error?: unknown; response: Response }>): Promise<T> {
   const { data, error, response } = await answer;
   if (!response.ok) throw new ApiError(response.status, error);
@@ -45,13 +45,13 @@ export interface RequestOptions {
   signal?: AbortSignal;
 }
 
-/** The answer itself, for what is not JSON. */
+/** Returns the `Response` itself, for bodies that are not JSON. */
 export async function raw(method: string, path: string, options: RequestOptions = {}): Promise<Response> {
   const url = new URL(path, location.origin);
   for (const [name, value] of Object.entries(options.query ?? {})) {
     if (value != null && value !== '') url.searchParams.set(name, String(value));
   }
-  // The browser names the type of a form itself, with its boundary.
+  // The browser sets a form's content type itself, including the boundary.
   const form = options.body instanceof FormData ? options.body : undefined;
   const isJson = options.body !== undefined && !form;
   const response = await send(
@@ -66,7 +66,7 @@ export async function raw(method: string, path: string, options: RequestOptions 
   return response;
 }
 
-/** For paths that are put together at run time, such as those of any kind of the catalog. */
+/** Untyped request, for paths that are built at run time. */
 export async function request<T>(method: string, path: string, options: RequestOptions = {}): Promise<T> {
   const response = await raw(method, path, options);
   return (response.status === 204 ? undefined : await response.json()) as T;

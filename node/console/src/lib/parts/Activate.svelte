@@ -1,4 +1,4 @@
-<!-- @component Gives a version to all devices of a configuration at once. -->
+<!-- @component Activates a version for all devices of a configuration at once. -->
 <script lang="ts">
   import { api, ok } from '$lib/api';
   import { catalog, type Resource } from '$lib/catalog';
@@ -21,7 +21,7 @@
 
   const q = $derived(audience(resource.spec));
   const trial = load(async (signal) => {
-    // Whoever sees some devices only would be told too few.
+    // A role with a device scope would get a count that is too low.
     if (session.reach('devices') !== '*') return null;
     const counted = await ok(api.GET('/api/v1/devices/count', { params: { query: { q } }, signal }));
     return counted.missing_shards?.length ? null : counted.count;
@@ -29,7 +29,7 @@
 
   async function activate() {
     await catalog.merge('configurations', resource.name, { active: version }, { revision: resource.revision });
-    toast(`${version} is active`);
+    toast(`Activated ${version}`);
     ondone();
   }
 </script>
@@ -43,8 +43,8 @@
   {onclose}
 >
   <p>
-    All its devices get it, without stages or gates. If it is kept in a file, write <code>active: {version}</code> there,
-    too.
+    All devices of this configuration receive the version immediately, without stages or gates. If you manage the
+    configuration in a file, also set <code>active: {version}</code> in that file.
   </p>
   <Diff before={resource.spec.versions[activeVersion(resource.spec)]} after={resource.spec.versions[version]} />
   <Reach {trial} />

@@ -1,27 +1,38 @@
 <script lang="ts">
+  import { ApiError, type Dependent } from '../api';
   import { catalog } from '../catalog';
-  import { words } from '../format';
-  import { kindOf } from '../kinds';
+  import { nounOf } from '../kinds';
   import { session } from '../session.svelte';
   import { toast } from '../toast.svelte';
   import { Button, Dialog } from '../ui';
+  import Dependents from './Dependents.svelte';
 
   let { kinds, name, small, ondone }: { kinds: string; name: string; small?: boolean; ondone: () => void } = $props();
 
   const AFTERWARDS: Record<string, string> = {
-    users: 'Their tokens and sessions end at once.',
-    tokens: 'Programs that show it are refused at once.',
-    rollouts: 'Its executions go, too, and with them the way back. Devices keep what they got.',
-    configurations: 'Devices keep the last configuration that they got.',
-    authorities: 'Certificates that it signed are not trusted any more, unless a node’s own configuration trusts it.',
-    sinks: 'What waits in its spool is not delivered.',
+    users: 'This also deletes the user’s tokens and ends the user’s sessions.',
+    tokens: 'Programs that use this token lose access immediately.',
+    rollouts: 'This also deletes the rollout’s executions, so you can no longer roll it back. Devices keep the change.',
+    configurations: 'Devices keep the last configuration that they received.',
+    authorities: 'Nodes stop trusting certificates from this CA, unless their own configuration file lists the CA.',
+    sinks: 'The sink’s queued messages are discarded.',
   };
   let isOpen = $state(false);
+  /** Set after the node has rejected the deletion. The next attempt then forces it. */
+  let dependents = $state.raw<Dependent[]>([]);
+  const force = $derived(dependents.length > 0);
 
   async function remove() {
-    await catalog.remove(kinds, name);
-    toast(`${name} is deleted`);
+    try {
+      await catalog.remove(kinds, name, { force });
+    } catch (error) {
+      if (force || !(error instanceof ApiError) || error.dependents.length === 0) throw error;
+      dependents = error.dependents;
+      return false;
+    }
+    toast(`Deleted ${nounOf(kinds)} ${name}`);
     ondone();
+    return true;
   }
 </script>
 
@@ -41,14 +52,16 @@
 {/if}
 
 {#if isOpen}
-  <Dialog
-    title="Delete the {words(kindOf(kinds).singular)} {name}"
-    submit="Delete"
-    danger
-    confirm={name}
-    onsubmit={remove}
-    onclose={() => (isOpen = false)}
-  >
-    <p>This cannot be undone. {AFTERWARDS[kinds]}</p>
-  </Dialog>
+  <!-- A new dialog asks for the name again, so that a second Enter cannot force the deletion. -->
+  {#key force}<Dialog
+      title="Delete {nounOf(kinds)} {name}"
+      submit={force ? 'Delete anyway' : 'Delete'}
+      danger
+      confirm={name}
+      onsubmit={remove}
+      onclose={() => ([isOpen, dependents] = [false, []])}
+    >
+      {#if force}<Dependents noun={nounOf(kinds)} {dependents} />{/if}
+      <p>This cannot be undone. {AFTERWARDS[kinds]}</p>
+    </Dialog>{/key}
 {/if}

@@ -1,11 +1,11 @@
-<!-- @component All that is known of one event. -->
+<!-- @component The details of one event. -->
 <script lang="ts">
   import type { Schemas } from '../api';
   import { bytes, percent, plural } from '../format';
   import { Dialog, Time } from '../ui';
 
   let { event, onclose }: { event: Schemas['DeviceEvent']; onclose: () => void } = $props();
-  /** A recording has a file for each segment. */
+  /** A recording has one file per segment. */
   const FILES_MAX = 6;
   const files = $derived(event.attachments.slice(0, FILES_MAX));
 </script>
@@ -14,26 +14,26 @@
   <div class="row">
     {#each files as { name, url, content_type } (name)}
       {#if content_type.startsWith('image/')}
-        <img src={url} alt="What the device saw: {name}" />
+        <img src={url} alt="Image: {name}" />
       {:else if content_type === 'video/mp4'}
-        <video src={url} controls muted preload="metadata" aria-label="What the device recorded: {name}"></video>
+        <video src={url} controls muted preload="metadata" aria-label="Recording: {name}"></video>
       {/if}
     {/each}
   </div>
   <dl class="facts">
-    <dt>Id</dt>
+    <dt>ID</dt>
     <dd><code><bdi>{event.id}</bdi></code></dd>
     <dt>Person</dt>
     <dd><bdi>{event.person ?? '–'}</bdi></dd>
     <dt>Confidence</dt>
     <dd>{typeof event.confidence === 'number' ? percent(event.confidence, 1) : '–'}</dd>
-    <dt>Happened</dt>
+    <dt>Occurred</dt>
     <dd><Time absolute at={event.at} /></dd>
     {#if event.ended_at}
       <dt>Ended</dt>
       <dd><Time absolute at={event.ended_at} /></dd>
     {/if}
-    <dt>Arrived</dt>
+    <dt>Received</dt>
     <dd><Time absolute at={event.received_at} /></dd>
     {#each Object.entries(event.data) as [name, value] (name)}
       <dt><bdi>{name}</bdi></dt>

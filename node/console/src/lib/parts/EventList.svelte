@@ -1,4 +1,4 @@
-<!-- @component Events of devices with their pictures, the latest first. The page and the filters stand in the address. -->
+<!-- @component Device events with their images, newest first. The cursor and the filters are stored in the URL. -->
 <script lang="ts">
   import { request, type Schemas } from '../api';
   import { load } from '../load.svelte';
@@ -8,7 +8,7 @@
   import Filter from './Filter.svelte';
   import Pager from './Pager.svelte';
 
-  /** With `device` only those of this one. */
+  /** `device` limits the list to one device. */
   let { device }: { device?: string } = $props();
   const FILTERS = ['person', 'kind', 'device', 'from'];
   const TIMES = { '': 'Any time', '-1h': 'Last hour', '-24h': 'Last 24 hours', '-7d': 'Last 7 days' };
@@ -23,12 +23,12 @@
     { on: ['event'], every: 5, while: () => !router.param('cursor') },
   );
   let opened = $state.raw<Schemas['DeviceEvent']>();
-  /** Addresses of pictures that could not be loaded, as when their node is away. */
+  /** URLs of images that failed to load, for example because their node is down. */
   let broken = $state.raw<string[]>([]);
 
   const picture = (event: Schemas['DeviceEvent']) =>
     event.attachments.find(({ content_type, url }) => content_type.startsWith('image/') && !broken.includes(url));
-  /** The plain members of its data, in one line. */
+  /** The scalar fields of the event's data, in one line. */
   const summary = (event: Schemas['DeviceEvent']) =>
     Object.entries(event.data)
       .filter(([, value]) => typeof value !== 'object')
@@ -36,9 +36,9 @@
       .join(' · ');
 </script>
 
-<Card flush title={device ? 'Events' : 'Latest first'}>
+<Card flush title={device ? 'Events' : 'Latest events'}>
   {#snippet actions()}
-    <Filter name="person" label="Person id" />
+    <Filter name="person" label="Person ID" />
     <Filter name="kind" label="Kind" />
     {#if !device}<Filter name="device" label="Device" />{/if}
     <Filter name="from" label="Time" options={TIMES} />
@@ -70,12 +70,12 @@
           {/each}
         </ul>
       {:else if next}
-        <p class="muted">No events so far; there may be some on the next page.</p>
+        <p class="muted">No events on this page. The next page may have some.</p>
       {:else if isFiltered}
-        <Empty title="No such events">Ids and kinds have to be written whole, and in their case.</Empty>
+        <Empty title="No matching events">IDs and kinds must match exactly, including case.</Empty>
       {:else}
         <Empty title="No events" command={device ? undefined : 'umbel-loadtest faces'}>
-          What cameras and face-recognition boxes see comes here.
+          Events from cameras and face-recognition devices appear here.
         </Empty>
       {/if}
       <Pager {next} />

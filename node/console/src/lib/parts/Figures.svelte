@@ -1,4 +1,4 @@
-<!-- @component A row of large numbers, each of which may lead to what it counts. -->
+<!-- @component A row of key figures, each with an optional link. -->
 <script lang="ts" module>
   import type { Tone } from '../ui';
 

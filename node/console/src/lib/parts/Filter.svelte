@@ -1,11 +1,11 @@
-<!-- @component A field that narrows a list, and stands in the address under `name`. -->
+<!-- @component A list filter whose value is stored in the URL parameter `name`. -->
 <script lang="ts">
   import { router } from '../router.svelte';
 
   interface Props {
     name: string;
     label: string;
-    /** Makes it a choice: what each value is called. */
+    /** Labels by value. If set, the filter is a select box. */
     options?: Record<string, string>;
   }
 

@@ -1,10 +1,11 @@
-<!-- @component What may stand in the spec of a kind, as the node's OpenAPI document says. -->
+<!-- @component The fields of a kind's spec, from the node's OpenAPI document. -->
 <script lang="ts">
   import { request } from '../api';
   import { capital } from '../format';
   import { kindOf } from '../kinds';
   import { load } from '../load.svelte';
   import { Loaded } from '../ui';
+  import Description from './Description.svelte';
 
   interface Document {
     components: { schemas: Record<string, { properties?: Record<string, { description?: string }> }> };
@@ -22,14 +23,14 @@
 </script>
 
 <details bind:open>
-  <summary class="muted">What may stand here</summary>
+  <summary class="muted">Field reference</summary>
   <Loaded of={members}>
     {#snippet children(all)}
       <dl class="facts">
         {#each all as [name, { description = '' }] (name)}
           <dt><code>{name}</code></dt>
           <dd>
-            {#each description.split('`') as piece, at (at)}{#if at % 2}<code>{piece}</code>{:else}{piece}{/if}{/each}
+            <Description text={description} />
           </dd>
         {/each}
       </dl>

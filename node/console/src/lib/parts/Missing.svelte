@@ -1,4 +1,4 @@
-<!-- @component Says that an answer lacks the part of some shards or nodes. -->
+<!-- @component Warns that a response lacks the data of some shards or nodes. -->
 <script lang="ts">
   import { plural } from '../format';
 
@@ -6,7 +6,7 @@
 </script>
 
 {#if shards.length > 0}
-  <p class="notice warn">This is incomplete: {plural(shards.length, 'shard')} cannot be read now.</p>
+  <p class="notice warn">Incomplete data: {plural(shards.length, 'shard')} did not respond.</p>
 {:else if nodes.length > 0}
-  <p class="notice warn">This is incomplete: node {nodes.join(', ')} did not answer.</p>
+  <p class="notice warn">Incomplete data: {nodes.length > 1 ? 'nodes' : 'node'} {nodes.join(', ')} did not respond.</p>
 {/if}

@@ -1,6 +1,5 @@
 <script lang="ts">
-  import { words } from '../format';
-  import { kindOf } from '../kinds';
+  import { nounOf } from '../kinds';
   import { session } from '../session.svelte';
   import { Button } from '../ui';
   import NewResource from './NewResource.svelte';
@@ -10,6 +9,6 @@
 </script>
 
 {#if session.may(kinds, 'write')}
-  <Button small icon="plus" onclick={() => (isOpen = true)}>New {words(kindOf(kinds).singular)}</Button>
+  <Button small icon="plus" onclick={() => (isOpen = true)}>New {nounOf(kinds)}</Button>
 {/if}
 {#if isOpen}<NewResource {kinds} onclose={() => (isOpen = false)} />{/if}

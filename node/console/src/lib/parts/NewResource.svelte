@@ -1,10 +1,10 @@
-<!-- @component Makes a resource of any kind from its JSON. -->
+<!-- @component Creates a resource of any kind from JSON. -->
 <script lang="ts">
   import { untrack } from 'svelte';
   import { catalog } from '../catalog';
-  import { words } from '../format';
+
   import { parseObject, pretty } from '../json';
-  import { kindOf, pageOf } from '../kinds';
+  import { kindOf, nounOf, pageOf } from '../kinds';
   import { router } from '../router.svelte';
   import { toast } from '../toast.svelte';
   import { Dialog, Field } from '../ui';
@@ -19,12 +19,12 @@
 
   async function create() {
     const made = await catalog.create(kinds, name.trim(), parseObject(text, 'the spec'));
-    toast(`${made.name} is made`);
+    toast(`Created ${nounOf(kinds)} ${made.name}`);
     router.go(pageOf(kinds, made.name));
   }
 </script>
 
-<Dialog wide title="New {words(kind.singular)}" submit="Create" onsubmit={create} {onclose}>
+<Dialog wide title="New {nounOf(kinds)}" submit="Create" onsubmit={create} {onclose}>
   <p class="muted">{kind.about}</p>
   <Field label="Name"><input bind:value={name} required spellcheck="false" autocapitalize="off" /></Field>
   <JsonEditor bind:value={text} label="Spec" rows={12} />

@@ -1,4 +1,7 @@
-<!-- @component The way through a list that comes in pages. The cursor stands in the address, so Back leads to the page before. -->
+<!--
+@component
+Pagination buttons. The cursor is stored in the URL, so the browser's Back button returns to the previous page.
+-->
 <script lang="ts">
   import { router } from '../router.svelte';
   import { Button } from '../ui';

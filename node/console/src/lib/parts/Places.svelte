@@ -1,10 +1,20 @@
 <!-- @component Sites or regions with their share of devices that are down. -->
 <script lang="ts">
-  import { down, expected, health, parts, total, type Place } from '../fleet';
-  import { count, percent } from '../format';
+  import { down, expected, health, parts, total, type Counts, type Place } from '../fleet';
+  import { partialCount, percent, UNKNOWN } from '../format';
   import { Bar, Status } from '../ui';
 
-  let { places, heading, href }: { places: Place[]; heading: string; href: (name: string) => string } = $props();
+  interface Props {
+    places: Place[];
+    heading: string;
+    href: (name: string) => string;
+    /** Shards whose devices are not counted. */
+    missing?: number[];
+  }
+
+  let { places, heading, href, missing }: Props = $props();
+  const status = (devices: Counts) =>
+    missing?.length && down(devices) === 0 ? { tone: 'idle' as const, label: UNKNOWN } : health(devices);
 </script>
 
 <table class="table">
@@ -21,15 +31,15 @@
       <tr>
         <th scope="row">
           <span class="name">
-            <Status bare {...health(devices)} /><a href={href(name)} class="truncate" title={name} dir="auto">{name}</a>
+            <Status bare {...status(devices)} /><a href={href(name)} class="truncate" title={name} dir="auto">{name}</a>
           </span>
         </th>
         <td class="wide-only"><Bar parts={parts(devices)} /></td>
         <td class={['num', health(devices).tone === 'bad' ? 'bad toned' : 'muted']}>
           {down(devices) > 0 ? percent(down(devices), expected(devices)) : ''}
         </td>
-        <td class={['num', { muted: down(devices) === 0 }]}>{count(down(devices))}</td>
-        <td class="num muted">{count(total(devices))}</td>
+        <td class={['num', { muted: down(devices) === 0 }]}>{partialCount(down(devices), missing)}</td>
+        <td class="num muted">{partialCount(total(devices), missing)}</td>
       </tr>
     {/each}
   </tbody>

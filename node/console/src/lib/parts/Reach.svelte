@@ -1,4 +1,4 @@
-<!-- @component How many devices a rollout would reach, by a dry run at the node. -->
+<!-- @component The number of devices that a rollout would affect, from a dry run. -->
 <script lang="ts">
   import { plural } from '../format';
   import type { Load } from '../load.svelte';
@@ -11,10 +11,12 @@
   {#if trial.error}
     <Problem error={trial.error} />
   {:else if trial.value === undefined}
-    <p class="notice idle">{trial.loading ? 'Counting…' : 'Fill in the form to see how many devices this reaches.'}</p>
+    <p class="notice idle">{trial.loading ? 'Counting…' : 'Fill in the form to see how many devices this affects.'}</p>
   {:else if trial.value === null}
-    <p class="notice warn">Not all nodes answer, so nobody can say how many devices this reaches.</p>
+    <p class="notice warn">
+      The number of affected devices is unknown. Some shards did not respond, or your role cannot read all devices.
+    </p>
   {:else}
-    <p class="notice info">This reaches <strong>{plural(trial.value, 'device')}</strong>.</p>
+    <p class="notice info">This affects <strong>{plural(trial.value, 'device')}</strong>.</p>
   {/if}
 </div>

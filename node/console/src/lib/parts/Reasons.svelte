@@ -1,4 +1,4 @@
-<!-- @component Why devices are down, and on whose side the cause probably lies. -->
+<!-- @component The reasons why devices are down, with their likely cause. -->
 <script lang="ts">
   import type { Schemas } from '../api';
   import { DOWN } from '../fleet';
@@ -11,7 +11,7 @@
 </script>
 
 <table class="table">
-  <thead><tr><th>Reason</th><th>Look at</th><th class="num">Devices</th></tr></thead>
+  <thead><tr><th>Reason</th><th>Likely cause</th><th class="num">Devices</th></tr></thead>
   <tbody>
     {#each reasons as { value, count: devices } (value)}
       {const reason = $derived(value.toUpperCase())}

@@ -1,4 +1,4 @@
-<!-- @component The resources of any kind, and the way to a new one. -->
+<!-- @component Lists the resources of any kind, with a button to create one. -->
 <script lang="ts">
   import { author, catalog } from '../catalog';
   import { capital, words } from '../format';
@@ -21,14 +21,19 @@
     {#snippet children({ items, next, configured = [] })}
       {const columns = $derived(kind.columns.filter((member) => items.some((one) => cell(one, member))))}
       {#if items.length + configured.length === 0}
-        <Empty title="No {kind.label.toLowerCase()} yet" command={firstCommand(kinds)}>{kind.about}</Empty>
+        <Empty
+          title="No {kind.label.replace(/^[A-Z](?=[a-z])/, (first) => first.toLowerCase())} yet"
+          command={firstCommand(kinds)}
+        >
+          {kind.about}
+        </Empty>
       {:else}
         <table class="table">
           <thead>
             <tr>
               <th>Name</th>
               {#each columns as member, at (member)}<th class={{ 'wide-only': at > 0 }}>
-                  {capital(words(member))}
+                  {member === 'rights' ? 'Permissions' : capital(words(member))}
                 </th>{/each}
               <th class="wide-only">Changed</th>
             </tr>
@@ -52,7 +57,9 @@
             {/each}
             {#each configured as { name, file, node } (name)}
               <tr>
-                <th scope="row">{name}</th><td class="muted" colspan={columns.length + 1}>in {file} of node {node}</td>
+                <th scope="row">{name}</th><td class="muted" colspan={columns.length + 1}>
+                  Defined in {file} on node {node}
+                </td>
               </tr>
             {/each}
           </tbody>

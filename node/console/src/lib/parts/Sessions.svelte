@@ -1,4 +1,4 @@
-<!-- @component Where people are logged in: oneself, or everybody. -->
+<!-- @component Login sessions of the current user, or of all users. -->
 <script lang="ts">
   import { action } from '../action.svelte';
   import { request, type Schemas } from '../api';
@@ -18,7 +18,7 @@
   const end = action(async (id: string) => {
     await request('DELETE', `${path}/${id}`);
     sessions.reload();
-  }, 'The session has ended');
+  }, 'Session ended');
 </script>
 
 <Card flush title="Sessions">
@@ -26,15 +26,15 @@
   <Loaded of={sessions}>
     {#snippet children({ items, next })}
       {#if items.length === 0}
-        <Empty title="Nobody is logged in" />
+        <Empty title="No active sessions" />
       {:else}
         <table class="table">
           <thead>
             <tr>
-              <th>User</th><th class="wide-only">From</th><th class="wide-only">Browser</th><th>Began</th><th
+              <th>User</th><th class="wide-only">IP address</th><th class="wide-only">Browser</th><th>Started</th><th
                 class="wide-only"
               >
-                Ends
+                Expires
               </th>
               <th><span class="sr-only">Actions</span></th>
             </tr>
@@ -48,7 +48,7 @@
                 <td><Time at={one.made_at} /></td>
                 <td class="wide-only"><Time at={one.ends_at} /></td>
                 <td class="num">
-                  {#if one.is_this}<span class="chip">this one</span>
+                  {#if one.is_this}<span class="chip">current</span>
                   {:else if !all || session.may('sessions', 'delete')}<Button small onclick={() => end.run(one.id)}>
                       End
                     </Button>{/if}

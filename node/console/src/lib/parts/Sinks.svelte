@@ -1,4 +1,4 @@
-<!-- @component Whether telemetry arrives where it should. -->
+<!-- @component The delivery status of all sinks. -->
 <script lang="ts">
   import { api, ok } from '../api';
   import { count, duration } from '../format';
@@ -25,7 +25,7 @@
         <table class="table">
           <thead>
             <tr>
-              <th>Sink</th><th>State</th><th class="wide-only">Type</th><th class="num">Waiting</th><th
+              <th>Sink</th><th>State</th><th class="wide-only">Type</th><th class="num">Queued</th><th
                 class="num wide-only"
               >
                 Lag
@@ -55,7 +55,7 @@
                     {count(status.dead_letters)}
                   </td>
                 {:else}
-                  <td class="muted" colspan="8">not known now</td>
+                  <td class="muted" colspan="8">Status unavailable</td>
                 {/if}
               </tr>
             {/each}

@@ -1,4 +1,4 @@
-<!-- @component A page of several parts, of which it offers those that somebody may read. -->
+<!-- @component A page with tabs. Shows only the tabs that the user has permission to read. -->
 <script lang="ts">
   import type { Snippet } from 'svelte';
   import { session } from '../session.svelte';
@@ -8,7 +8,7 @@
     title: string;
     base: string;
     parts: { name: string; label: string; area: string }[];
-    /** The part that the address names. */
+    /** The tab named in the URL. */
     asked: string | undefined;
     children: Snippet<[string]>;
   }
@@ -25,11 +25,12 @@
     {@render children(current)}
   {:else if exists}
     <Card>
-      <Empty title="Your role does not reach here">
-        {#if session.me?.by === 'local'}<a href="/login">Log in</a> to see more.{:else}Ask an administrator.{/if}
+      <Empty title="Permission denied">
+        {#if session.me?.by === 'local'}<a href="/login">Log in</a> to view this page.{:else}Ask an administrator for a
+          role that can view this page.{/if}
       </Empty>
     </Card>
   {:else}
-    <Card><Empty title="There is no such page" /></Card>
+    <Card><Empty title="Page not found" /></Card>
   {/if}
 </Page>

@@ -1,4 +1,4 @@
-<!-- @component How many devices were offline over the last hours: is this new, and is it getting worse? -->
+<!-- @component Chart of the number of offline devices over the last six hours. -->
 <script lang="ts">
   import { api, ok } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
@@ -7,7 +7,7 @@
   import { Card, Loaded } from '$lib/ui';
   import Missing from './Missing.svelte';
 
-  /** `offline` is the number of this moment: the last point of the history may be minutes old. */
+  /** `offline` is the current count, because the last point of the history can be minutes old. */
   let { query = '', offline }: { query?: string; offline: number } = $props();
 
   const outages = load(
@@ -17,21 +17,27 @@
     },
     { every: 60 },
   );
+  // Without a node's history, its devices appear to have had their current state for the whole period.
+  const isIncomplete = $derived(Boolean(outages.value?.missing_nodes?.length));
   const points = $derived([...(outages.value?.points ?? []), { at: 'now', offline }]);
   const peak = $derived(Math.max(0, ...points.map((point) => point.offline)));
 </script>
 
 <Card title="Offline, last 6 hours">
-  {#snippet actions()}{#if peak > 0}<span class="muted">peak {count(peak)}</span>{/if}{/snippet}
+  {#snippet actions()}{#if peak > 0 && !isIncomplete}<span class="muted">peak {count(peak)}</span>{/if}{/snippet}
   <Loaded of={outages}>
-    <div class="columns" role="img" aria-label="At most {count(peak)} devices were offline in the last 6 hours">
-      {#each points as { at, offline } (at)}
-        <span title="{clock.format(at)}: {count(offline)}">
-          <i class={{ none: offline === 0 }} style:height="{(100 * offline) / (peak || 1)}%"></i>
-        </span>
-      {/each}
-    </div>
-    <div class="axis muted" aria-hidden="true"><span>6 h ago</span><span>3 h ago</span><span>now</span></div>
+    {#if !isIncomplete}<div
+        class="columns"
+        role="img"
+        aria-label="At most {count(peak)} devices were offline in the last 6 hours"
+      >
+        {#each points as { at, offline } (at)}
+          <span title="{clock.format(at)}: {count(offline)}">
+            <i class={{ none: offline === 0 }} style:height="{(100 * offline) / (peak || 1)}%"></i>
+          </span>
+        {/each}
+      </div>
+      <div class="axis muted" aria-hidden="true"><span>6 h ago</span><span>3 h ago</span><span>now</span></div>{/if}
     <Missing nodes={outages.value?.missing_nodes} />
   </Loaded>
 </Card>

@@ -1,4 +1,4 @@
-<!-- @component Shares of a whole, side by side. The smallest can still be seen. -->
+<!-- @component A stacked bar. Even the smallest part stays visible. -->
 <script lang="ts">
   import { count } from '../format';
   import type { Tone } from './tone';

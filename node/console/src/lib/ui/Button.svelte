@@ -6,10 +6,10 @@
   interface Props extends HTMLButtonAttributes {
     variant?: 'plain' | 'primary' | 'danger' | 'quiet';
     small?: boolean;
-    /** Keeps the focus, which a disabled button would lose. */
+    /** Marks the button as busy. Unlike `disabled`, this keeps the focus. */
     pending?: boolean;
     icon?: IconName;
-    /** Makes it a link. */
+    /** Renders a link instead of a button. */
     href?: string;
   }
 

@@ -4,7 +4,7 @@
   interface Props {
     title?: string;
     actions?: Snippet;
-    /** Without padding, for tables. What is too wide scrolls. */
+    /** Removes the padding, for tables. Wide content scrolls. */
     flush?: boolean;
     children: Snippet;
   }
@@ -21,7 +21,7 @@
     </header>
   {/if}
   {#if flush}
-    <!-- What scrolls has to be reached by the keyboard. -->
+    <!-- A scrollable area must be reachable by keyboard. -->
     <!-- svelte-ignore a11y_no_noninteractive_tabindex -->
     <div class="flush" bind:clientWidth={outer} tabindex={inner > outer ? 0 : undefined}>
       <div class="wide" bind:clientWidth={inner}>{@render children()}</div>

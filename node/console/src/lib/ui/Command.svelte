@@ -1,4 +1,4 @@
-<!-- @component Text to take elsewhere: a command, a token. -->
+<!-- @component Text with a copy button, such as a command or a token. -->
 <script lang="ts">
   import { toast } from '../toast.svelte';
   import Button from './Button.svelte';
@@ -12,7 +12,7 @@
       toast('Copied');
     } catch {
       getSelection()?.selectAllChildren(shown);
-      toast('Selected: copy it with the keyboard');
+      toast('The text is selected. Press Ctrl+C or ⌘C to copy it.');
     }
   }
 </script>

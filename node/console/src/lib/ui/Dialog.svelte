@@ -1,4 +1,4 @@
-<!-- @component A modal form. It stays open, with the reason, if what it does fails. Show it with `{#if}`. -->
+<!-- @component A modal form. If submitting fails, it stays open and shows the error. Show it with `{#if}`. -->
 <script lang="ts">
   import type { Snippet } from 'svelte';
   import { action } from '../action.svelte';
@@ -8,12 +8,12 @@
 
   interface Props {
     title: string;
-    /** The label of the button that does it. Without, there is only something to read. */
+    /** The label of the submit button. Without it, the dialog is read-only. */
     submit?: string;
     danger?: boolean;
     disabled?: boolean;
     wide?: boolean;
-    /** What has to be typed first. */
+    /** Text that the user must type before submitting. */
     confirm?: string;
     /** Resolves to `false` to stay open. */
     onsubmit?: () => unknown;

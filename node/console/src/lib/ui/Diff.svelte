@@ -1,4 +1,4 @@
-<!-- @component What differs between two JSON values. -->
+<!-- @component The differences between two JSON values. -->
 <script lang="ts">
   import { differences } from '../diff';
 
@@ -16,7 +16,7 @@
 {/snippet}
 
 {#if rows.length === 0}
-  <p class="muted">No difference.</p>
+  <p class="muted">No differences.</p>
 {:else}
   <div class="diff">
     {#each rows as row, index (index)}

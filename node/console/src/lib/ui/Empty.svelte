@@ -1,4 +1,4 @@
-<!-- @component Nothing is here yet: what would be, and the command that makes the first one. -->
+<!-- @component An empty state, with an optional command that creates the first item. -->
 <script lang="ts">
   import type { Snippet } from 'svelte';
   import Command from './Command.svelte';

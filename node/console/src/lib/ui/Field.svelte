@@ -1,4 +1,4 @@
-<!-- @component A label, and a hint below, for the one input inside. -->
+<!-- @component A label and an optional hint for one input. -->
 <script lang="ts">
   import type { Snippet } from 'svelte';
 

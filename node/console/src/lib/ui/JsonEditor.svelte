@@ -1,4 +1,4 @@
-<!-- @component JSON with colours and its mistakes marked. A plain field stands in until the editor has been fetched. -->
+<!-- @component A JSON editor with highlighting and linting. A textarea is shown until the editor has loaded. -->
 <script lang="ts">
   import { onMount, untrack } from 'svelte';
   import type { Editor } from './codemirror';
@@ -19,11 +19,11 @@
     let isGone = false;
     import('./codemirror').then(
       ({ mount }) => {
-        // Nobody loses their caret to a better editor.
+        // Do not replace the textarea while the user is typing in it.
         if (isGone || document.activeElement === field) return;
         editor = mount(host, { text: value, label, onchange: (text) => (value = text) });
       },
-      // The plain field stays.
+      // Keep the textarea.
       () => undefined,
     );
     return () => {

@@ -1,4 +1,4 @@
-<!-- @component Shows what was loaded; before that a placeholder, and beside it why it could not be renewed. -->
+<!-- @component Renders loaded data, a placeholder while it loads, and the error of a failed load. -->
 <script lang="ts" generics="T">
   import type { Snippet } from 'svelte';
   import type { Load } from '../load.svelte';
@@ -6,7 +6,7 @@
   import Problem from './Problem.svelte';
 
   let { of, children }: { of: Load<T>; children: Snippet<[T]> } = $props();
-  // While the node is away the layout says so, once for all.
+  // While the node is unreachable, the layout shows one warning for the whole page.
   const isSaid = $derived(live.state === 'broken' && of.value !== undefined);
 </script>
 
@@ -21,7 +21,7 @@
   .loading {
     padding: 24px;
     text-align: center;
-    /* What comes at once is not announced by a flicker. */
+    /* The delay prevents a flicker on fast responses. */
     animation: appear 0s 0.3s backwards;
   }
 

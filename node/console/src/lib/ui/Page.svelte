@@ -1,11 +1,11 @@
-<!-- @component The frame of every page: its name for people, tabs and history, and what can be done with all of it. -->
+<!-- @component The frame of every page: title, breadcrumbs and actions. -->
 <script lang="ts">
   import type { Snippet } from 'svelte';
 
   interface Props {
     title: string;
     crumbs?: [label: string, href: string][];
-    /** Beside the title: a state, a count. */
+    /** Shown beside the title, such as a state or a count. */
     meta?: Snippet;
     actions?: Snippet;
     children: Snippet;

@@ -1,4 +1,4 @@
-<!-- @component Why something failed, in the node's own words. -->
+<!-- @component Shows an error, with the node's problem details if it has any. -->
 <script lang="ts">
   import { ApiError } from '../api';
   import { capital } from '../format';
@@ -22,8 +22,8 @@
       {:else}
         <p>{capital(error.message)}</p>
       {/each}
-      {#if problem?.instance && problem.status === 500}<p class="muted">Request {problem.instance}</p>{/if}
+      {#if problem?.instance && problem.status === 500}<p class="muted">Request ID: {problem.instance}</p>{/if}
     </div>
-    {#if retry}<Button small onclick={retry}>Try again</Button>{/if}
+    {#if retry}<Button small onclick={retry}>Retry</Button>{/if}
   </div>
 {/if}

@@ -1,4 +1,4 @@
-<!-- @component A device query: completes fields and the values that the fleet has, and points at a mistake. -->
+<!-- @component A device query input that completes fields and values, and marks syntax errors. -->
 <script lang="ts">
   import { tick } from 'svelte';
   import { api, ok } from '../api';
@@ -7,13 +7,13 @@
   import Icon from './Icon.svelte';
 
   interface Props {
-    /** The query that holds. */
+    /** The submitted query. */
     value: string;
-    /** What the node said of it; shown only if it is about the query. */
+    /** The error of the last request. Shown only if it is a syntax error in the query. */
     error?: Error;
     label?: string;
     onsubmit: (query: string) => void;
-    /** In a form: leaving the field counts as Enter. */
+    /** Also submits on blur, for use in forms. */
     eager?: boolean;
   }
 
@@ -49,7 +49,7 @@
     known[`${by}:`] = [];
     ok(api.GET('/api/v1/devices/counts', { params: { query: { by, limit: 1000 } } })).then(
       ({ items }) => (known[`${by}:`] = items.map((item) => ({ text: item.value, hint: count(item.count) }))),
-      // Not every field can be counted; then there is nothing to offer.
+      // Some fields cannot be counted, so they have no completions.
       () => undefined,
     );
   });
@@ -104,7 +104,7 @@
     aria-activedescendant={isShown && active >= 0 ? `${id}-${active}` : undefined}
     aria-invalid={Boolean(wrong)}
     aria-describedby={wrong ? `${id}-wrong` : undefined}
-    placeholder="A query, like state:offline site:hq firmware:<2.1"
+    placeholder="Query, such as state:offline site:hq firmware:<2.1"
     autocomplete="off"
     autocapitalize="off"
     spellcheck="false"

@@ -1,8 +1,8 @@
-<!-- @component A state as shape and word, so that it does not rest on colour. -->
+<!-- @component A status as shape and label, so that it does not depend on color alone. -->
 <script lang="ts">
   import type { Tone } from './tone';
 
-  /** With `bare`, only the shape is seen, and the word is for screen readers. */
+  /** `bare` shows only the shape, and keeps the label for screen readers. */
   let { tone, label, bare = false }: { tone: Tone; label: string; bare?: boolean } = $props();
 
   const SHAPES: Record<Tone, string> = {
@@ -29,7 +29,7 @@
     white-space: nowrap;
   }
 
-  /* What is well stays quiet. */
+  /* A healthy status is not highlighted. */
   .ok {
     color: inherit;
   }

@@ -1,4 +1,4 @@
-<!-- @component Parts of a page, each with an address of its own. -->
+<!-- @component Tabs, each with its own URL. -->
 <script lang="ts">
   let { tabs, label = 'Sections' }: { tabs: { label: string; href: string; current: boolean }[]; label?: string } =
     $props();

@@ -1,4 +1,4 @@
-<!-- @component A moment: "3 min ago" with the exact time on hover, or the other way round. -->
+<!-- @component A relative time with the exact time on hover, or the reverse. -->
 <script lang="ts">
   import { clock } from '../clock.svelte';
   import { relative } from '../format';

@@ -1,4 +1,4 @@
-/** CodeMirror for `JsonEditor`, in a chunk of its own. Tab is left to the browser, so the keyboard is never trapped. */
+/** CodeMirror for `JsonEditor`, in its own chunk. Tab keeps its default behavior, so the editor is no keyboard trap. */
 import { defaultKeymap, history, historyKeymap } from '@codemirror/commands';
 import { json, jsonParseLinter } from '@codemirror/lang-json';
 import { HighlightStyle, indentOnInput, syntaxHighlighting } from '@codemirror/language';
@@ -31,7 +31,7 @@ export function mount(
   host: HTMLElement,
   given: { text: string; label: string; onchange: (text: string) => void },
 ): Editor {
-  // In a shadow root styles are adopted, which the content security policy allows; a `<style>` element it refuses.
+  // The content security policy blocks `<style>` elements. In a shadow root, CodeMirror uses adopted style sheets.
   const root = host.attachShadow({ mode: 'open', delegatesFocus: true });
   const access = new Compartment();
   const mistakes = jsonParseLinter();
@@ -56,7 +56,7 @@ export function mount(
       }),
     ],
   });
-  // From outside a shadow root the page's shortcuts cannot see that somebody is typing.
+  // The page's shortcut handlers cannot see that the user is typing inside a shadow root.
   host.addEventListener('keydown', (event) => {
     if (event.key.length === 1) event.stopPropagation();
   });

@@ -1,4 +1,4 @@
-/** Strokes on a grid of 16. */
+/** Stroke paths on a 16 × 16 grid. */
 export const ICONS = {
   overview: 'M2.5 2.5h4.5v5h-4.5zM9.5 2.5h4v3h-4zM9.5 8h4v5.5h-4zM2.5 10h4.5v3.5h-4.5z',
   alert: 'M4 11V7a4 4 0 0 1 8 0v4l1.2 1.3H2.8zM6.7 14.2h2.6',
@@ -15,6 +15,7 @@ export const ICONS = {
   cluster: 'M2.5 2.5h11V7h-11zM2.5 9h11v4.5h-11zM5 4.75h.5M5 11.25h.5',
   terminal: 'M3 4.5L6.5 8 3 11.5M8.5 12H13',
   catalog: 'M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3',
+  code: 'M5.5 4.5L2 8l3.5 3.5M10.5 4.5L14 8l-3.5 3.5',
   shield: 'M8 2l5 1.8V8c0 3-2.2 5-5 6-2.8-1-5-3-5-6V3.8z',
   user: 'M8 2.5a2.7 2.7 0 1 0 0 5.4 2.7 2.7 0 0 0 0-5.4M3 13.5c.6-2.3 2.4-3.3 5-3.3s4.4 1 5 3.3',
   search: 'M7 2.5a4.5 4.5 0 1 0 0 9 4.5 4.5 0 0 0 0-9M10.3 10.3l3.2 3.2',

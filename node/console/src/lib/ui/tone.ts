@@ -1,2 +1,2 @@
-/** How good something is. Each tone has a colour and a shape of its own. */
+/** A severity. Each tone has its own color and shape. */
 export type Tone = 'ok' | 'warn' | 'bad' | 'idle' | 'info';

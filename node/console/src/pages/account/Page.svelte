@@ -9,7 +9,7 @@
   const VERBS = ['read', 'write', 'delete'];
 
   const hasSession = $derived(session.me?.by === 'session');
-  // Areas with the same rights share a line.
+  // Areas with the same permissions share a line.
   const rights = $derived.by(() => {
     const areas: Record<string, string[]> = {};
     for (const [area, verbs] of Object.entries(session.me?.rights ?? {})) {
@@ -26,9 +26,9 @@
   async function change() {
     if (!passwords) return;
     const { present, next, again } = passwords;
-    if (next !== again) throw new Error('the two new passwords differ');
+    if (next !== again) throw new Error('the new passwords do not match');
     await ok(api.PUT('/api/v1/me/password', { body: { present, next } }));
-    toast('Your password is changed');
+    toast('Password changed');
   }
 </script>
 
@@ -44,33 +44,34 @@
   <Problem error={leave.error} />
   {#if session.me?.by === 'local'}
     <p class="notice info">
-      You are on the machine of this node, which needs no login. Users, tokens, authorities and the audit log need one.
+      You have local access to this node without a login. Log in to manage users, tokens and CAs, or to read the audit
+      log.
     </p>
   {/if}
-  <Card title="What you may do">
+  <Card title="Your permissions">
     <dl class="facts">
       {#each rights as [verbs, areas] (verbs)}<dt>{verbs}</dt>
         <dd>{areas.join(', ')}</dd>
-      {:else}<dt>Nothing</dt>
+      {:else}<dt>None</dt>
         <dd>Ask an administrator for a role.</dd>{/each}
     </dl>
   </Card>
   {#if hasSession}<Sessions />{/if}
   <p class="muted">
-    <a href="/api/openapi.json">The API</a> ·
-    <a href="/licenses.txt" target="_blank">Licences of what the console is made of</a>
+    <a href="/reference">API reference</a> ·
+    <a href="/licenses.txt" target="_blank">Third-party licenses</a>
   </p>
 </Page>
 
 {#if passwords}
   <Dialog title="Change password" submit="Change" onsubmit={change} onclose={() => (passwords = undefined)}>
-    <Field label="Present password">
+    <Field label="Current password">
       <input bind:value={passwords.present} type="password" required autocomplete="current-password" />
     </Field>
-    <Field label="New password" hint="Your other sessions end.">
+    <Field label="New password" hint="Changing the password ends your other sessions.">
       <input bind:value={passwords.next} type="password" required autocomplete="new-password" />
     </Field>
-    <Field label="New password again">
+    <Field label="Repeat new password">
       <input bind:value={passwords.again} type="password" required autocomplete="new-password" />
     </Field>
   </Dialog>

@@ -9,7 +9,7 @@
   import { router } from '$lib/router.svelte';
   import { Button, Card, Dialog, Diff, Loaded, Problem, Status, Time, type Tone } from '$lib/ui';
 
-  const FILTERS = { by: 'Who', kind: 'Kind', name: 'Name', device: 'Device' };
+  const FILTERS = { by: 'User or token', kind: 'Kind', name: 'Name', device: 'Device' };
 
   const filters = () => Object.fromEntries(Object.keys(FILTERS).map((name) => [name, router.param(name)]));
   const log = load(
@@ -27,13 +27,13 @@
   let opened = $state.raw<Schemas['AuditEntry']>();
 
   function outcome(status: number): { tone: Tone; label: string } {
-    if (status < 400) return { tone: 'ok', label: 'done' };
-    return status >= 500 ? { tone: 'warn', label: 'not known' } : { tone: 'bad', label: 'refused' };
+    if (status < 400) return { tone: 'ok', label: 'succeeded' };
+    return status >= 500 ? { tone: 'warn', label: 'unknown' } : { tone: 'bad', label: 'rejected' };
   }
 </script>
 
 <Missing shards={log.value?.missing_shards} />
-<Card flush title="Who changed what">
+<Card flush title="Audit entries">
   {#snippet actions()}
     {#each Object.entries(FILTERS) as [name, label] (name)}<Filter {name} {label} />{/each}
     <Button icon="download" aria-label="Export" title="Export" pending={save.pending} onclick={() => save.run()} />
@@ -42,12 +42,12 @@
   <Loaded of={log}>
     {#snippet children({ items, next })}
       {#if items.length === 0}
-        <p class="muted">No entries{next ? ' so far; there may be some on the next page' : ''}.</p>
+        <p class="muted">No entries found{next ? ' on this page. The next page may have some' : ''}.</p>
       {:else}
         <table class="table">
           <thead>
             <tr>
-              <th class="wide-only">When</th><th>Who</th><th>What</th><th class="wide-only">Outcome</th><th>
+              <th class="wide-only">Time</th><th>User or token</th><th>Action</th><th class="wide-only">Outcome</th><th>
                 <span class="sr-only">Details</span>
               </th>
             </tr>
@@ -57,7 +57,11 @@
               <tr>
                 <td class="muted wide-only"><Time absolute at={entry.at} /></td>
                 <td><bdi class="truncate" title={entry.by}>{entry.by}</bdi></td>
-                <td class="what">{entry.verb} {entry.kind} <strong><bdi>{entry.name}</bdi></strong></td>
+                <td class="what">
+                  {entry.verb}
+                  {entry.kind} <strong><bdi>{entry.name}</bdi></strong>
+                  {#if entry.device && entry.device !== entry.name}of <bdi>{entry.device}</bdi>{/if}
+                </td>
                 <td class="nowrap wide-only">
                   <Status {...outcome(entry.status)} />
                   {#if entry.count > 1}<span class="chip">{entry.count} times</span>{/if}
@@ -80,15 +84,15 @@
     onclose={() => (opened = undefined)}
   >
     <dl class="facts">
-      <dt>When</dt>
+      <dt>Time</dt>
       <dd><Time absolute at={opened.at} /></dd>
       <dt>Outcome</dt>
       <dd><Status {...outcome(opened.status)} /> <span class="muted">status {opened.status}</span></dd>
-      <dt>From</dt>
+      <dt>IP address</dt>
       <dd>{opened.address ?? '–'}</dd>
-      <dt>Proof</dt>
+      <dt>Authentication</dt>
       <dd>{opened.proof} <code class="muted">{opened.proof_id}</code></dd>
-      <dt>Request</dt>
+      <dt>Request ID</dt>
       <dd><code>{opened.request_id}</code></dd>
     </dl>
     {#if opened.before ?? opened.after}<Diff

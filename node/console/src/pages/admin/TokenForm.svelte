@@ -28,20 +28,22 @@
 </script>
 
 {#if made}
-  <Dialog title="The token {made.name}" {onclose}>
-    <p>Copy it now: it is never shown again. Programs send it as <code>Authorization: Bearer …</code>.</p>
+  <Dialog title="Token {made.name}" {onclose}>
+    <p>
+      Copy the token now. It is not shown again. Programs send it in the header <code>Authorization: Bearer …</code>.
+    </p>
     <Command text={made.token ?? ''} />
   </Dialog>
 {:else}
   <Dialog title="New token" submit="Create" onsubmit={create} {onclose}>
     <div class="fields">
       <Field label="Name"><input bind:value={name} required autocapitalize="off" /></Field>
-      <Field label="Acts for the user"><input bind:value={user} required autocapitalize="off" /></Field>
+      <Field label="User"><input bind:value={user} required autocapitalize="off" /></Field>
     </div>
-    <RoleChoice legend="May at most (none: all that the user may)" bind:roles />
+    <RoleChoice legend="Limit to roles (default: all roles of the user)" bind:roles />
     <div class="fields">
-      <Field label="Only for the devices"><input bind:value={devices} class="mono" placeholder="site:hq" /></Field>
-      <Field label="Ends">
+      <Field label="Limit to devices (query)"><input bind:value={devices} class="mono" placeholder="site:hq" /></Field>
+      <Field label="Expires">
         <select bind:value={days}>
           <option value={7}>in a week</option><option value={90}>in 90 days</option><option value={365}>
             in a year

@@ -25,16 +25,16 @@
     {#snippet children({ items, next })}
       {#if items.length === 0}
         <Empty title="No tokens yet" command="umbel token create deploy --user admin">
-          A program shows a token in the place of a login.
+          Programs authenticate with an API token instead of a password.
         </Empty>
       {:else}
         <table class="table">
           <thead>
             <tr>
-              <th>Name</th><th class="wide-only">User</th><th class="wide-only">May</th><th>Last used</th><th
+              <th>Name</th><th class="wide-only">User</th><th class="wide-only">Roles</th><th>Last used</th><th
                 class="wide-only"
               >
-                Ends
+                Expires
               </th>
               <th><span class="sr-only">Actions</span></th>
             </tr>
@@ -46,11 +46,11 @@
                 <td class="wide-only"><span class="truncate">{spec.user}</span></td>
                 <td class="wide-only">
                   <span class="row">
-                    {#each spec.roles ?? ['all that the user may'] as role (role)}<span class="chip">
+                    {#each spec.roles ?? ['all roles of the user'] as role (role)}<span class="chip">
                         {role}
                       </span>{/each}
                     {#if spec.devices}<code>{spec.devices}</code>{/if}
-                    {#if spec.aws}<span class="chip">signs for AWS</span>{/if}
+                    {#if spec.aws}<span class="chip">AWS credentials</span>{/if}
                   </span>
                 </td>
                 <td class="muted">
@@ -58,7 +58,7 @@
                 </td>
                 <td class="muted wide-only">
                   {#if !spec.expires_at}never
-                  {:else if Date.parse(spec.expires_at) < clock.now}<Status tone="bad" label="ended" />
+                  {:else if Date.parse(spec.expires_at) < clock.now}<Status tone="bad" label="expired" />
                   {:else}<Time at={spec.expires_at} />{/if}
                 </td>
                 <td class="num"><DeleteResource small kinds="tokens" {name} ondone={tokens.reload} /></td>

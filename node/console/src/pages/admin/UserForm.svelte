@@ -27,7 +27,7 @@
     };
     if (before) await catalog.replace('users', before.name, spec, { revision: before.revision });
     else await catalog.create('users', name.trim(), spec);
-    toast(`${name} is saved`);
+    toast(`Saved user ${name}`);
     ondone();
   }
 </script>
@@ -41,14 +41,17 @@
     <Field label="E-mail"><input bind:value={email} autocomplete="off" /></Field>
   </div>
   {#if before?.spec.issuer}
-    <p class="muted">Roles and password are those of {before.spec.issuer}.</p>
+    <p class="muted">The single sign-on provider {before.spec.issuer} manages this user's roles and password.</p>
   {:else}
-    <Field label="Password" hint={before && 'Empty keeps the present one. Another one ends their sessions.'}>
+    <Field
+      label="Password"
+      hint={before && 'Leave empty to keep the current password. A new password ends the user’s sessions.'}
+    >
       <input bind:value={password} type="password" required={!before} autocomplete="new-password" />
     </Field>
     <RoleChoice legend="Roles" bind:roles />
   {/if}
   {#if before}<label class="row">
-      <input type="checkbox" bind:checked={disabled} /> Disabled: cannot log in, and their tokens do not count
+      <input type="checkbox" bind:checked={disabled} /> Disabled: the user cannot log in, and the user's tokens are rejected
     </label>{/if}
 </Dialog>

@@ -29,7 +29,7 @@
         <table class="table">
           <thead>
             <tr>
-              <th>Name</th><th>Roles</th><th class="wide-only">Full name</th><th class="wide-only">Logs in by</th><th>
+              <th>Name</th><th>Roles</th><th class="wide-only">Full name</th><th class="wide-only">Login method</th><th>
                 <span class="sr-only">Actions</span>
               </th>
             </tr>

@@ -16,7 +16,7 @@
 
 <tr>
   <td><a class="truncate" href={link.resource('channels', name)}>{name}</a></td>
-  <td class="wide-only">{spec.type}{spec.disabled ? ', switched off' : ''}</td>
+  <td class="wide-only">{spec.type}{spec.disabled ? ', disabled' : ''}</td>
   <td aria-live="polite">
     {#if result}
       <Status tone={result.status === 'delivered' ? 'ok' : 'bad'} label={result.status} />

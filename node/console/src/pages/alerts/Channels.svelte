@@ -20,7 +20,7 @@
   <Loaded of={channels}>
     {#snippet children({ items })}
       {#if items.length === 0}
-        <Empty title="No channel yet: alerts are only shown here" command={EXAMPLE} />
+        <Empty title="No channels yet, so alerts send no notifications" command={EXAMPLE} />
       {:else}
         <table class="table">
           <thead>

@@ -1,4 +1,4 @@
-<!-- @component Who was told, and whether it arrived. -->
+<!-- @component The log of notifications and their delivery status. -->
 <script lang="ts">
   import { request, type Schemas } from '$lib/api';
   import { plural } from '$lib/format';
@@ -27,13 +27,13 @@
   <Loaded of={page}>
     {#snippet children({ items })}
       {#if items.length === 0}
-        <Empty title="Nobody was notified">
+        <Empty title="No notifications sent">
           Notifications go to <a href="/catalog/channels"><u>channels</u></a>: a webhook, Slack, Telegram, e-mail or an
           MQTT topic.
         </Empty>
       {:else}
         <table class="table">
-          <thead><tr><th>Channel</th><th class="wide-only">Message</th><th>Status</th><th>When</th></tr></thead>
+          <thead><tr><th>Channel</th><th class="wide-only">Message</th><th>Status</th><th>Time</th></tr></thead>
           <tbody>
             {#each items as one (one.id)}
               <tr>
@@ -47,7 +47,7 @@
                   <Status tone={TONES[one.status] ?? 'idle'} label={one.status} />
                   {#if one.error && one.status !== 'delivered'}
                     <p class="muted">
-                      <bdi>{one.error}</bdi> ({plural(one.attempts, 'attempt')}{#if one.next_attempt_at}, the next <Time
+                      <bdi>{one.error}</bdi> ({plural(one.attempts, 'attempt')}{#if one.next_attempt_at}, next retry <Time
                           at={one.next_attempt_at}
                         />{/if})
                     </p>

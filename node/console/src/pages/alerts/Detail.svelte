@@ -59,7 +59,7 @@
   const unsilence = action(async () => {
     await request('DELETE', `/api/v1/silences/${silenceName ?? ''}`);
     alert.reload();
-  }, 'The silence has ended');
+  }, 'Silence ended');
 </script>
 
 <Page title="Alert {id}" crumbs={[['Alerts', '/alerts']]}>
@@ -92,11 +92,11 @@
         <p class="headline"><strong><bdi>{one.summary}</bdi></strong></p>
         {#if side(one)}<p>
             <strong>{side(one)}</strong>: {one.cause_detail}.{#if one.cause === 'ours' && session.may('cluster')}
-              <a href="/cluster">Look at the nodes.</a>{/if}
+              <a href="/cluster">Check the nodes.</a>{/if}
           </p>{/if}
-        {#if one.incomplete}<p>Some shards did not answer, so there may be more.</p>{/if}
+        {#if one.incomplete}<p>Some shards did not respond, so more devices may be affected.</p>{/if}
         <p class="row muted notes">
-          <span>Began <Time at={one.since} /></span>
+          <span>Started <Time at={one.since} /></span>
           {#if one.resolved_at}<span>Resolved <Time at={one.resolved_at} /></span>{/if}
           {#if one.acknowledged_by}<span>Acknowledged by <bdi>{one.acknowledged_by}</bdi></span>{/if}
           {#if silence.value}<span>Silenced until <Time at={silence.value.spec.ends_at} absolute /></span>{/if}
@@ -142,7 +142,7 @@
                 <dd><bdi>{one.description}</bdi></dd>{/if}
               {#if one.group}<dt>{capital(one.by ?? 'group')}</dt>
                 <dd><bdi>{one.group}</bdi></dd>{/if}
-              {#if !q && one.examples?.length}<dt>For example</dt>
+              {#if !q && one.examples?.length}<dt>Examples</dt>
                 <dd><bdi>{one.examples.join(', ')}</bdi></dd>{/if}
             </dl>
           </Card>
@@ -172,7 +172,7 @@
   <Dialog title="{capital(verb)} alert {id}" submit={capital(verb)} onsubmit={() => tell(verb)} onclose={close}>
     <p><bdi>{alert.value?.summary}</bdi></p>
     {#if verb === 'silence'}
-      <Field label="For" hint="Nobody is notified of it meanwhile.">
+      <Field label="Duration" hint="The alert sends no notifications during this time.">
         <select bind:value={form.duration}>
           {#each Object.entries(DURATIONS) as [value, label] (value)}<option {value}>{label}</option>{/each}
         </select>

@@ -22,7 +22,7 @@
   {#snippet children({ items, next, problems, evaluated_at })}
     {#each problems as problem, index (index)}
       <p class="notice warn">
-        The rule <a href={link.resource('alert-rules', problem.rule)}>{problem.rule}</a> cannot be judged now: {problem.detail}
+        The rule <a href={link.resource('alert-rules', problem.rule)}>{problem.rule}</a> cannot be evaluated: {problem.detail}
       </p>
     {/each}
     <Card flush>
@@ -82,7 +82,7 @@
     font-weight: 550;
   }
 
-  /* The whole row is the link, for thumbs. */
+  /* The whole row is the link, for touch screens. */
   li a::after {
     position: absolute;
     content: '';

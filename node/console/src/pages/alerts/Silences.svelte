@@ -28,14 +28,16 @@
 <Loaded of={silences}>
   <Card flush>
     {#if current.length === 0}
-      <Empty title="Nothing is silenced">
-        Silence an alert on its page, or <a href="/catalog/silences"><u>plan one</u></a> for work that is to come.
+      <Empty title="No silences">
+        Silence an alert on its page, or <a href="/catalog/silences"><u>schedule a silence</u></a> for planned maintenance.
       </Empty>
     {:else}
       <table class="table">
         <thead>
           <tr>
-            <th>Silenced</th><th class="wide-only">By</th><th>Ends</th><th><span class="sr-only">Actions</span></th>
+            <th>Matches</th><th class="wide-only">Changed by</th><th>Ends</th><th>
+              <span class="sr-only">Actions</span>
+            </th>
           </tr>
         </thead>
         <tbody>
@@ -44,12 +46,12 @@
               <td>
                 <p>
                   <a href={link.resource('silences', name)}>
-                    <bdi>{[spec.rule, spec.group, spec.devices].filter(Boolean).join(', ') || 'every alert'}</bdi>
+                    <bdi>{[spec.rule, spec.group, spec.devices].filter(Boolean).join(', ') || 'all alerts'}</bdi>
                   </a>
                 </p>
                 {#if spec.comment}<p class="muted"><bdi>{spec.comment}</bdi></p>{/if}
                 {#if spec.starts_at && Date.parse(spec.starts_at) > clock.now}<p class="muted">
-                    Begins <Time at={spec.starts_at} />
+                    Starts <Time at={spec.starts_at} />
                   </p>{/if}
               </td>
               <td class="wide-only"><bdi>{changed_by}</bdi></td>
@@ -75,11 +77,11 @@
   {const name = $derived(doomed)}
   <Dialog
     title="End the silence {name}"
-    submit="End it"
+    submit="End silence"
     danger
     onsubmit={() => end(name)}
     onclose={() => (doomed = undefined)}
   >
-    <p>Every alert that it covers can be notified again.</p>
+    <p>The alerts that match this silence will send notifications again.</p>
   </Dialog>
 {/if}

@@ -12,7 +12,7 @@ const STATES: Partial<Record<string, Tone>> = {
   resolved: 'ok',
 };
 const SEVERITIES: Partial<Record<string, Tone>> = { critical: 'bad', warning: 'warn' };
-const CAUSES: Partial<Record<string, string>> = { ours: 'Our side', theirs: 'Their side' };
+const CAUSES: Partial<Record<string, string>> = { ours: 'Platform', theirs: 'Device or network' };
 
 export const stateTone = (state: string): Tone => STATES[state] ?? 'idle';
 export const severityTone = (alert: Alert): Tone => SEVERITIES[alert.severity] ?? 'idle';

@@ -1,4 +1,4 @@
-<!-- @component The cameras, and what each can be told. -->
+<!-- @component The list of cameras, with their controls. -->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { raw } from '$lib/api';
@@ -39,7 +39,9 @@
   {#snippet children({ items, next })}
     <Card flush>
       {#if items.length === 0}
-        <Empty title="No cameras" command="umbel dev --profile hive-cam">A camera is here once it has connected.</Empty>
+        <Empty title="No cameras" command="umbel dev --profile hive-cam">
+          A camera appears here after its first connection.
+        </Empty>
       {:else}
         <table class="table">
           <thead>
@@ -49,7 +51,7 @@
               <th>Mode</th>
               <th class="num wide-only">Events in 24 h</th>
               <th class="wide-only">Last seen</th>
-              <th class="wide-only">Address</th>
+              <th class="wide-only">IP address</th>
               <th class="wide-only">Firmware</th>
               <th><span class="sr-only">Actions</span></th>
             </tr>
@@ -120,7 +122,7 @@
     onsubmit={() => reboot(camera)}
     onclose={() => (rebooted = undefined)}
   >
-    <p>It records nothing until it is back. Then it gets its mode and settings again.</p>
+    <p>The camera does not record while it reboots. Umbel restores its mode and settings when it reconnects.</p>
   </Dialog>
 {/if}
 
@@ -131,7 +133,7 @@
     white-space: nowrap;
   }
 
-  /* Ids and versions are long, and would push the buttons out of sight. */
+  /* Long IDs and versions would push the buttons out of view. */
   @media (min-width: 761px) and (max-width: 1500px) {
     th .truncate {
       max-width: 11vw;

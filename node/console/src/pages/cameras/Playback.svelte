@@ -1,4 +1,4 @@
-<!-- @component One event: its recording, or else its picture, and what is known of it. -->
+<!-- @component One camera event: its recording or thumbnail, and its details. -->
 <script lang="ts">
   import { request } from '$lib/api';
   import { percent } from '$lib/format';
@@ -15,7 +15,7 @@
   );
   const activity = $derived(found.value?.[0]);
   const address = (url: string | null | undefined) => (activity && url ? mediaOf(activity, url) : undefined);
-  // Texts, so that the player does not begin again with each reading.
+  // These are strings, so that a reload with the same URLs does not restart the player.
   const recording = $derived(address(activity?.recording_url));
   const picture = $derived(address(activity?.thumbnail_url));
 </script>
@@ -23,28 +23,30 @@
 <Dialog title={activity ? `${kindText(activity)} · ${activity.camera_name}` : 'Event'} wide {onclose}>
   <Loaded of={found}>
     {#if !activity}
-      <p class="notice idle">This event is not there. It may have been deleted.</p>
+      <p class="notice idle">Event not found. It may have been deleted.</p>
     {:else}
       {#if recording}
         <Player playlist={recording} poster={picture} />
       {:else}
-        {#if picture}<img src={picture} alt="What the camera saw" />{/if}
+        {#if picture}<img src={picture} alt="Thumbnail of the event" />{/if}
         <p class="notice idle">
-          {activity.upload_status === 'completed' ? 'Its recording is not kept any more.' : 'No recording has come.'}
+          {activity.upload_status === 'completed'
+            ? 'The recording is no longer stored.'
+            : 'The camera has not uploaded a recording.'}
         </p>
       {/if}
       <dl class="facts">
         <dt>Camera</dt>
         <dd><a href={link.device(activity.camera_id)}><bdi>{activity.camera_name}</bdi></a></dd>
-        <dt>Began</dt>
+        <dt>Started</dt>
         <dd><Time at={activity.start_time} absolute /></dd>
-        <dt>Lasted</dt>
-        <dd>{activity.duration_str ?? 'The camera did not say'}</dd>
+        <dt>Duration</dt>
+        <dd>{activity.duration_str ?? 'Not reported'}</dd>
         {#if activity.confidence != null}
           <dt>Confidence</dt>
           <dd>{percent(activity.confidence, 1)}</dd>
         {/if}
-        <dt>Event</dt>
+        <dt>Event ID</dt>
         <dd class="mono"><bdi>{activity.event_id}</bdi></dd>
       </dl>
     {/if}

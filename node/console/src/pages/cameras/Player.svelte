@@ -1,4 +1,7 @@
-<!-- @component Plays an HLS playlist. The browser decrypts: segments leave the node as the camera sent them. -->
+<!--
+@component
+Plays an HLS playlist. The node serves segments as the camera sent them, and the browser decrypts them.
+-->
 <script lang="ts">
   import { asError } from '$lib/api';
   import { Problem } from '$lib/ui';
@@ -9,17 +12,17 @@
   async function start(video: HTMLVideoElement, source: string): Promise<() => void> {
     const { default: Hls } = await import('hls.js/light');
     if (!Hls.isSupported()) {
-      // Safari on older iPhones has no Media Source Extensions, and plays HLS by itself.
+      // Safari on older iPhones has no Media Source Extensions, but plays HLS natively.
       video.src = source;
       return () => video.removeAttribute('src');
     }
-    // A worker from a blob would need a hole in the content security policy.
+    // The content security policy does not allow workers from blobs.
     const hls = new Hls({ enableWorker: false });
     hls.on(Hls.Events.ERROR, (_, { fatal, response, details }) => {
       let cause: string = details;
-      if (response?.code === 503) cause = 'the node that has it is away';
+      if (response?.code === 503) cause = 'the node that stores it is unavailable';
       if (details === Hls.ErrorDetails.FRAG_PARSING_ERROR || details === Hls.ErrorDetails.FRAG_DECRYPT_ERROR) {
-        cause = 'it is damaged, or its key is wrong or missing';
+        cause = 'it is corrupt, or its decryption key is wrong or missing';
       }
       if (fatal) error = new Error(`the recording cannot be played: ${cause}`);
     });
@@ -47,7 +50,7 @@
     background: black;
   }
 
-  /* It would go on showing that it loads. */
+  /* A failed video element would keep showing its spinner. */
   .failed {
     display: none;
   }

@@ -1,4 +1,7 @@
-<!-- @component The settings of a camera. Only what was changed is sent, so what somebody else sets meanwhile stays. -->
+<!--
+@component
+A camera's settings. Sends only the changed fields, so that concurrent changes to other fields are kept.
+-->
 <script lang="ts">
   import { capital, words } from '$lib/format';
   import { load } from '$lib/load.svelte';
@@ -12,7 +15,7 @@
   const LEVELS = named('LOW', 'MEDIUM', 'HIGH');
   const CHOICES: [name: string, label: string, options: Record<string, string>][] = [
     ['resolution', 'Resolution', { R_1080P: '1080p', R_720P: '720p', R_480P: '480p' }],
-    ['frameRate', 'Frames a second', { _30FPS: '30', _15FPS: '15', _10FPS: '10' }],
+    ['frameRate', 'Frames per second', { _30FPS: '30', _15FPS: '15', _10FPS: '10' }],
     ['nightVision', 'Night vision', named('AUTO', 'ON', 'OFF')],
     ['volume', 'Volume', LEVELS],
     ['motionDetection', 'Motion detection', named('SMART', 'ALL', 'OFF')],
@@ -24,7 +27,7 @@
     cameraAudio: 'Record sound',
     soundAlert: 'Sound alert',
     wdr: 'Wide dynamic range',
-    invertImage: 'Upside down',
+    invertImage: 'Invert image',
     ledDot: 'Status light',
     ledRing: 'Light ring',
   };

@@ -1,4 +1,4 @@
-<!-- @component What the cameras saw, the newest first. The event that is played stands in the address. -->
+<!-- @component Camera events, newest first. The open event is stored in the URL. -->
 <script lang="ts">
   import { raw, request } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
@@ -12,7 +12,7 @@
 
   const TILES = 24;
 
-  /** The beginning of the day in the address, or of one after it, by the clock that the console shows. */
+  /** The start of the selected day plus `later` days, in the console's time zone. */
   function midnight(later: number): string | undefined {
     const [year = NaN, month = NaN, day = NaN] = router.param('day').split('-').map(Number);
     const at = clock.utc ? Date.UTC(year, month - 1, day + later) : new Date(year, month - 1, day + later).getTime();
@@ -86,11 +86,11 @@
         {/each}
       </ul>
     {:else if isNarrowed}
-      <Card><Empty title="No such events" /></Card>
+      <Card><Empty title="No matching events" /></Card>
     {:else}
       <Card>
-        <Empty title="No camera has seen anything yet" command="umbel-loadtest cameras">
-          This plays some against <code>umbel dev --profile hive-cam</code>.
+        <Empty title="No camera events yet" command="umbel-loadtest cameras">
+          To simulate cameras, start <code>umbel dev --profile hive-cam</code> and run this command:
         </Empty>
       </Card>
     {/if}

@@ -1,4 +1,4 @@
-/** The words of cameras, as people read them. */
+/** Labels and helpers for the camera API. */
 import { request, type Schemas } from '$lib/api';
 import { capital, words } from '$lib/format';
 
@@ -20,7 +20,7 @@ export function kindText({ activity_type: kind }: Activity): string {
   return kind ? (KINDS[kind] ?? capital(words(kind))) : 'Upload';
 }
 
-/** An address of an event's media, for its own camera: another may have an event of the same id. */
+/** Adds the camera ID to a media URL, because event IDs are unique only per camera. */
 export function mediaOf(activity: Activity, url: string): string {
   return url.includes('?') ? url : `${url}?camera_id=${encodeURIComponent(activity.camera_id)}`;
 }
@@ -29,7 +29,7 @@ export function control<T>(method: string, what: string, camera: Camera, rest = 
   return request<T>(method, `/api/control/${what}/${encodeURIComponent(camera.id)}${rest}`, { body });
 }
 
-/** The cursor of the next page: these lists are bare arrays, and name it in `Link`. */
+/** Reads the next page's cursor from the `Link` header, because these responses are bare arrays. */
 export function nextCursor(answer: Response): string | undefined {
   const link = /<([^>]*)>; rel="next"/.exec(answer.headers.get('Link') ?? '')?.[1];
   return link && (new URL(link, location.origin).searchParams.get('cursor') ?? undefined);

@@ -3,11 +3,12 @@
   import ResourceTable from '$lib/parts/ResourceTable.svelte';
   import Sinks from '$lib/parts/Sinks.svelte';
   import TabbedPage from '$lib/parts/TabbedPage.svelte';
+  import { session } from '$lib/session.svelte';
   import Streams from './Streams.svelte';
 
   let { kinds }: { kinds?: string } = $props();
 
-  // Kinds with a page of their own are listed here only for whoever asks.
+  // A kind with its own page gets a tab here only if the URL names it.
   const parts = $derived(
     Object.entries(KINDS)
       .filter(([name, { home }]) => !home || name === kinds)
@@ -17,6 +18,8 @@
 
 <TabbedPage title="Catalog" base="/catalog" {parts} asked={kinds}>
   {#snippet children(part)}
-    {#if part === 'streams'}<Streams />{:else if part === 'sinks'}<Sinks />{:else}<ResourceTable kinds={part} />{/if}
+    <!-- Stream counters cover all devices, so a role with a device scope cannot read them. -->
+    {#if part === 'streams' && session.reach('streams') === '*'}<Streams />{:else if part === 'sinks'}<Sinks
+      />{:else}<ResourceTable kinds={part} />{/if}
   {/snippet}
 </TabbedPage>

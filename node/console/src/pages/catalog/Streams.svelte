@@ -1,4 +1,4 @@
-<!-- @component What each stream took in, and the last message that it could not decode. -->
+<!-- @component The counters of each stream, and the last message that it could not decode. -->
 <script lang="ts">
   import { api, ok } from '$lib/api';
   import { count } from '$lib/format';

@@ -11,11 +11,14 @@
   let { nodes, onchange }: { nodes: Node[]; onchange: () => void } = $props();
 
   const ORDERS = {
-    drain: ['Drain', 'Its shards and clients go to other nodes, so that it can be stopped. Its devices connect again.'],
-    undrain: ['Take back', 'It gets shards and clients again.'],
+    drain: [
+      'Drain',
+      'Draining moves the node’s shards and clients to other nodes, so that you can stop it. Its devices reconnect.',
+    ],
+    undrain: ['Undrain', 'The node will own shards and accept clients again.'],
     remove: [
       'Remove',
-      'It leaves the cluster for ever, and other nodes get its copies. A node that will come back need not be removed.',
+      'The node leaves the cluster permanently, and its replicas move to other nodes. Do not remove a node that will return.',
     ],
   } as const;
 
@@ -28,7 +31,7 @@
     const params = { path: { node: id } };
     if (order === 'remove') await ok(api.POST('/api/v1/cluster/nodes/{node}/remove', { params, body: { force } }));
     else await ok(api.POST(`/api/v1/cluster/nodes/{node}/${order}`, { params, body: {} }));
-    toast(`Node ${id} is being ${{ drain: 'drained', undrain: 'taken back', remove: 'removed' }[order]}`);
+    toast(`Node ${id} is being ${{ drain: 'drained', undrain: 'undrained', remove: 'removed' }[order]}`);
     onchange();
   }
 
@@ -46,8 +49,8 @@
         >
           Started
         </th>
-        <th class="num wide-only">Connections</th><th class="num wide-only">Owns</th><th class="num wide-only">
-          Copies
+        <th class="num wide-only">Connections</th><th class="num wide-only">Owned shards</th><th class="num wide-only">
+          Replicas
         </th><th class="num wide-only">Lag</th>
         <th><span class="sr-only">Actions</span></th>
       </tr>
@@ -59,11 +62,11 @@
             Node {node.id}
             {#if node.meta === 'leader'}<span
                 class="chip wide-only"
-                title="It leads the group that decides who belongs to the cluster"
+                title="Leader of the Raft group that manages cluster membership"
               >
                 leader
               </span>{/if}
-            {#if node.is_me}<span class="chip" title="It serves this console">this one</span>{/if}
+            {#if node.is_me}<span class="chip" title="This node serves the console">this node</span>{/if}
           </th>
           <td>
             <Status tone={NODE_TONES[node.state]} label={node.state} />
@@ -78,12 +81,8 @@
           <td class="num wide-only">{count(node.lag)}</td>
           <td class="num">
             {#if nodes.length > 1 && session.may('cluster', 'write')}
-              {#if node.draining}<Button
-                  small
-                  aria-label="Take back node {node.id}"
-                  onclick={() => ask('undrain', node)}
-                >
-                  Take back…
+              {#if node.draining}<Button small aria-label="Undrain node {node.id}" onclick={() => ask('undrain', node)}>
+                  Undrain…
                 </Button>
               {:else if !isAway(node)}<Button
                   small
@@ -118,7 +117,8 @@
     <p>{ORDERS[order][1]}</p>
     {#if order === 'remove' && isAway(node)}
       <label class="row">
-        <input type="checkbox" bind:checked={force} /> At once: it is lost, and the other copies must do
+        <input type="checkbox" bind:checked={force} /> Force: the node is lost, so remove it without waiting for its replicas
+        to move
       </label>
     {/if}
   </Dialog>

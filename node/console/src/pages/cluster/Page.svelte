@@ -23,6 +23,7 @@
   );
 
   let token = $state<Schemas['Token']>();
+  const needsLogin = $derived(session.me?.by === 'local' && !session.may('users'));
   let isBackup = $state(false);
   const invite = action(
     async () => (token = await ok(api.POST('/api/v1/cluster/tokens', { body: { ttl_seconds: 3600 } }))),
@@ -31,7 +32,8 @@
 
 <Page title="Cluster">
   {#snippet actions()}
-    {#if session.may('cluster', 'write')}
+    {#if needsLogin}<Button href="/login">Log in to back up or add a node</Button>
+    {:else if session.may('cluster', 'write')}
       <Button icon="download" onclick={() => (isBackup = true)}>Back up…</Button>
       {#if cluster.value?.whole.id}<Button icon="plus" pending={invite.pending} onclick={() => invite.run()}>
           Add a node
@@ -50,13 +52,13 @@
             tone: whole.nodes_up < whole.nodes ? 'bad' : 'ok',
           },
           {
-            label: 'Shards served',
+            label: 'Shards available',
             value: count(whole.shards_served),
             note: `of ${whole.shards}`,
             tone: whole.shards_served < whole.shards ? 'bad' : 'ok',
           },
           {
-            label: 'With all copies',
+            label: 'Fully replicated',
             value: count(whole.shards_ok),
             note: `of ${whole.shards}`,
             tone: whole.shards_ok < whole.shards ? 'warn' : 'ok',
@@ -74,17 +76,18 @@
 {#if token}
   <Dialog wide title="Add a node" onclose={() => (token = undefined)}>
     <p>
-      Run this on the new machine. It lets one node join, and ends <Time at={token.expires_at} />. Show it to nobody
-      else.
+      Run this command on the new machine. The join token is valid for one node and expires <Time
+        at={token.expires_at}
+      />. Keep it secret.
     </p>
     <Command text="umbel cluster join --config /etc/umbel/umbel.toml --token {token.token}" />
   </Dialog>
 {:else if isBackup}
   <Dialog title="Back up" onclose={() => (isBackup = false)}>
-    <p>A backup holds every record and shadow, and the hashes of passwords. Keep it as safe as the nodes.</p>
+    <p>A backup contains all device records, shadows and password hashes. Store it securely.</p>
     <p>
-      <a href="/api/v1/cluster/backup" download="cluster.umbel">Download one now</a>, without the keys of authorities,
-      sinks and channels. With them:
+      <a href="/api/v1/cluster/backup" download="cluster.umbel">Download a backup</a> without the private keys of CAs and
+      the secrets of sinks and channels. To include them, run:
     </p>
     <Command text="umbel backup --out cluster.umbel --passphrase-file FILE" />
   </Dialog>

@@ -1,4 +1,4 @@
-<!-- @component Every shard with the number of its owner, and why those in trouble are. -->
+<!-- @component All shards with their owners, and the causes of unhealthy ones. -->
 <script lang="ts">
   import type { Schemas } from '$lib/api';
   import { capital, words } from '$lib/format';
@@ -8,7 +8,7 @@
   let { shards }: { shards: Schemas['Shard'][] } = $props();
 
   const CAUSES_SHOWN = 8;
-  // One lost node is one line, not sixty.
+  // Groups shards by cause, so that one lost node produces one line.
   const causes = $derived.by(() => {
     const found: Record<string, { shard: Schemas['Shard']; ids: number[] }> = {};
     for (const shard of shards.filter(({ state }) => state !== 'ok')) {
@@ -19,12 +19,12 @@
 </script>
 
 <Card title="Shards">
-  {#snippet actions()}<span class="muted">each with the node that owns it</span>{/snippet}
+  {#snippet actions()}<span class="muted">Each cell shows the node that owns the shard</span>{/snippet}
   <div class="stack">
     <div
       class="cells"
       role="img"
-      aria-label="{shards.filter(({ state }) => state === 'ok').length} of {shards.length} shards are well"
+      aria-label="{shards.filter(({ state }) => state === 'ok').length} of {shards.length} shards are healthy"
     >
       {#each shards.toSorted((one, other) => one.id - other.id) as { id, state, owner } (id)}
         <span

@@ -19,20 +19,23 @@
 
   async function add() {
     const all = { ...spec.versions, [version.trim()]: parseObject(text, 'the version') };
-    // Without `active`, all devices would get the new one at once.
+    // Without `active`, all devices would receive the new version immediately.
     await catalog.replace(
       'configurations',
       name,
       { ...spec, active: activeVersion(spec), versions: all },
       { revision },
     );
-    toast(`${version} is added`);
+    toast(`Added version ${version}`);
     ondone();
   }
 </script>
 
 <Dialog wide title="New version of {name}" submit="Add version" onsubmit={add} {onclose}>
-  <Field label="Version" hint="No device gets it before you roll it out or activate it. It never changes afterwards.">
+  <Field
+    label="Version"
+    hint="Devices receive the version only when you roll it out or activate it. You cannot edit a version later."
+  >
     <input bind:value={version} required spellcheck="false" autocapitalize="off" />
   </Field>
   <JsonEditor bind:value={text} label="Content" rows={12} />

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { api, ok } from '$lib/api';
   import { author, catalog } from '$lib/catalog';
-  import { count } from '$lib/format';
+  import { partialCount } from '$lib/format';
   import { pretty } from '$lib/json';
   import { load } from '$lib/load.svelte';
   import Activate from '$lib/parts/Activate.svelte';
@@ -58,7 +58,8 @@
     {#snippet children({ spec, changed_at, changed_by })}
       <p class="muted">
         {#if spec.description}<bdi>{spec.description}</bdi> ·{/if}
-        For <a href={link.devices(both(audience(spec)))}>{devices === '*' ? 'all devices' : devices}</a> · changed
+        Applies to <a href={link.devices(both(audience(spec)))}>{devices === '*' ? 'all devices' : devices}</a> ·
+        changed
         <Time at={changed_at} /> by {author(changed_by)}
       </p>
       <div class="grid">
@@ -77,9 +78,11 @@
                   <td class="num">
                     {#if runs(version) > 0}
                       <a href={link.devices(both(audience(spec), `config_version:${version}`))}>
-                        {count(runs(version))}
+                        {partialCount(runs(version), running.value?.missing_shards)}
                       </a>
-                    {:else if running.value}<span class="muted">0</span>{/if}
+                    {:else if running.value}<span class="muted">
+                        {partialCount(0, running.value.missing_shards)}
+                      </span>{/if}
                   </td>
                   <td class="num">
                     {#if version !== activeVersion(spec)}

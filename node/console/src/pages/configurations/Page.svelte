@@ -17,7 +17,8 @@
     on: ['catalog'],
   });
   const progress = load(
-    async (signal) => (session.may('cluster') ? ok(api.GET('/api/v1/cluster/configurations', { signal })) : undefined),
+    async (signal) =>
+      session.reach('cluster') === '*' ? ok(api.GET('/api/v1/cluster/configurations', { signal })) : undefined,
     { on: ['catalog'], every: 10 },
   );
   let isNew = $state(false);
@@ -34,9 +35,13 @@
     {const { following, waiting, misfits, left_alone } = $derived(progress.value)}
     <Figures
       figures={[
-        { label: 'Run what they should', value: count(following), tone: following > 0 ? 'ok' : 'idle' },
-        { label: 'Not yet', value: count(waiting), tone: waiting > 0 ? 'info' : 'idle' },
-        { label: 'Cannot get it', value: count(misfits + left_alone), tone: misfits + left_alone > 0 ? 'bad' : 'idle' },
+        { label: 'Up to date', value: count(following), tone: following > 0 ? 'ok' : 'idle' },
+        { label: 'Pending', value: count(waiting), tone: waiting > 0 ? 'info' : 'idle' },
+        {
+          label: 'Cannot be configured',
+          value: count(misfits + left_alone),
+          tone: misfits + left_alone > 0 ? 'bad' : 'idle',
+        },
       ]}
     />
   {/if}
@@ -46,13 +51,13 @@
       {#snippet children({ items, next })}
         {#if items.length === 0}
           <Empty title="No configurations yet" command={FIRST}>
-            Say what devices should run; each says when it does.
+            A configuration holds versioned settings for devices. Each device reports the version that it has applied.
           </Empty>
         {:else}
           <table class="table">
             <thead>
               <tr>
-                <th>Name</th><th class="wide-only">For</th><th>Active</th><th>Latest</th><th class="wide-only">
+                <th>Name</th><th class="wide-only">Applies to</th><th>Active</th><th>Latest</th><th class="wide-only">
                   Changed
                 </th>
               </tr>
@@ -78,9 +83,9 @@
   </Card>
 
   {#if progress.value?.stuck.length}
-    <Card flush title="Devices that cannot get theirs">
+    <Card flush title="Devices that cannot be configured">
       <table class="table">
-        <thead><tr><th>Device</th><th>Why</th></tr></thead>
+        <thead><tr><th>Device</th><th>Reason</th></tr></thead>
         <tbody>
           {#each progress.value.stuck as { id, reason } (id)}
             <tr><th scope="row"><a class="truncate" href={link.device(id)}>{id}</a></th><td>{reason}</td></tr>

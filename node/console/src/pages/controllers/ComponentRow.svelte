@@ -1,4 +1,4 @@
-<!-- @component A door contact, button, reader, strike or siren, with what it can be told. -->
+<!-- @component A door contact, button, reader, strike or siren, with its commands. -->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { request, type Schemas } from '$lib/api';
@@ -26,7 +26,7 @@
         ['On for 3 s', 'strike', { 'power-flag': 2, period: 3 }],
         ['On', 'strike', { 'power-flag': 1 }],
         ['Off', 'strike', { 'power-flag': 0 }],
-        ['Ask', 'strike-state', {}],
+        ['Read state', 'strike-state', {}],
       ],
     ],
     [
@@ -34,14 +34,14 @@
       [
         ['On', 'siren', { state: 1 }],
         ['Off', 'siren', { state: 0 }],
-        ['Ask', 'siren-state', {}],
+        ['Read state', 'siren-state', {}],
       ],
     ],
     [
       'reader',
       [
         ['Accept', 'reader-result', { result: 1 }],
-        ['Refuse', 'reader-result', { result: 2 }],
+        ['Reject', 'reader-result', { result: 2 }],
       ],
     ],
   ]);
@@ -51,8 +51,9 @@
   const send = action(async ([, name, parameters]: Order) => {
     const body = { name, payload: { connector, number: component.number, ...parameters } };
     const execution = await request<Schemas['Execution']>('POST', `/api/v1/devices/${id}/commands`, { body });
-    if (execution.status === 'failed') throw new Error(execution.reason ?? 'The controller did not get it');
-    toast(`Sent to ${title.toLowerCase()} of ${connector}`);
+    if (execution.status === 'failed')
+      throw new Error(execution.reason ?? 'The controller did not receive the command');
+    toast(`Command sent to ${title.toLowerCase()} of ${connector}`);
     ondone();
   });
 </script>
@@ -68,7 +69,7 @@
         {:else if typeof component.state === 'string'}<bdi class="mono" title={component.state}>
             {component.state.slice(0, 80)}
           </bdi>
-        {:else if component.state == null}<span class="muted">Not known</span>
+        {:else if component.state == null}<span class="muted">Unknown</span>
         {:else}<bdi class="mono">{JSON.stringify(component.state)}</bdi>{/if}
       </span>
       {#if orders.length > 0}

@@ -1,4 +1,4 @@
-<!-- @component One controller: what the metadata has at its connectors, and what its shadow says is there. -->
+<!-- @component One controller's connectors: sensors from the metadata, and components from its shadow. -->
 <script lang="ts">
   import { api, ok } from '$lib/api';
   import { isObject } from '$lib/json';
@@ -33,7 +33,7 @@
       }));
       return { ...wiring, connectors };
     },
-    // A strike is on for a few seconds only.
+    // Poll often, because a strike stays on for only a few seconds.
     { every: 1 },
   );
 </script>
@@ -48,15 +48,15 @@
     {#snippet children({ deviceid, connectors })}
       {#if deviceid == null}
         <p class="notice warn">
-          No row of the <a href="/controllers/metadata">metadata</a> has this address, so the frames of its sensors are not
-          decoded.
+          This MAC address is not in the <a href="/controllers/metadata">metadata</a>, so Umbel cannot decode the frames
+          of the controller's sensors.
         </p>
       {/if}
       <div class="grid">
         {#each connectors as { name, pins, components } (name)}
           <Card flush title="Connector {name}">
             {#if pins.length + components.length === 0}
-              <Empty title="Nothing is known to be here" />
+              <Empty title="No known pins or components" />
             {:else}
               <table class="table">
                 {#each pins as { pinid, position, sensor } (pinid)}
@@ -89,7 +89,7 @@
             {/if}
           </Card>
         {:else}
-          <Card><Empty title="Nothing is known of its connectors" /></Card>
+          <Card><Empty title="No known connectors" /></Card>
         {/each}
       </div>
     {/snippet}

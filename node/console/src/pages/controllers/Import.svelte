@@ -1,4 +1,4 @@
-<!-- @component Files are tried first, and imported by a second press. -->
+<!-- @component Validates the files with a dry run, and imports them after confirmation. -->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { ApiError, request, type Schemas } from '$lib/api';
@@ -29,7 +29,7 @@
     <div class="stack">
       <Field
         label="Files"
-        hint="JSON with all tables, or a CSV file for each. Rows replace those with the same ids; others stay."
+        hint="One JSON file with all tables, or one CSV file per table. Imported rows replace rows with the same ID. Other rows are kept."
       >
         <input type="file" multiple accept=".json,.csv,.tsv,.txt" disabled={send.pending} onchange={choose} />
       </Field>
@@ -42,13 +42,13 @@
         </div>
       {:else}<Problem error={send.error} />{/if}
       <p role="status">
-        {#if send.pending}Working…{:else if result?.dry_run}The files are in order. Nothing is changed yet.
+        {#if send.pending}Processing…{:else if result?.dry_run}The files are valid. Select Import to apply them.
         {:else if result}Imported.{/if}
       </p>
       {#if result}
         <table class="table">
           <thead>
-            <tr><th>Table</th><th class="num">New</th><th class="num">Changed</th><th class="num">Same</th></tr>
+            <tr><th>Table</th><th class="num">New</th><th class="num">Changed</th><th class="num">Unchanged</th></tr>
           </thead>
           <tbody>
             {#each Object.entries(result.tables) as [name, { created, updated, unchanged }] (name)}
@@ -66,6 +66,6 @@
       </div>
     </div>
   {:else}
-    <Empty title="Your role does not reach here">An import needs the right to change all devices.</Empty>
+    <Empty title="Permission denied">An import requires write permission for all devices.</Empty>
   {/if}
 </Card>

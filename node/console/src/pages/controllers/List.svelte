@@ -23,7 +23,7 @@
   );
   const frames = load(
     async (signal) => {
-      if (!session.may('streams')) return undefined;
+      if (session.reach('streams') !== '*') return undefined;
       const { items } = await ok(api.GET('/api/v1/stream-status', { signal }));
       return items.find(({ name }) => name === 'f2-sensors');
     },
@@ -34,7 +34,7 @@
 {#if frames.value?.last_failure}
   {const { failures, dropped, messages, last_failure: last } = $derived(frames.value)}
   <p class="notice warn">
-    {count(failures + dropped)} of {plural(messages, 'frame')} could not be decoded, or not wholly. The last,
+    {count(failures + dropped)} of {plural(messages, 'frame')} could not be fully decoded. Last failure
     <Time at={last?.at} />: <bdi>{last?.reason}</bdi>
   </p>
 {/if}
@@ -45,7 +45,7 @@
       {#if items.length > 0}
         <table class="table">
           <thead>
-            <tr><th>Address</th><th>Name</th><th>State</th><th class="wide-only">Since</th></tr>
+            <tr><th>MAC address</th><th>Name</th><th>State</th><th class="wide-only">Since</th></tr>
           </thead>
           <tbody>
             {#each items as device (device.id)}
@@ -62,11 +62,11 @@
           </tbody>
         </table>
       {:else if router.param('mac')}
-        <Empty title="No address begins so" />
+        <Empty title="No MAC address has this prefix" />
       {:else}
-        <Empty title="There are no controllers yet" command="umbel-loadtest controllers">
-          They stand here once they connect or their metadata is imported. With <code>umbel dev --profile f2</code>,
-          this plays four.
+        <Empty title="No controllers yet" command="umbel-loadtest controllers">
+          A controller appears here after it connects, or after you import its metadata. To simulate four controllers,
+          start <code>umbel dev --profile f2</code> and run this command:
         </Empty>
       {/if}
       <Pager {next} />

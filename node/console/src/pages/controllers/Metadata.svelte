@@ -1,4 +1,4 @@
-<!-- @component The six tables, and a form for a row. -->
+<!-- @component The six metadata tables, with a form to edit a row. -->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { optional, request } from '$lib/api';
@@ -12,9 +12,10 @@
 
   const GOES_WITH: Record<string, string> = {
     devices:
-      'A controller takes its connectors and pins along. A sensor leaves its pins empty, and goes from the registry.',
-    connectors: 'Its pins go with it.',
-    devicetemplates: 'Its data points go with it, and the frames of its sensors are no longer decoded.',
+      'Deleting a controller also deletes its connectors and pins. Deleting a sensor clears its pins and removes it from the registry.',
+    connectors: 'This also deletes the connector’s pins.',
+    devicetemplates:
+      'This also deletes the template’s data points. Umbel can then no longer decode the frames of its sensors.',
   };
 
   const table = $derived(Object.keys(TABLES).find((name) => name === router.param('table')) ?? 'devices');
@@ -41,15 +42,16 @@
 
   async function save() {
     const id = form?.cells[key] ?? '';
-    if (form?.isNew && (await optional(request('GET', path(id))))) throw new Error(`There is a row ${id} already`);
+    if (form?.isNew && (await optional(request('GET', path(id)))))
+      throw new Error(`Row ${id} already exists. Choose another ID, or edit that row.`);
     await request('PUT', path(id), { body: form?.cells });
-    toast(`Row ${id} is saved`);
+    toast(`Saved row ${id}`);
     page.reload();
   }
 
   async function remove() {
     await request('DELETE', path(deleted ?? ''));
-    toast(`Row ${deleted} is deleted`);
+    toast(`Deleted row ${deleted}`);
     page.reload();
   }
 </script>
@@ -70,14 +72,14 @@
         void find.run();
       }}
     >
-      <input class="id" aria-label="Id of a row" placeholder="Id" inputmode="numeric" required bind:value={wanted} />
+      <input class="id" aria-label="Row ID" placeholder="ID" inputmode="numeric" required bind:value={wanted} />
       <Button type="submit" pending={find.pending}>Edit</Button>
     </form>
     <Button icon="plus" disabled={!page.value} onclick={() => edit()}>New row</Button>
   {/if}
   <span class="grow"></span>
-  <a href="{METADATA}?csv={table}" download>This table as CSV</a>
-  <a href={METADATA} download>All as JSON</a>
+  <a href="{METADATA}?csv={table}" download>Export table (CSV)</a>
+  <a href={METADATA} download>Export all (JSON)</a>
 </div>
 <Problem error={find.error} />
 <Card flush title={table}>

@@ -1,4 +1,4 @@
-/** What the pages of F2 controllers know of their shadows and tables. */
+/** Shadow fields and metadata tables of F2 controllers. */
 import type { Schemas } from '$lib/api';
 import type { Tone } from '$lib/ui';
 
@@ -15,16 +15,16 @@ export const METADATA = '/api/v1/controller-metadata';
 
 export type Row = Record<string, string | number | boolean | undefined>;
 
-/** Something at a connector that is no sensor of the metadata, such as `strike-1`. */
+/** A part at a connector that is not a sensor in the metadata, such as `strike-1`. */
 export interface Component {
   name: string;
   kind: string;
   number: number;
-  /** Undefined if the controller has not said. */
+  /** Undefined until the controller reports it. */
   state: unknown;
 }
 
-/** What a connector has although it reports only when asked, by what else is there. */
+/** Some components report only on request. Their presence is inferred from the others at the connector. */
 const IMPLIED: Record<string, string[]> = {
   'door-sensor': ['strike-1', 'strike-2'],
   'exit-button': ['strike-1', 'strike-2'],
@@ -36,12 +36,12 @@ const WORDS: Record<string, [on: string, off: string, tone: Tone]> = {
   strike: ['On', 'Off', 'warn'],
   siren: ['Sounding', 'Off', 'bad'],
   'exit-button': ['Pressed', 'Released', 'info'],
-  'motion-sensor': ['Motion', 'Still', 'warn'],
+  'motion-sensor': ['Motion', 'No motion', 'warn'],
 };
 
 const kindOf = (name: string) => name.replace(/-\d+$/, '');
 
-/** Those of one connector in the `reported` state of a shadow. */
+/** Lists the components of one connector from a shadow's `reported` state. */
 export function components(reported: Record<string, unknown>): Component[] {
   const said = Object.keys(reported);
   const names = new Set([
@@ -56,13 +56,13 @@ export function components(reported: Record<string, unknown>): Component[] {
   }));
 }
 
-/** Whether a contact that is active means an open door depends on how it is wired, so the page does not say. */
+/** Door contacts are labeled active or inactive, because the wiring determines which of these means open. */
 export function status(kind: string, isOn: boolean): { label: string; tone: Tone } {
   const [on, off, tone] = (Object.hasOwn(WORDS, kind) && WORDS[kind]) || ['Active', 'Inactive', 'info'];
   return isOn ? { label: on, tone } : { label: off, tone: 'idle' };
 }
 
-/** A value with its unit, and with the digits that its data point has. */
+/** Formats a value with the unit and decimals of its data point. */
 export function reading({ value, decimals, prepend, append }: Schemas['WiredDatapoint']): string {
   if (value == null) return '–';
   const fixed = value.toFixed(decimals);

@@ -32,14 +32,15 @@
   <Loaded of={certificates}>
     {#snippet children({ items })}
       {#if items.length === 0}
-        <Empty title="No certificate of this device is on record" command="umbel ca issue {id}">
-          One that was issued without a node works all the same. Revoking the device refuses those, too.
+        <Empty title="No recorded certificates" command="umbel ca issue {id}">
+          A certificate from a trusted CA works even if it is not recorded. Revoking the device can also block such
+          certificates.
         </Empty>
       {:else}
         <table class="table">
           <thead>
             <tr>
-              <th>Id</th><th>Status</th><th>Expires</th><th class="wide-only">Last used</th><th class="wide-only">
+              <th>ID</th><th>Status</th><th>Expires</th><th class="wide-only">Last used</th><th class="wide-only">
                 Policies
               </th><th><span class="sr-only">Actions</span></th>
             </tr>
@@ -78,8 +79,8 @@
     onclose={() => (doomed = undefined)}
   >
     <p>
-      A connection that was made with it ends at once. This cannot be undone. Other certificates of the device stay as
-      they are.
+      Umbel immediately closes connections that use this certificate. This cannot be undone. The device's other
+      certificates are not affected.
     </p>
   </Dialog>
 {/if}

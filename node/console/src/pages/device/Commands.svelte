@@ -1,4 +1,4 @@
-<!-- @component Sends a command, and shows what became of commands and rollouts on this device. -->
+<!-- @component Sends commands, and lists the device's command and rollout executions. -->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { api, ok, request, type Schemas } from '$lib/api';
@@ -17,7 +17,7 @@
   const SHOWN_MAX = 100;
   const list = $props.id();
   let form = $state({ name: '', payload: '', expires: '1h', parameters: {} as Record<string, string> });
-  /** Stays the same until the node has answered, so that trying again sends nothing twice. */
+  /** The execution ID is reused until the node responds, so that a retry is idempotent. */
   let attempt: { said: string; id: string } | undefined;
   const mayWrite = $derived(session.may('devices', 'write'));
 
@@ -53,7 +53,7 @@
     try {
       return form.payload.trim() ? parseExact(form.payload) : undefined;
     } catch (error) {
-      throw new Error('the payload has to be JSON, like {"mode": "night"}', { cause: error });
+      throw new Error('the payload must be valid JSON, such as {"mode": "night"}', { cause: error });
     }
   }
 
@@ -117,7 +117,7 @@
           <Field label="Payload (optional)">
             <input class="mono" placeholder={'{"mode": "night"}'} spellcheck="false" bind:value={form.payload} />
           </Field>
-          <Field label="Wait for the device">
+          <Field label="Expires after">
             <select bind:value={form.expires}>
               <option value="1m">1 minute</option><option value="1h">1 hour</option><option value="24h">
                 24 hours
@@ -139,10 +139,12 @@
   {#snippet children(all)}
     <Card title="Commands and rollouts" flush>
       {#if all.length === 0}
-        <Empty title="Nothing was sent to this device" command="umbel ctl command {id} reboot --wait" />
+        <Empty title="No commands or rollouts yet" command="umbel ctl command {id} reboot --wait" />
       {:else}
         <table class="table">
-          <thead><tr><th>What</th><th>State</th><th class="wide-only">Queued</th><th>Changed</th></tr></thead>
+          <thead>
+            <tr><th>Command or rollout</th><th>State</th><th class="wide-only">Queued</th><th>Changed</th></tr>
+          </thead>
           <tbody>
             {#each all.slice(0, SHOWN_MAX) as one (`${one.rollout}/${one.id}`)}
               {const isOpen = $derived(OPEN.includes(one.status))}
@@ -156,7 +158,7 @@
                   <div class="row">
                     <Status tone={executionTone(one.status)} label={words(one.status)} />
                     <bdi class="muted outcome">{outcome(one)}</bdi>
-                    {#if isOpen && one.deadline}<span class="muted">gives up <Time at={one.deadline} /></span>{/if}
+                    {#if isOpen && one.deadline}<span class="muted">times out <Time at={one.deadline} /></span>{/if}
                     {#if isOpen && one.id && mayWrite}<Button small onclick={() => cancel.run(one.id ?? '')}>
                         Cancel
                       </Button>{/if}
@@ -171,7 +173,7 @@
       {/if}
     </Card>
     {#if all.length > SHOWN_MAX}<p class="muted">
-        These are {SHOWN_MAX} of them; <code>umbel ctl commands {id}</code> has all.
+        Showing {SHOWN_MAX} entries. To list all commands, run <code>umbel ctl commands {id}</code>.
       </p>{/if}
   {/snippet}
 </Loaded>

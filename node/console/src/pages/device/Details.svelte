@@ -13,6 +13,16 @@
       device.location?.description,
     ].filter(Boolean),
   );
+  const EVIDENCE: Record<string, string> = {
+    none: 'no activity yet',
+    connection: 'accepted connection',
+    traffic: 'recent traffic',
+    farewell: 'disconnect by client',
+    silence: 'timeout',
+    gateway_gone: 'loss of the gateway node',
+    owner_restarted: 'restart of the shard owner',
+    site: 'report from the edge site',
+  };
   const gps = $derived(device.location?.gps);
   const others = $derived(Object.entries({ ...device.network, ...device.cv_model_versions, ...device.attributes }));
 </script>
@@ -25,7 +35,7 @@
       <dd><a href={link.site(device.site)}><bdi>{device.site}</bdi></a></dd>{/if}
     {#if device.region}<dt>Region</dt>
       <dd><a href={link.devices(term('region', device.region))}><bdi>{device.region}</bdi></a></dd>{/if}
-    {#if place.length > 0}<dt>Place</dt>
+    {#if place.length > 0}<dt>Location</dt>
       <dd>
         {#each place as part, index (index)}{index > 0 ? ', ' : ''}<bdi>{part}</bdi>{/each}
       </dd>{/if}
@@ -54,16 +64,16 @@
     {#if device.session}
       <dt>Session</dt>
       <dd>
-        MQTT {device.session.protocol} at listener {device.session.listener}, {device.session.clean
+        MQTT {device.session.protocol} on listener {device.session.listener}, {device.session.clean
           ? 'clean'
           : 'persistent'}, keep-alive {device.session.keep_alive_seconds} s
       </dd>
       {#if device.session.principal}<dt>Identity</dt>
         <dd><bdi>{device.session.principal}</bdi></dd>{/if}
     {/if}
-    {#if device.evidence}<dt>State rests on</dt>
-      <dd>{words(device.evidence)}</dd>{/if}
-    <dt>Known since</dt>
+    {#if device.evidence}<dt>State based on</dt>
+      <dd>{EVIDENCE[device.evidence] ?? words(device.evidence)}</dd>{/if}
+    <dt>Created</dt>
     <dd><Time at={device.created_at} absolute /></dd>
   </dl>
 </Card>

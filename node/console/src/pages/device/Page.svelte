@@ -47,8 +47,8 @@
 
   {#if isUnknown}
     <Card>
-      <Empty title="There is no such device">
-        It was deleted, it has never been let in, or your rights do not reach to it.
+      <Empty title="Device not found">
+        The device was deleted, has never been registered or connected, or your role has no permission to read it.
       </Empty>
     </Card>
     {#if mayTrace}{#key id}<Trace {id} />{/key}{/if}

@@ -1,4 +1,4 @@
-<!-- @component What the device last said: its latest values, one of them as a chart, and its heartbeat. -->
+<!-- @component The device's latest values, a chart of one metric, and its last heartbeat. -->
 <script lang="ts">
   import { request, type Schemas } from '$lib/api';
   import { load } from '$lib/load.svelte';
@@ -21,7 +21,7 @@
       const path = `/api/v1/devices/${encodeURIComponent(id)}`;
       const { metrics } = await request<Schemas['LatestValues']>('GET', `${path}/metrics`, { signal });
       if (Object.keys(metrics).length > 0) return Object.entries(metrics);
-      // Latest values lie in the memory of an owner; the history outlives it.
+      // Latest values are kept only in the shard owner's memory, so fall back to the history.
       const { items } = await request<{ items: { name: string }[] }>('GET', `${path}/history/metrics`, { signal });
       return items.map(({ name }) => [name, {}]);
     },
@@ -34,7 +34,7 @@
       .sort()
       .at(-1),
   );
-  /** The chart reaches back to when the device last spoke, and not to before there was one. */
+  /** The chart's range includes the last report, and is shorter for a new device. */
   const from = $derived.by(() => {
     const hoursSince = (at: string | null | undefined) => (at ? (Date.now() - Date.parse(at)) / 3_600_000 : Infinity);
     if (hoursSince(device.created_at) < 0.2) return '-15m';
@@ -42,7 +42,7 @@
   });
 </script>
 
-<Card title="Last said">
+<Card title="Latest telemetry">
   {#snippet actions()}
     {#if heardAt}<span class="muted"><Time at={heardAt} /></span>{/if}
     {#if metric}<Button small icon="chart" href="/telemetry?device={encodeURIComponent(id)}">All charts</Button>{/if}
@@ -61,7 +61,7 @@
           </div>
           <Metric {metric} device={id} {from} height={140} />
         {:else if !heartbeat}
-          <p class="muted">No telemetry yet. Each number that it publishes like this becomes a chart:</p>
+          <p class="muted">No telemetry yet. Each number in a JSON message becomes a metric. For example:</p>
           <Command text={`mosquitto_pub -t umbel/devices/${id}/telemetry -m '{"temperature": 21.5}'`} />
         {/if}
       {/snippet}

@@ -1,4 +1,4 @@
-<!-- @component What the device should run, what it does run, and what lies between. -->
+<!-- @component The device's desired and reported configuration, and their differences. -->
 <script lang="ts">
   import { api, ok, optional, type Schemas } from '$lib/api';
   import { isObject } from '$lib/json';
@@ -32,7 +32,7 @@
   const refusal = $derived(
     isObject(reported.config_error) && reported.config_error.version === should ? reported.config_error : undefined,
   );
-  /** An origin is a configuration with its version, or the device's own attribute. */
+  /** An origin is either a configuration with its version, or an attribute of the device. */
   const sources = $derived.by(() => {
     const origins = Object.values(isObject(wanted.value?.origin) ? wanted.value.origin : {}).map(String);
     return [...new Set(origins.filter((origin) => origin.includes(' ')).map((origin) => origin.split(' ')[0] ?? ''))];
@@ -40,25 +40,25 @@
   const open = $derived(shadow.value && unmet(shadow.value));
 </script>
 
-<Card title="Runs">
+<Card title="Configuration">
   <div class="stack">
     <Problem error={wanted.error ?? shadow.error} />
     <dl class="facts">
-      <dt>Should run</dt>
+      <dt>Desired</dt>
       <dd class="row">
         {#if should}<strong>{should}</strong>{:else if !wanted.loading && !wanted.error}<span class="muted">
-            No configuration is for it
+            No configuration applies
           </span>{/if}
         {#each sources as name (name)}<a href={link.configuration(name)}>{name}</a>{/each}
       </dd>
       {#if should || device.configuration}
-        <dt>Does run</dt>
+        <dt>Reported</dt>
         <dd class="row">
           {#if device.configuration}<strong>{device.configuration}</strong>{/if}
           {#if refusal}
-            <Status tone="bad" label="refused {should}" /><bdi>{String(refusal.reason ?? '')}</bdi>
+            <Status tone="bad" label="rejected {should}" /><bdi>{String(refusal.reason ?? '')}</bdi>
           {:else if should && reported.version === should}
-            <Status tone="ok" label="as it should" />
+            <Status tone="ok" label="up to date" />
           {:else if should}
             <Status tone="warn" label="has not confirmed {should}" />
           {/if}

@@ -1,4 +1,7 @@
-<!-- @component `desired` to edit beside `reported`. It follows the device until somebody types, and never overwrites unseen. -->
+<!--
+@component
+Edits `desired` beside `reported`. Shows live updates until the user types, and detects conflicting writes.
+-->
 <script lang="ts">
   import { untrack } from 'svelte';
   import { action } from '$lib/action.svelte';
@@ -13,15 +16,15 @@
 
   let { id, name, shadow, onchange }: { id: string; name: string; shadow: Shadow; onchange: () => void } = $props();
 
-  /** What the text was made from. */
+  /** The shadow that the edit is based on. */
   let base = $state.raw(untrack(() => shadow));
   let text = $state(untrack(() => pretty(shadow.desired)));
-  /** The shadow as somebody else has left it meanwhile. */
+  /** The current shadow, after a conflict with another writer. */
   let theirs = $state.raw<Shadow>();
 
   const draft = $derived.by(() => {
     try {
-      return { value: parseObject(text.trim() || '{}', 'This') };
+      return { value: parseObject(text.trim() || '{}', 'The desired state') };
     } catch (error) {
       return { error: asError(error) };
     }
@@ -64,16 +67,18 @@
       {/if}
       {#if theirs}
         {const next = $derived(theirs)}
-        <div class="notice warn" role="alert">Not saved: somebody else changed it meanwhile.</div>
+        <div class="notice warn" role="alert">
+          Not saved: another client changed the desired state while you were editing.
+        </div>
         <div class="stack tight">
-          <h3>Their change</h3>
+          <h3>The other change</h3>
           <Diff before={base.desired} after={next.desired} />
         </div>
         <div class="row">
           <Button variant="primary" disabled={!draft.value} onclick={() => adopt(next, patched(next.desired, change))}>
-            Put mine on top
+            Reapply my change
           </Button>
-          <Button onclick={() => adopt(next)}>Discard mine</Button>
+          <Button onclick={() => adopt(next)}>Discard my change</Button>
         </div>
       {:else if mayWrite}
         <Problem error={save.error} />
@@ -97,7 +102,7 @@
       <pre>{pretty(shadow.reported)}</pre>
       {#if open}
         <div class="stack tight">
-          <h3>Still to be done by the device</h3>
+          <h3>Delta: not yet applied by the device</h3>
           <Diff before={open.reported} after={open.desired} />
         </div>
       {/if}

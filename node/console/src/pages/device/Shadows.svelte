@@ -26,7 +26,7 @@
     {/each}
   </select>
   <span class="muted grow">
-    {#if shadow.value}{shadow.value.version > 0 ? `Version ${shadow.value.version}` : 'Not there yet'}{/if}
+    {#if shadow.value}{shadow.value.version > 0 ? `Version ${shadow.value.version}` : 'Not created yet'}{/if}
   </span>
   {#if session.may('shadows', 'write')}<Button icon="plus" onclick={() => (fresh = '')}>Named shadow</Button>{/if}
 </div>
@@ -39,12 +39,15 @@
 
 {#if fresh !== undefined}
   <Dialog
-    title="A named shadow"
+    title="New named shadow"
     submit="Open"
     onsubmit={() => router.set({ shadow: fresh })}
     onclose={() => (fresh = undefined)}
   >
-    <Field label="Name" hint="Up to 64 letters, digits, colons, dashes and underscores. It is made when you save it.">
+    <Field
+      label="Name"
+      hint="Up to 64 letters, digits, colons, dashes and underscores. Umbel creates the shadow when you first save it."
+    >
       <input required pattern={'[a-zA-Z0-9:_\\-]{1,64}'} bind:value={fresh} />
     </Field>
   </Dialog>

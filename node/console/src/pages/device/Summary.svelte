@@ -1,4 +1,4 @@
-<!-- @component Is it up, why, since when, and is it alone with that. -->
+<!-- @component The device's state, with its reason and duration, and the state of its site. -->
 <script lang="ts">
   import { api, ok, request, type Schemas } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
@@ -6,7 +6,7 @@
   import { isObject } from '$lib/json';
   import { load } from '$lib/load.svelte';
   import { BLAME, blameOf, reasonText, STATES } from '$lib/presence';
-  import { term } from '$lib/query';
+  import { both, term } from '$lib/query';
   import { link } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Time } from '$lib/ui';
@@ -24,9 +24,11 @@
   const neighbours = load(
     async (signal) => {
       if (!site) return undefined;
-      const { items, count } = await ok(
-        api.GET('/api/v1/devices/counts', { params: { query: { by: 'state', q: term('site', site) } }, signal }),
+      const q = both(term('site', site), 'maintenance:false');
+      const { items, count, missing_shards } = await ok(
+        api.GET('/api/v1/devices/counts', { params: { query: { by: 'state', q } }, signal }),
       );
+      if (missing_shards?.length) return undefined;
       return {
         all: count,
         away: items
@@ -73,19 +75,19 @@
   </p>
   {#if site && neighbours.value}
     <p>
-      {#if neighbours.value.away > 1}
+      {#if neighbours.value.away > (device.maintenance ? 0 : 1)}
         {count(neighbours.value.away)} of {plural(neighbours.value.all, 'device')} at
-        <a href={link.site(site)}><bdi>{site}</bdi></a> are away.
+        <a href={link.site(site)}><bdi>{site}</bdi></a> are down.
       {:else}
-        No other device at <a href={link.site(site)}><bdi>{site}</bdi></a> is away.
+        No other device at <a href={link.site(site)}><bdi>{site}</bdi></a> is down.
       {/if}
     </p>
   {/if}
   {#if device.state !== 'never'}
     <p class="row muted notes">
       {#if device.since}<span>Since <Time at={device.since} absolute /></span>{/if}
-      {#if device.last_seen}<span>Last heard <Time at={device.last_seen} /></span>{/if}
-      {#if device.session?.ip}<span>From {device.session.ip}</span>{/if}
+      {#if device.last_seen}<span>Last seen <Time at={device.last_seen} /></span>{/if}
+      {#if device.session?.ip}<span>IP address {device.session.ip}</span>{/if}
       {#if breaks.value}<span>
           {breaks.value.isMore ? 'Over ' : ''}{plural(breaks.value.count, 'disconnect')} in 24 h
         </span>{/if}

@@ -8,7 +8,7 @@
 
   let { id }: { id: string } = $props();
   const KINDS = {
-    '': 'Everything',
+    '': 'All entries',
     presence: 'Presence',
     configuration: 'Configuration',
     execution: 'Commands and rollouts',
@@ -25,7 +25,7 @@
         query: { kind, cursor, limit: 8 },
         signal,
       }),
-    // The history is written a moment after the event is told.
+    // Also poll, because the history is written shortly after the event.
     { on: ['presence', 'execution', 'attributes'], every: 5 },
   );
 </script>
@@ -33,7 +33,7 @@
 <Card title="Timeline">
   {#snippet actions()}
     <select
-      aria-label="Kind of entries"
+      aria-label="Entry type"
       value={kind}
       onchange={(event) => router.set({ kind: event.currentTarget.value, before: null })}
     >
@@ -44,7 +44,7 @@
     <Loaded of={page}>
       {#snippet children({ items, missing_nodes })}
         <Missing nodes={missing_nodes} />
-        {#if items.length === 0}<p class="muted">Nothing was recorded.</p>{/if}
+        {#if items.length === 0}<p class="muted">No entries found.</p>{/if}
         <ol>
           {#each items as entry, index (index)}
             {const { tone, text } = $derived(told(entry))}

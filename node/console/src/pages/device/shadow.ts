@@ -1,14 +1,14 @@
-/** Reading and writing shadows without losing a digit, or somebody else's change. */
+/** Reads and writes shadows with exact numbers and conflict detection. */
 import { ApiError, raw } from '$lib/api';
 import { isObject, parseExact } from '$lib/json';
 import { mergePatch } from '$lib/merge-patch';
 
 export const CLASSIC = '$classic';
-/** How often a write is tried again after the device reported in between. */
+/** Maximum attempts when device reports keep changing the version. */
 const ATTEMPTS = 5;
 
 export interface Shadow {
-  /** 0 if there is no such shadow. */
+  /** 0 if the shadow does not exist. */
   version: number;
   desired: unknown;
   reported: unknown;
@@ -29,8 +29,8 @@ export async function readShadow(id: string, name: string, signal?: AbortSignal)
 }
 
 /**
- * Makes `desired` of what `base` had. The version counts the device's reports, too, so it is no conflict as long as `desired`
- * is still that of `base`. Else nothing is written, and the shadow of now is given back.
+ * Writes `desired` as a patch against `base`. Device reports also increase the version, so a version mismatch is a
+ * conflict only if `desired` has changed. On a conflict, writes nothing and returns the current shadow.
  */
 export async function writeDesired(
   id: string,
@@ -57,7 +57,7 @@ export async function writeDesired(
   }
 }
 
-/** The members in which a device is not yet as it should be. */
+/** The fields in which `reported` differs from `desired`. */
 export function unmet(shadow: {
   delta: unknown;
   reported: unknown;

@@ -1,4 +1,4 @@
-/** What happened to a device, in the console's words. */
+/** Labels and tones for timeline entries. */
 import type { Answer } from '$lib/api';
 import { isObject } from '$lib/json';
 import { capital } from '$lib/format';

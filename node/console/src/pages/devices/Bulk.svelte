@@ -1,4 +1,4 @@
-<!-- @component One change for all devices of a query. It becomes a rollout, which can be watched, and mostly undone. -->
+<!-- @component Applies one change to all devices of a query, as a rollout. -->
 <script lang="ts">
   import { catalog } from '$lib/catalog';
   import { clock } from '$lib/clock.svelte';
@@ -24,8 +24,8 @@
     },
     untag: { label: 'Remove a tag', fields: ['Tag'], action: (name) => ({ edit: { tags: { [name]: null } } }) },
     move: { label: 'Move to a site', fields: ['Site'], action: (site) => ({ edit: { site } }) },
-    maintenance: { label: 'Take out of service', fields: [], action: () => ({ edit: { maintenance: true } }) },
-    service: { label: 'Put back into service', fields: [], action: () => ({ edit: { maintenance: null } }) },
+    maintenance: { label: 'Start maintenance', fields: [], action: () => ({ edit: { maintenance: true } }) },
+    service: { label: 'End maintenance', fields: [], action: () => ({ edit: { maintenance: null } }) },
     command: { label: 'Send a command', fields: ['Command'], action: (name) => ({ command: { name } }) },
   };
 
@@ -59,7 +59,7 @@
   onsubmit={start}
   {onclose}
 >
-  <p>All devices that match <code>{query || '*'}</code>, not only those on the screen.</p>
+  <p>This applies to all devices that match <code>{query || '*'}</code>, including those that are not on the screen.</p>
   <Field label="Action">
     <select bind:value={what}>
       {#each Object.entries(CHOICES) as [value, { label }] (value)}<option {value}>{label}</option>{/each}
@@ -74,8 +74,10 @@
   {/if}
   <Reach {trial} />
   <p class="muted">
-    For a configuration, or a few devices first, <a href="/rollouts?new=1&q={encodeURIComponent(query)}">
-      make a rollout in stages
+    To change the configuration, or to start with a few devices, <a
+      href="/rollouts?new=1&q={encodeURIComponent(query)}"
+    >
+      create a staged rollout
     </a>.
   </p>
 </Dialog>

@@ -19,14 +19,14 @@
       isCsv
         ? csvLine([device.id, ...columns.map(([, column]) => column.text(device) ?? '')])
         : `${JSON.stringify(device)}\n`;
-    // By the byte-order mark, Excel knows UTF-8.
+    // Excel needs the byte-order mark to detect UTF-8.
     const parts: BlobPart[] = isCsv ? ['\uFEFF', csvLine(['id', ...columns.map(([name]) => name)])] : [];
     let cursor: string | undefined;
     done = 0;
     do {
       const params = { query: { q: query || undefined, cursor, limit: 1000 } };
       const page = await ok(api.GET('/api/v1/devices', { params, signal: closed.signal }));
-      // A browser may keep a blob on disk.
+      // Blobs let the browser move the data to disk.
       parts.push(new Blob(page.items.map(line)));
       done += page.items.length;
       cursor = page.next ?? undefined;
@@ -36,11 +36,11 @@
 </script>
 
 <Dialog title="Export devices" submit="Download" onsubmit={run} {onclose}>
-  <p>All devices that match <code>{query || '*'}</code>.</p>
+  <p>The export includes all devices that match <code>{query || '*'}</code>.</p>
   <Field label="Format">
     <select bind:value={format}>
-      <option value="csv">CSV, with the columns that are shown</option>
-      <option value="ndjson">NDJSON, with whole records</option>
+      <option value="csv">CSV, with the visible columns</option>
+      <option value="ndjson">NDJSON, with complete records</option>
     </select>
   </Field>
   {#if done !== undefined}<p class="muted">{plural(done, 'device')} read…</p>{/if}

@@ -2,7 +2,7 @@
   import { untrack } from 'svelte';
   import { MediaQuery } from 'svelte/reactivity';
   import { api, ok } from '$lib/api';
-  import { count } from '$lib/format';
+  import { partialCount, UNKNOWN } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Missing from '$lib/parts/Missing.svelte';
   import { mistake } from '$lib/query';
@@ -30,7 +30,7 @@
   let dialog = $state<'columns' | 'export' | 'bulk'>();
   const onclose = () => (dialog = undefined);
 
-  // The rows on the screen are read again whenever their number is.
+  // Each reload of the count also reloads the visible rows.
   const counted = load(
     (signal) => {
       const current = list;
@@ -54,7 +54,9 @@
 <Page title="Devices">
   {#snippet meta()}
     <span class="muted" role="status">
-      {#if counted.value}{count(counted.value.count)}{query ? ' found' : ''}{/if}
+      {#if counted.value}{const total = $derived(
+          partialCount(counted.value.count, counted.value.missing_shards),
+        )}{total === UNKNOWN ? 'Count unknown' : `${total}${query ? ' found' : ''}`}{/if}
     </span>
   {/snippet}
   {#snippet actions()}
@@ -83,18 +85,26 @@
   {#if list.error && !mistake(list.error.message)}<Problem error={list.error} retry={counted.reload} />{/if}
 
   {#if list.rows.length > 0}
-    {#key list}<Table {list} {columns} total={counted.value?.count} />{/key}
+    {#key list}<Table
+        {list}
+        {columns}
+        total={counted.value?.missing_shards?.length ? undefined : counted.value?.count}
+      />{/key}
+  {:else if list.error}
+    <!-- The error is shown above. An earlier empty result may be out of date. -->
   {:else if list.isRead && query}
     <Card>
-      <Empty title="No device matches">Values are compared whole. For a part of one, write <code>id:cam*</code>.</Empty>
+      <Empty title="No matching devices">
+        Values must match exactly. To match a prefix, use a wildcard such as <code>id:cam*</code>.
+      </Empty>
     </Card>
   {:else if list.isRead}
     <Card>
       <Empty title="No devices yet" command="umbel ca issue door-7">
-        Give the first one a certificate; it appears here when it connects.
+        Issue a certificate for your first device. The device appears here when it connects.
       </Empty>
     </Card>
-  {:else if !list.error}
+  {:else}
     <p class="sr-only" aria-busy="true">Loading…</p>
   {/if}
 </Page>

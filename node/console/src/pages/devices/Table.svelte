@@ -1,4 +1,4 @@
-<!-- @component Only the rows on the screen are in the page, so that a long list scrolls as a short one does. -->
+<!-- @component A virtualized table: only the visible rows are in the DOM. -->
 <script lang="ts">
   import { untrack } from 'svelte';
   import { link } from '$lib/router.svelte';
@@ -10,7 +10,7 @@
 
   const ROW = 34;
   const NAME_WIDTH = 128;
-  /** Beyond each edge, also for the Tab key to go to. */
+  /** Extra rows beyond each edge, so that the Tab key can reach the next row. */
   const OVERSCAN = 12;
 
   let scrollTop = $state(0);

@@ -1,4 +1,4 @@
-<!-- @component Queries that are asked often: some for everybody, and those that this browser keeps, with their columns. -->
+<!-- @component Built-in views, and views saved in this browser with their columns. -->
 <script lang="ts">
   import { DOWN } from '$lib/fleet';
   import { isObject } from '$lib/json';
@@ -47,7 +47,7 @@
     <a href={view.href} aria-current={isCurrent(view) ? 'page' : undefined}><bdi class="truncate">{view.name}</bdi></a>
   {/each}
   {#if own}
-    <Button small variant="quiet" icon="close" onclick={() => forget(own.name)}>Forget view</Button>
+    <Button small variant="quiet" icon="close" onclick={() => forget(own.name)}>Delete view</Button>
   {:else if !BUILT_IN.some(isCurrent)}
     <Button small variant="quiet" icon="bookmark" onclick={() => (name = '')}>Save view</Button>
   {/if}
@@ -61,7 +61,7 @@
     onsubmit={save}
     onclose={() => (name = undefined)}
   >
-    <Field label="Name" hint="This browser keeps it. To share a view, send its address.">
+    <Field label="Name" hint="The view is saved in this browser only. To share it, copy the URL.">
       <input bind:value={name} maxlength="60" />
     </Field>
   </Dialog>

@@ -5,9 +5,9 @@ export type Device = Schemas['Device'];
 
 export interface Column {
   label: string;
-  /** In pixels, at least. */
+  /** Minimum width in pixels. */
   width: number;
-  /** As an export has it. */
+  /** The value as it appears in an export. */
   text: (device: Device) => string | null | undefined;
   isTime?: boolean;
 }
@@ -15,15 +15,15 @@ export interface Column {
 export const COLUMNS: Record<string, Column> = {
   state: { label: 'State', width: 112, text: (device) => device.state },
   since: { label: 'Since', width: 124, text: (device) => device.since, isTime: true },
-  reason: { label: 'Reason', width: 150, text: (device) => reasonText(device.reason) },
+  reason: { label: 'Reason', width: 180, text: (device) => reasonText(device.reason) },
   type: { label: 'Type', width: 105, text: (device) => device.type },
   site: { label: 'Site', width: 140, text: (device) => device.site },
   region: { label: 'Region', width: 110, text: (device) => device.region },
   zone: { label: 'Zone', width: 110, text: (device) => device.location?.zone },
   firmware: { label: 'Firmware', width: 86, text: (device) => device.firmware_version },
   configuration: { label: 'Config', width: 70, text: (device) => device.configuration },
-  last_seen: { label: 'Last heard', width: 124, text: (device) => device.last_seen, isTime: true },
-  address: { label: 'Address', width: 130, text: (device) => device.session?.ip },
+  last_seen: { label: 'Last seen', width: 124, text: (device) => device.last_seen, isTime: true },
+  address: { label: 'IP address', width: 130, text: (device) => device.session?.ip },
   groups: { label: 'Groups', width: 150, text: (device) => device.groups.join(' ') },
   tags: {
     label: 'Tags',
@@ -39,7 +39,7 @@ export const COLUMNS: Record<string, Column> = {
 export const USUAL = ['state', 'since', 'reason', 'type', 'site', 'firmware', 'configuration'];
 export const ON_PHONES = ['state', 'since'];
 
-/** The columns of these names, in the order of the table. */
+/** Returns the named columns in table order. */
 export function chosen(names: string[]): [name: string, column: Column][] {
   return Object.entries(COLUMNS).filter(([name]) => names.includes(name));
 }

@@ -3,13 +3,13 @@ import type { Device } from './columns';
 import { covering, merge, unread } from './pages';
 
 const PAGE = 100;
-/** Rows that are held ready below the screen, so that scrolling finds no gap. */
+/** Rows to prefetch below the viewport. */
 const AHEAD = 250;
 
-/** The devices of one query, as far as somebody scrolled. One request is under way at a time. */
+/** The devices of one query, loaded as the user scrolls. At most one request is in flight. */
 export class DeviceList {
   error = $state.raw<Error>();
-  /** Whether the first page has come. */
+  /** Whether the first page has loaded. */
   isRead = $state(false);
   #chunks = $state.raw(unread<Device>());
   readonly rows = $derived(this.#chunks.flatMap((chunk) => chunk.items));
@@ -24,13 +24,13 @@ export class DeviceList {
     this.#query = query;
   }
 
-  /** Says which rows are on the screen. */
+  /** Sets the range of visible rows. */
   show(first: number, last: number): void {
     this.#seen = { first, last };
     if (!this.error) void this.#work();
   }
 
-  /** Reads those again. */
+  /** Reloads the visible rows. */
   refresh(): void {
     this.#isDue = true;
     void this.#work();
@@ -50,7 +50,7 @@ export class DeviceList {
           continue;
         }
         this.#isDue = false;
-        // From the last one, because a chunk may become two.
+        // Iterate backwards, because a chunk can split in two.
         for (const index of covering(this.#chunks, this.#seen.first, this.#seen.last).reverse())
           await this.#read(index);
       }

@@ -3,7 +3,7 @@ import { covering, merge, unread, type Chunk } from './pages';
 
 type Row = { id: string };
 
-/** Reads a chunk from a list that comes three at a time, as the API pages it. */
+/** Reads a chunk from a fake API with a page size of three. */
 function read(list: string, chunks: Chunk<Row>[], index: number): Chunk<Row>[] {
   const rest = list.split('').filter((id) => id > (chunks[index]?.cursor ?? ''));
   const items = rest.slice(0, 3).map((id) => ({ id }));

@@ -1,6 +1,6 @@
 /**
- * A list of devices as the pages that it came in, each of which can be read again by itself: so a refresh costs what is on
- * the screen, however far somebody scrolled.
+ * A device list stored as chunks that can be reloaded separately. A refresh therefore costs only the visible chunks,
+ * however far the user has scrolled.
  */
 
 export interface Answer<T> {
@@ -9,19 +9,19 @@ export interface Answer<T> {
 }
 
 export interface Chunk<T> {
-  /** What asks for it. */
+  /** The cursor that fetches this chunk. */
   cursor: string | undefined;
   items: T[];
-  /** The last id that is its own; absent if it reaches to the end of the list. */
+  /** The last ID in this chunk, or `undefined` if the chunk extends to the end of the list. */
   until: string | undefined;
 }
 
-/** What is known before anything was read. */
+/** The initial state. */
 export function unread<T>(): Chunk<T>[] {
   return [{ cursor: undefined, items: [], until: undefined }];
 }
 
-/** The chunks after the one at `index` was read. What does not fit into it any more gets a chunk of its own. */
+/** Replaces the chunk at `index` with a response. Items that no longer fit move to a new chunk. */
 export function merge<T extends { id: string }>(chunks: Chunk<T>[], index: number, answer: Answer<T>): Chunk<T>[] {
   const chunk = chunks[index];
   if (!chunk) return chunks;
@@ -31,13 +31,13 @@ export function merge<T extends { id: string }>(chunks: Chunk<T>[], index: numbe
     const items = answer.items.filter(({ id }) => until === undefined || id <= until);
     return chunks.with(index, { cursor, items, until });
   }
-  // A page may be empty and have a next one.
+  // An empty page can have a successor.
   if (last === undefined) return chunks.with(index, { ...chunk, cursor: answer.next });
   const rest = { cursor: answer.next, items: chunk.items.filter(({ id }) => id > last), until };
   return chunks.toSpliced(index, 1, { cursor, items: answer.items, until: last }, rest);
 }
 
-/** The chunks that have rows from `first` to `last`, and empty ones between them. */
+/** Indexes of the chunks that hold the rows from `first` to `last`, including empty chunks between them. */
 export function covering(chunks: Chunk<unknown>[], first: number, last: number): number[] {
   let start = 0;
   return chunks.flatMap(({ items }, index) => {

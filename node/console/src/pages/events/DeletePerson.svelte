@@ -1,4 +1,4 @@
-<!-- @component Deletes all that is known of a person, after saying how much that is. -->
+<!-- @component Shows how much data a person has, and deletes it after confirmation. -->
 <script lang="ts">
   import { request, type Schemas } from '$lib/api';
   import { plural } from '$lib/format';
@@ -17,12 +17,12 @@
   );
 
   const counted = ({ events, attachments, enrollments }: Schemas['EventsDeleted']) =>
-    `${plural(events, 'event')}, ${plural(attachments, 'file')} and ${plural(enrollments, 'enrolment')}`;
+    `${plural(events, 'event')}, ${plural(attachments, 'file')} and ${plural(enrollments, 'enrollment')}`;
 
   async function send() {
     const done = await request<Schemas['EventsDeleted']>('DELETE', path);
-    const later = done.pending_nodes.map((node) => `; node ${String(node)} deletes its files as soon as it can`);
-    toast(`${counted(done)} deleted${later.join('')}`);
+    const later = done.pending_nodes.map((node) => `. Node ${String(node)} will delete its files when it is available`);
+    toast(`Deleted ${counted(done)}${later.join('')}`);
     ondeleted();
   }
 </script>
@@ -31,16 +31,16 @@
   <Loaded of={found}>
     {#snippet children(all)}
       <p>
-        This deletes {counted(all)}, on all devices that your rights are for. It cannot be undone. Backups keep what
-        they have, and the audit log keeps the id.
+        This deletes {counted(all)}, on all devices that your role covers. This cannot be undone. Existing backups still
+        contain the data, and the audit log keeps the person's ID.
       </p>
     {/snippet}
   </Loaded>
   {#if mayUnenrol}
-    <Field label="Enrolments">
+    <Field label="Enrollments">
       <select bind:value={unenrols}>
-        <option value={true}>Delete them too: boxes forget the face</option>
-        <option value={false}>Keep them: new events will come</option>
+        <option value={true}>Delete: devices stop recognizing this person</option>
+        <option value={false}>Keep: devices continue to report this person</option>
       </select>
     </Field>
   {/if}

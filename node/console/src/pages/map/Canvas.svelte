@@ -1,4 +1,4 @@
-<!-- @component The picture, and what pointers and keys do with it. -->
+<!-- @component The map's canvas, with its pointer and keyboard handling. -->
 <script lang="ts">
   import type { Snippet } from 'svelte';
   import { count } from '$lib/format';
@@ -16,7 +16,7 @@
     markers: Cluster[];
     sites: Label[];
     area: Place[];
-    /** Dragging draws an area, as it does with Shift. */
+    /** Dragging selects an area, as with Shift. */
     isLasso: boolean;
     pointed: Cluster | undefined;
     onopen: (marker: Cluster) => void;
@@ -42,7 +42,7 @@
   let canvas: HTMLCanvasElement;
   let land = $state.raw<Outline[]>([]);
   let lasso = $state.raw<Point[]>([]);
-  /** Fingers or the mouse, while they are down. */
+  /** The pointers that are currently down. */
   let pointers: (Point & { id: number })[] = [];
   let travelled = 0;
 
@@ -59,7 +59,7 @@
     const wanted = isFine;
     outlines(wanted).then(
       (found) => wanted === isFine && (land = found),
-      // Devices are still shown; the next zoom asks again.
+      // The map works without outlines, and the next zoom retries.
       () => undefined,
     );
   });
@@ -156,7 +156,9 @@
     onwheel={wheel}
     onkeydown={key}
   ></canvas>
-  <p {id} class="sr-only">Arrow keys move the map, plus and minus zoom. The list “In view” has what it shows.</p>
+  <p {id} class="sr-only">
+    Use the arrow keys to pan, and plus and minus to zoom. The list “In view” contains the visible devices.
+  </p>
   <div class="zoom stack tight">
     <Button icon="plus" aria-label="Zoom in" onclick={() => zoom(1)} />
     <Button icon="minus" aria-label="Zoom out" onclick={() => zoom(-1)} />

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { untrack } from 'svelte';
-  import { api, ok, raw, request } from '$lib/api';
+  import { api, ok, request } from '$lib/api';
   import { count, plural } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { both, mistake } from '$lib/query';
@@ -8,13 +8,14 @@
   import { session } from '$lib/session.svelte';
   import { Button, Card, Empty, Page, Problem, QueryBar, Time } from '$lib/ui';
   import Canvas from './Canvas.svelte';
-  import { decode, isOneSpot, markers as markersOf, merged, type Cluster, type DeviceMap } from './clusters';
+  import { isOneSpot, markers as markersOf, merged, type Cluster, type DeviceMap } from './clusters';
   import Counts from './Counts.svelte';
+  import { fetchMap } from './fetch';
   import * as geometry from './geometry';
   import Slider from './Slider.svelte';
 
   const LISTED_MAX = 50;
-  const NOBODY = { never: 0, online: 0, stale: 0, offline: 0 };
+  const NOBODY = { never: 0, online: 0, stale: 0, offline: 0, maintenance: 0 };
   const EARTH = { south: -50, west: -150, north: 65, east: 160 };
   const EXAMPLE = `curl -X PUT localhost:8080/api/v1/devices/lamp --json '{"location": {"gps": {"lat": 52.5, "lng": 13.4}}}'`;
 
@@ -30,7 +31,7 @@
   let pointed = $state.raw<Cluster>();
   let last = $state.raw<DeviceMap & { q: string; at: string }>();
 
-  // The address leads, and follows the camera when that has come to rest.
+  // The URL sets the camera. The camera updates the URL after it stops moving.
   $effect(() => {
     const wanted = geometry.readCamera(view);
     if (wanted && view !== untrack(() => geometry.writeCamera(camera))) camera = wanted;
@@ -49,19 +50,18 @@
       const { west, south, east, north } = seen
         ? geometry.visible(seen, size)
         : { west: -180, south: -90, east: 180, north: 90 };
-      // Squares of 8 to 16 pixels.
+      // Grid cells of 8 to 16 pixels.
       const query = {
         q,
         at,
         view: [west, south, east, north].map((degrees) => degrees.toFixed(7)).join(),
         level: Math.ceil((seen?.zoom ?? 2) + 4),
       };
-      const response = await raw('GET', '/api/v1/map', { query, signal });
-      return { ...decode(await response.arrayBuffer()), isEarth: !seen, q: query.q, at: query.at };
+      return { ...(await fetchMap(query, signal)), isEarth: !seen, q: query.q, at: query.at };
     },
     { on: ['presence', 'catalog'], every: 10, while: () => !at },
   );
-  // The last answer stays while the camera moves. One to another question is dimmed while the next is on its way, and no longer.
+  // The last response stays visible while the next loads. It is dimmed if the query or the time has changed.
   const isOther = $derived(last !== undefined && (last.q !== q || last.at !== at));
   const map = $derived(isOther && answer.error ? undefined : last);
   $effect(() => {
@@ -70,7 +70,7 @@
     last = found;
     if (!found.isEarth) return;
     const all = found.clusters.length > 0 ? found.clusters.reduce(merged) : undefined;
-    // One spot says more among countries than on an empty grid.
+    // For a single location, zoom out far enough to show country outlines.
     camera = untrack(() => geometry.fitted(all?.bounds ?? EARTH, size, all && isOneSpot(all) ? 6 : 14));
   });
 
@@ -127,7 +127,7 @@
 </script>
 
 <Page title="Map">
-  {#snippet meta()}{#if map}<span class={{ other: isOther }}>
+  {#snippet meta()}{#if map && (whole || !map.missing)}<span class={{ other: isOther }}>
         <Counts counts={whole?.counts ?? NOBODY} isLegend />
       </span>{/if}{/snippet}
   {#snippet actions()}
@@ -135,7 +135,7 @@
       icon="edit"
       variant={isLasso ? 'primary' : 'plain'}
       aria-pressed={isLasso}
-      title="Draw around devices. Dragging with Shift does it, too"
+      title="Select an area by drawing around it. You can also hold Shift and drag."
       onclick={() => (isLasso = !isLasso)}
     >
       Lasso
@@ -147,7 +147,7 @@
   <QueryBar value={q} error={answer.error} onsubmit={(q) => router.set({ q, view: null }, { push: true })} />
   {#if answer.error && !mistake(answer.error.message)}<Problem error={answer.error} retry={answer.reload} />{/if}
   {#if map?.missing}<p class="notice warn">
-      Incomplete: some shards or nodes did not answer, and their part is missing.
+      Incomplete data: some shards or nodes did not respond, so their devices are not shown.
     </p>{/if}
 
   <div class={['sides', { other: isOther }]} aria-busy={isOther && !answer.error}>
@@ -171,7 +171,7 @@
     </div>
     <div class="stack">
       {#if at}<p class="notice info">
-          States of <Time {at} absolute />. Positions and the query are those of now.
+          Device states at <Time {at} absolute />. Positions, maintenance flags and query matches are the current ones.
         </p>{/if}
       {#if selection}
         <Card title="Selection">
@@ -182,7 +182,7 @@
           {#if selected.value}
             <div class="row">
               <Button variant="primary" href={link.devices(selection)}>
-                Open {plural(selected.value.count, 'device')}
+                Open {selected.value.missing_shards?.length ? 'devices' : plural(selected.value.count, 'device')}
               </Button>
               <Button href="/telemetry?q={encodeURIComponent(selection)}">Charts</Button>
             </div>
@@ -190,9 +190,9 @@
         </Card>
       {/if}
       <Card title="In view" flush>
-        {#if map && listed.length === 0}
-          <Empty title="No devices here" command={q ? undefined : EXAMPLE}>
-            A device stands at its own position, or else at that of its site.
+        {#if map && !map.missing && listed.length === 0}
+          <Empty title="No devices in view" command={q ? undefined : EXAMPLE}>
+            The map shows a device at its own GPS position, or else at the position of its site.
           </Empty>
         {/if}
         <ul class={{ short: selection || at }}>
@@ -211,13 +211,13 @@
             </li>
           {/each}
           {#if markers.length > LISTED_MAX}<li class="muted more">
-              {count(markers.length - LISTED_MAX)} more places
+              {count(markers.length - LISTED_MAX)} more locations
             </li>{/if}
         </ul>
       </Card>
       {#if map?.unplaced}
         <p class="muted">
-          Not on the map: {plural(map.unplaced, 'device')} with no position, and no site that has one.
+          Not on the map: {plural(map.unplaced, 'device')} without a device or site position.
         </p>
       {/if}
     </div>

@@ -1,11 +1,11 @@
-<!-- @component Chooses a moment of the last 24 hours, above the number of devices that were offline then. -->
+<!-- @component A time slider for the last 24 hours, over a chart of offline devices. -->
 <script lang="ts">
   import { request, type Answer } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
   import { load } from '$lib/load.svelte';
   import { Button } from '$lib/ui';
 
-  /** `at` is empty for now. */
+  /** An empty `at` means now. */
   let { q, at, onchange }: { q: string; at: string; onchange: (at: string | null) => void } = $props();
   const [MINUTE, MINUTES] = [60_000, 1440];
 
@@ -17,16 +17,17 @@
       }),
     { every: 60 },
   );
+  const isIncomplete = $derived(Boolean(outages.value?.missing_nodes?.length));
   const end = $derived(Math.ceil(clock.now / MINUTE));
   const placeOf = (time: string) => Date.parse(time) / MINUTE - end;
-  /** Minutes before now, as a negative number. It follows the thumb at once, the address when that rests. */
+  /** Offset from now in minutes, zero or negative. The URL is updated after the slider stops. */
   let minutes = $derived(Math.round(placeOf(at)) || 0);
   let timer: ReturnType<typeof setTimeout> | undefined;
   const text = $derived(minutes === 0 ? 'Now' : clock.format((end + minutes) * MINUTE));
 
-  // An outage that began and ended between two points counts, too.
+  // Include outages that started and ended between two points.
   const bars = $derived(
-    (outages.value?.points ?? []).map((point) => ({
+    (isIncomplete ? [] : (outages.value?.points ?? [])).map((point) => ({
       x: placeOf(point.at),
       y: Math.max(point.offline, point.went_offline),
     })),
@@ -57,7 +58,8 @@
   />
   <div class="row">
     <span class="muted grow">
-      {#if outages.error}No history: {outages.error.message}{:else}Offline in the last 24 hours{/if}
+      {#if outages.error}History unavailable: {outages.error.message}{:else if isIncomplete}History unavailable: a node
+        did not respond{:else}Offline in the last 24 hours{/if}
     </span>
     <strong>{text}</strong>
     {#if at}<Button small onclick={() => onchange(null)}>Back to now</Button>{/if}

@@ -1,4 +1,4 @@
-/** Web Mercator: the earth is a square of side 1, and a camera looks at a part of it. */
+/** Web Mercator projection onto a unit square, and the camera that views it. */
 
 export interface Point {
   x: number;
@@ -22,14 +22,14 @@ export interface Size {
   height: number;
 }
 
-/** Where the middle of the picture is. At zoom 0 the earth is 256 pixels wide, and each step doubles that. */
+/** The center of the view. At zoom 0 the world is 256 pixels wide, and each step doubles that. */
 export interface Camera extends Point {
   zoom: number;
 }
 
 export const ZOOM_MAX = 19;
 const LATITUDE_MAX = 85.0511;
-/** The corners of a lasso have to fit into a query, beside what somebody has typed. */
+/** Limited so that the polygon fits into a query together with the user's terms. */
 const CORNERS_MAX = 24;
 
 export const clamp = (value: number, least: number, most: number) => Math.min(most, Math.max(least, value));
@@ -40,7 +40,7 @@ export function project({ lat, lng }: Place): Point {
   return { x: lng / 360 + 0.5, y: 0.5 - Math.asinh(Math.tan(radians)) / (2 * Math.PI) };
 }
 
-/** The poles are drawn on the edge, so what lies beyond the edge reaches to them. */
+/** Points beyond the top or bottom edge map to the poles. */
 export function unproject({ x, y }: Point): Place {
   const lat = y <= 0 ? 90 : y >= 1 ? -90 : (Math.atan(Math.sinh((0.5 - y) * 2 * Math.PI)) * 180) / Math.PI;
   return { lat, lng: clamp((x - 0.5) * 360, -180, 180) };
@@ -64,7 +64,7 @@ export function within({ x, y, zoom }: Camera): Camera {
   return { x: clamp(x, 0, 1), y: clamp(y, 0, 1), zoom: clamp(zoom, 0, ZOOM_MAX) };
 }
 
-/** Closer or further, with what is under `at` staying there. */
+/** Zooms while keeping the point under `at` in place. */
 export function zoomed(camera: Camera, steps: number, at: Point, size: Size): Camera {
   const next = within({ ...camera, zoom: camera.zoom + steps });
   const [before, after] = [fromScreen(at, camera, size), fromScreen(at, next, size)];
@@ -95,7 +95,7 @@ export function fitted(bounds: Bounds, size: Size, zoomMax = ZOOM_MAX): Camera {
   return within({ x: (from.x + to.x) / 2, y: (from.y + to.y) / 2, zoom: Math.min(zoomMax, Math.log2(pixels / 256)) });
 }
 
-/** `LAT,LNG,ZOOM`, as the address has it. */
+/** Formats the camera for the URL, as `LAT,LNG,ZOOM`. */
 export function writeCamera(camera: Camera): string {
   const { lat, lng } = unproject(camera);
   return [lat.toFixed(6), lng.toFixed(6), camera.zoom.toFixed(2)].map(Number).join(',');
@@ -117,7 +117,7 @@ export function readPolygon(text: string): Place[] {
   return numbers.flatMap((lng, at) => (at % 2 === 0 ? [{ lng, lat: numbers[at + 1] ?? 0 }] : []));
 }
 
-/** A box as a polygon, a little wider, so that rounding leaves nobody out. */
+/** Converts bounds to a polygon, with a margin so that rounding excludes no device. */
 export function cornersOf(bounds: Bounds): Place[] {
   const [south, north] = [Math.max(-90, bounds.south - 1e-6), Math.min(90, bounds.north + 1e-6)];
   const [west, east] = [Math.max(-180, bounds.west - 1e-6), Math.min(180, bounds.east + 1e-6)];
@@ -129,7 +129,7 @@ export function cornersOf(bounds: Bounds): Place[] {
   ];
 }
 
-/** Visvalingam's simplification of a closed line: the corner that spans the least area goes first. */
+/** Visvalingam's simplification of a closed line: repeatedly removes the corner with the smallest area. */
 export function simplified(line: Point[]): Point[] {
   const kept = [...line];
   while (kept.length > CORNERS_MAX) {

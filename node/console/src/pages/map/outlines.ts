@@ -1,4 +1,4 @@
-/** Countries of Natural Earth (public domain), as `world-atlas` packs them. They come from the node, like the rest of the page. */
+/** Country outlines from Natural Earth (public domain), in the `world-atlas` format. The node serves them. */
 import { feature } from 'topojson-client';
 import type { GeometryCollection, Topology } from 'topojson-specification';
 import coarse from 'world-atlas/countries-110m.json?url';
@@ -11,7 +11,7 @@ export interface Outline {
   to: Point;
 }
 
-/** It surrounds a pole, which Mercator cannot draw. */
+/** Antarctica surrounds a pole, which Mercator cannot draw. */
 const ANTARCTICA = '010';
 const fetched = new Map<string, Promise<Outline[]>>();
 
@@ -33,7 +33,7 @@ async function read(url: string): Promise<Outline[]> {
           ? geometry.coordinates
           : [];
     if (id === ANTARCTICA) return [];
-    // Holes are other countries, which are drawn in the same colour.
+    // Ignore holes: they are other countries, which have the same color.
     return polygons.flatMap(([ring = []]) => {
       const points = unwrapped(ring);
       const shifts = [0, ...(points.some(({ x }) => x > 1) ? [-1] : []), ...(points.some(({ x }) => x < 0) ? [1] : [])];
@@ -42,7 +42,7 @@ async function read(url: string): Promise<Outline[]> {
   });
 }
 
-/** A ring that crosses the antimeridian goes on beyond the edge, instead of jumping across the map. */
+/** Continues a ring that crosses the antimeridian beyond the edge, so that it does not jump across the map. */
 function unwrapped(ring: number[][]): Point[] {
   let before = ring[0]?.[0] ?? 0;
   return ring.map(([lng = 0, lat = 0]) => {

@@ -1,6 +1,6 @@
-/** Draws the map. States have the shapes that they have everywhere in the console. */
-import { STATES, type State } from '$lib/presence';
-import { POINT_RADIUS, radius, type Cluster } from './clusters';
+/** Draws the map. States have the same shapes as elsewhere in the console. */
+
+import { POINT_RADIUS, radius, CATEGORIES, type Category, type Cluster } from './clusters';
 import {
   clamp,
   fromScreen,
@@ -24,9 +24,9 @@ export interface Scene {
   land: Outline[];
   markers: Cluster[];
   sites: Label[];
-  /** What is selected. */
+  /** The selected area. */
   area: Place[];
-  /** What is being drawn, on the screen. */
+  /** The lasso in progress, in screen coordinates. */
   lasso: Point[];
   pointed?: Cluster;
 }
@@ -34,10 +34,10 @@ export interface Scene {
 type Context = CanvasRenderingContext2D;
 type Colour = (name: string) => string;
 
-/** From here on the coasts are kilometres off, and would put devices into the sea. */
+/** Beyond this zoom, coastlines are off by kilometers and would show devices in the sea. */
 const OUTLINES_ZOOM_MAX = 9;
 const NAMED_MAX = 60;
-const ORDER: State[] = ['offline', 'stale', 'never', 'online'];
+const ORDER: Category[] = ['offline', 'stale', 'never', 'maintenance', 'online'];
 const SHORT = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 2 });
 const short = (value: number) => (value < 1000 ? String(value) : SHORT.format(value));
 
@@ -93,7 +93,7 @@ function paintLand(context: Context, { camera, size, land }: Scene, colour: Colo
   context.restore();
 }
 
-/** Something that moves with the map where there are no outlines. */
+/** Draws a grid as a visual reference at zoom levels without outlines. */
 function paintGrid(context: Context, { camera, size }: Scene, colour: Colour): void {
   context.fillStyle = colour('land');
   context.fillRect(0, 0, size.width, size.height);
@@ -104,7 +104,7 @@ function paintGrid(context: Context, { camera, size }: Scene, colour: Colour): v
   for (let y = origin.y % step; y < size.height; y += step) context.fillRect(0, Math.round(y), size.width, 1);
 }
 
-/** Edges are straight in latitude and longitude, as the node takes them, so on this map they bend. */
+/** The node treats edges as straight in latitude and longitude, so they are curved in this projection. */
 function paintArea(context: Context, { area, lasso, camera, size }: Scene, colour: Colour): void {
   const STEPS = 16;
   const edges = area.flatMap((from, at) => {
@@ -125,15 +125,17 @@ function paintArea(context: Context, { area, lasso, camera, size }: Scene, colou
   context.stroke(path);
 }
 
-function paintDevice(context: Context, { x, y }: Point, state: State, colour: Colour): void {
+function paintDevice(context: Context, { x, y }: Point, state: Category, colour: Colour): void {
   const size = POINT_RADIUS;
-  const shapes: Record<State, () => Path2D> = {
+  const shapes: Record<Category, () => Path2D> = {
     online: () => circle({ x, y }, size - 0.5),
     never: () => circle({ x, y }, size - 1),
+    maintenance: () =>
+      new Path2D(`M${x} ${y - size - 1}l${size + 1} ${size + 1}L${x} ${y + size + 1}L${x - size - 1} ${y}z`),
     offline: () => new Path2D(`M${x - size} ${y - size}h${2 * size}v${2 * size}h${-2 * size}z`),
     stale: () => new Path2D(`M${x} ${y - size - 1}l${size + 1} ${2 * size + 1}h${-2 * size - 2}z`),
   };
-  const [path, tone] = [shapes[state](), colour(STATES[state].tone)];
+  const [path, tone] = [shapes[state](), colour(CATEGORIES[state].tone)];
   [context.fillStyle, context.strokeStyle] = state === 'never' ? [colour('surface'), tone] : [tone, colour('surface')];
   context.lineWidth = state === 'never' ? 3 : 2;
   context.stroke(path);
@@ -148,7 +150,7 @@ function paintCluster(context: Context, at: Point, cluster: Cluster, colour: Col
   let from = -Math.PI / 2;
   for (const state of ORDER.filter((state) => cluster.counts[state] > 0)) {
     const to = from + (2 * Math.PI * cluster.counts[state]) / cluster.total;
-    context.strokeStyle = colour(`${STATES[state].tone}-fill`);
+    context.strokeStyle = colour(`${CATEGORIES[state].tone}-fill`);
     context.stroke(circle(at, size - 1.5, from, to));
     from = to;
   }
@@ -156,7 +158,7 @@ function paintCluster(context: Context, at: Point, cluster: Cluster, colour: Col
   context.fillText(short(cluster.total), at.x, at.y + 0.5);
 }
 
-/** How many are offline, in a square: a ring alone would say it by colour. */
+/** Draws the offline count in a square, so that it does not depend on the ring's color alone. */
 function paintBadge(context: Context, at: Point, cluster: Cluster, colour: Colour): void {
   const corner = { x: at.x + radius(cluster) * 0.8, y: at.y - radius(cluster) * 0.9 };
   if (cluster.counts.offline === 0) {
@@ -172,7 +174,7 @@ function paintBadge(context: Context, at: Point, cluster: Cluster, colour: Colou
   context.fillText(text, corner.x - 5 + width / 2, corner.y + 0.5);
 }
 
-/** Names of sites, and of devices if they are few, below the marker that covers them, as far as there is room. */
+/** Draws site names, and device IDs if there are few, below their markers. Skips labels that would overlap. */
 function paintLabels(
   context: Context,
   { sites, camera, size }: Scene,

@@ -1,4 +1,4 @@
-<!-- @component One thing to look at: what, since when, whose fault, and what to press. -->
+<!-- @component One item under "Needs attention", with its start time, likely cause and link. -->
 <script lang="ts">
   import { outage } from '$lib/fleet';
   import { capital } from '$lib/format';
@@ -10,14 +10,14 @@
 
   let { concern, isFirst }: { concern: Concern; isFirst: boolean } = $props();
 
-  const WORDS = { bad: 'critical', warn: 'warning', info: 'notice', idle: 'notice', ok: 'well' };
+  const WORDS = { bad: 'critical', warn: 'warning', info: 'notice', idle: 'notice', ok: 'healthy' };
   const site = $derived(concern.site);
   const found = load(async (signal) => (site === undefined ? null : outage(site && term('site', site), signal)), {
     every: 30,
   });
   const blame = $derived(found.value?.blame);
   const isOurs = $derived(concern.side === 'ours' || blame === 'cluster');
-  const side = $derived(blame ? BLAME[blame].short : concern.side && (isOurs ? 'Our side' : 'Their side'));
+  const side = $derived(blame ? BLAME[blame].short : concern.side && (isOurs ? 'Platform' : 'Device or network'));
   const since = $derived(found.value?.since ?? concern.since);
   const detail = $derived(
     found.value ? `${capital(reasonText(found.value.reason))}. ${blame ? BLAME[blame].advice : ''}` : concern.detail,
@@ -33,7 +33,7 @@
   <div class="row more">
     {#if concern.handled}<span class="chip idle">{concern.handled}</span>{/if}
     {#if side}<span class={['chip', isOurs ? 'bad' : 'idle']}>{side}</span>{/if}
-    {#if since}<span class="muted since">began <Time at={since} /></span>{/if}
+    {#if since}<span class="muted since">started <Time at={since} /></span>{/if}
     <Button small variant={isFirst && !concern.handled ? 'primary' : 'plain'} href={concern.href}>
       {concern.button}
     </Button>

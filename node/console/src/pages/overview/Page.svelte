@@ -1,6 +1,7 @@
 <script lang="ts">
   import { untrack } from 'svelte';
   import { api, ok } from '$lib/api';
+  import { catalog } from '$lib/catalog';
   import { clock } from '$lib/clock.svelte';
   import { total, loadFleet } from '$lib/fleet';
   import { count } from '$lib/format';
@@ -32,8 +33,15 @@
     { every: 5 },
   );
   const deliveries = load(
-    async (signal) => (session.may('alerts') ? ok(api.GET('/api/v1/deliveries', { signal })) : undefined),
-    { every: 30 },
+    async (signal) => {
+      if (!session.may('alerts')) return undefined;
+      const { items } = await ok(api.GET('/api/v1/deliveries', { signal }));
+      if (items.length === 0 || !session.may('channels')) return items;
+      // The log keeps the deliveries of deleted channels.
+      const existing = new Set((await catalog.all('channels', signal)).map(({ name }) => name));
+      return items.filter(({ channel }) => existing.has(channel));
+    },
+    { on: ['catalog'], every: 30 },
   );
   const cluster = load(
     async (signal) => {
@@ -41,7 +49,7 @@
       const [whole, nodes, readiness, quarantine] = await Promise.all([
         ok(api.GET('/api/v1/cluster', { signal })),
         ok(api.GET('/api/v1/cluster/nodes', { signal })),
-        // If these are refused, the nodes say why.
+        // Errors of these two requests are ignored, because the node list shows their cause.
         api.GET('/readyz', { params: { query: { verbose: '' } }, signal }),
         session.may('devices') ? api.GET('/api/v1/quarantine', { signal }) : undefined,
       ]);
@@ -64,7 +72,7 @@
     concerns({
       now: untrack(() => clock.now),
       alerts: alerts.value,
-      deliveries: deliveries.value?.items,
+      deliveries: deliveries.value,
       fleet: fleet.value,
       cluster: cluster.value,
       nodes: cluster.value?.items,
@@ -77,7 +85,7 @@
 </script>
 
 <Page title="Overview">
-  {#snippet actions()}{#if session.may('streams')}<Throughput />{/if}{/snippet}
+  {#snippet actions()}{#if session.reach('streams') === '*'}<Throughput />{/if}{/snippet}
   {#if all.length > 0}
     <Card flush title="Needs attention">
       {#snippet actions()}
@@ -94,23 +102,23 @@
       </ul>
     </Card>
   {:else if isLoading}
-    <p class="notice idle muted" aria-busy="true">Looking…</p>
-  {:else if unknown.length === 0}
+    <p class="notice idle muted" aria-busy="true">Loading…</p>
+  {:else if unknown.length === 0 && !fleet.value?.missing_shards.length}
     <p class="notice ok"><strong>Nothing needs attention.</strong></p>
   {/if}
   {#each unknown as [name, source] (name)}
-    <p class="notice warn">The state of {name} cannot be read now: {source.error?.message}</p>
+    <p class="notice warn">Cannot read the status of {name}: {source.error?.message}</p>
   {/each}
 
   {#if fleet.value}
     <Missing shards={fleet.value.missing_shards} />
     {#if total(fleet.value.devices) > 0}
-      <StateFigures counts={fleet.value.devices} />
+      <StateFigures counts={fleet.value.devices} missing={fleet.value.missing_shards} />
     {:else if fleet.value.missing_shards.length === 0}
       <Card>
         <Empty title="No devices yet" command="umbel ca issue door-7">
-          Give the first one a certificate; it appears here when it connects. To look around with a simulated fleet,
-          start
+          Issue a certificate for your first device. The device appears here when it connects. To explore a simulated
+          fleet, run
           <code>umbel dev --demo</code>.
         </Empty>
       </Card>
@@ -124,7 +132,12 @@
         {#if sites.length > 0}
           <Card flush title="Sites">
             {#snippet actions()}<a href="/sites">All {count(site_count)}</a>{/snippet}
-            <Places heading="Worst first" places={sites.slice(0, PLACES_SHOWN)} href={link.site} />
+            <Places
+              heading="Worst first"
+              missing={fleet.value.missing_shards}
+              places={sites.slice(0, PLACES_SHOWN)}
+              href={link.site}
+            />
           </Card>
         {/if}
         {#if regions.length > 0}
@@ -132,6 +145,7 @@
             {#snippet actions()}<a href="/sites?by=region">All {count(regions.length)}</a>{/snippet}
             <Places
               heading="Worst first"
+              missing={fleet.value.missing_shards}
               places={regions.slice(0, PLACES_SHOWN)}
               href={(name) => link.devices(term('region', name))}
             />
@@ -143,13 +157,13 @@
     <div class="stack">
       {#if fleet.value && total(fleet.value.devices) > 0}<Trend offline={fleet.value.devices.offline} />{/if}
       {#if fleet.value?.reasons.length}
-        <Card flush title="Why devices are down"><Reasons reasons={fleet.value.reasons.slice(0, 4)} /></Card>
+        <Card flush title="Reasons for down devices"><Reasons reasons={fleet.value.reasons.slice(0, 4)} /></Card>
       {/if}
       {#if session.may('cluster')}
         <Card flush title="Cluster">
           {#snippet actions()}
             {#if cluster.value}<a href="/cluster">
-                {cluster.value.shards_served} of {cluster.value.shards} shards served
+                {cluster.value.shards_served} of {cluster.value.shards} shards available
               </a>{/if}
           {/snippet}
           {#if cluster.value}
@@ -178,7 +192,7 @@
             {#if rollouts.value.items.length > 0}
               <RolloutTable brief rollouts={rollouts.value.items.slice(0, 5)} />
             {:else}
-              <p class="muted">None is under way.</p>
+              <p class="muted">No rollouts in progress.</p>
             {/if}
           </Loaded>
         </Card>

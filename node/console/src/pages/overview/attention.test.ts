@@ -37,10 +37,10 @@ test('all is not well while rules are blind or nobody would be told', () => {
   const well = { fleet: fleet(100, 1), alerts: { ...alerts({ state: 'pending' }), evaluated_at: AT } };
   expect(titles(well)).toEqual([]);
   const problems = [{ rule: 'hot', detail: '2 shards did not answer' }];
-  expect(titles({ alerts: { ...well.alerts, problems } })).toEqual(['1 alert rule may miss something']);
+  expect(titles({ alerts: { ...well.alerts, problems } })).toEqual(['1 alert rule cannot be fully evaluated']);
   expect(titles({ alerts: { ...well.alerts, evaluated_at: '2027-01-31T02:00:00Z' } })).toHaveLength(1);
 
   const sent = (channel: string, status: string) => ({ channel, status, created_at: AT }) as Schemas['Delivery'];
   const deliveries = [sent('ops', 'failed'), sent('mail', 'delivered'), sent('mail', 'failed')];
-  expect(titles({ deliveries })).toEqual(['Channel ops does not deliver']);
+  expect(titles({ deliveries })).toEqual(['Channel ops cannot deliver notifications']);
 });

@@ -1,4 +1,4 @@
-/** What somebody has to look at, from all that the overview knows: the worst first, and each thing once. */
+/** Builds the list "Needs attention" from the overview's data: most severe first, without duplicates. */
 import type { Schemas } from '$lib/api';
 import { DOWN, down, expected, health } from '$lib/fleet';
 import { capital, count, plural } from '$lib/format';
@@ -14,9 +14,9 @@ export interface Concern {
   detail?: string;
   since?: string;
   side?: 'ours' | 'theirs';
-  /** Somebody has taken it on. */
+  /** Set if the alert is acknowledged or silenced. */
   handled?: string;
-  /** The site whose devices tell the rest. */
+  /** The site whose devices provide the cause and the start time. */
   site?: string;
   href: string;
   button: string;
@@ -25,12 +25,12 @@ export interface Concern {
 export interface Known {
   now: number;
   alerts?: Schemas['Alerts'];
-  /** The latest first. */
+  /** Newest first. */
   deliveries?: Schemas['Delivery'][];
   fleet?: Schemas['FleetSummary'];
   cluster?: Schemas['Cluster'];
   nodes?: Schemas['Node'][];
-  /** What the node that serves the console says of itself. */
+  /** Readiness warnings of the node that serves the console. */
   warnings?: string[];
   quarantined?: Schemas['Quarantined'][];
   rollouts?: Schemas['RolloutStatus'][];
@@ -44,7 +44,7 @@ const SEVERITY: Record<string, Tone> = { critical: 'bad', warning: 'warn' };
 export function concerns(known: Known): Concern[] {
   const alerts = (known.alerts?.items ?? []).filter((alert) => alert.state !== 'pending');
   const isTold = (by: string, group: string) => alerts.some((alert) => alert.by === by && alert.group === group);
-  // The one alert for all nodes is about no group and no devices.
+  // The alert for nodes has neither a group nor a device query.
   const areNodesTold = alerts.some((alert) => alert.cause === 'ours' && !alert.by && !alert.query);
   const all = [
     ...ofShards(known.cluster),
@@ -63,7 +63,7 @@ export function concerns(known: Known): Concern[] {
 }
 
 function ofAlert(alert: Alert): Concern {
-  const taken = alert.state === 'acknowledged' ? `acknowledged by ${alert.acknowledged_by ?? 'somebody'}` : undefined;
+  const taken = alert.state === 'acknowledged' ? `acknowledged by ${alert.acknowledged_by ?? 'a user'}` : undefined;
   return {
     key: `alert ${alert.id}`,
     tone: SEVERITY[alert.severity] ?? 'info',
@@ -76,26 +76,26 @@ function ofAlert(alert: Alert): Concern {
   };
 }
 
-/** Where something can be done about it. */
+/** Links to the page where the user can fix the problem. */
 function remedy({ id, by, group }: Alert): Pick<Concern, 'href' | 'button'> {
   if (by === 'rollout' && group) return { href: link.rollout(group), button: 'Open rollout' };
   if (by === 'sink' && group) return { href: link.resource('sinks', group), button: 'Open sink' };
   return { href: link.alert(String(id)), button: 'Open alert' };
 }
 
-/** No alerts is good news only while rules are judged. */
+/** Reports rules that are not being evaluated, because they would hide real alerts. */
 function ofRules({ alerts, now }: Known): Concern[] {
   const concern = { key: 'rules', tone: 'warn', side: 'ours', href: '/alerts', button: 'Open alerts' } as const;
   if (alerts?.evaluated_at && now - Date.parse(alerts.evaluated_at) > UNJUDGED_MS) {
-    return [{ ...concern, title: 'Alert rules are not being judged', since: alerts.evaluated_at }];
+    return [{ ...concern, title: 'Alert rules are not being evaluated', since: alerts.evaluated_at }];
   }
   const [first] = alerts?.problems ?? [];
   if (!alerts || !first) return [];
-  const title = `${plural(alerts.problems.length, 'alert rule')} may miss something`;
+  const title = `${plural(alerts.problems.length, 'alert rule')} cannot be fully evaluated`;
   return [{ ...concern, title, detail: `${first.rule}: ${first.detail}` }];
 }
 
-/** Channels whose last message did not arrive. */
+/** Channels whose last delivery failed. */
 function ofChannels({ deliveries = [], now }: Known): Concern[] {
   const tried = deliveries.filter(({ status, error }) => status !== 'sending' || error);
   return tried
@@ -104,7 +104,7 @@ function ofChannels({ deliveries = [], now }: Known): Concern[] {
     .map(({ channel, error, created_at }) => ({
       key: `channel ${channel}`,
       tone: 'warn',
-      title: `Channel ${channel} does not deliver`,
+      title: `Channel ${channel} cannot deliver notifications`,
       detail: capital(error ?? ''),
       since: created_at,
       href: link.resource('channels', channel),
@@ -114,8 +114,8 @@ function ofChannels({ deliveries = [], now }: Known): Concern[] {
 
 function ofShards(cluster: Known['cluster']): Concern[] {
   if (!cluster || cluster.shards_served === cluster.shards) return [];
-  const title = `${cluster.shards - cluster.shards_served} of ${cluster.shards} shards are not served`;
-  const detail = 'Their devices cannot connect or be changed, and are missing from the numbers below.';
+  const title = `${cluster.shards - cluster.shards_served} of ${cluster.shards} shards are unavailable`;
+  const detail = 'The devices of these shards cannot connect or be changed. The counts below do not include them.';
   return [{ key: 'shards', tone: 'bad', title, detail, side: 'ours', href: '/cluster', button: 'Open cluster' }];
 }
 
@@ -140,16 +140,16 @@ function ofQuarantine([first, ...others]: Schemas['Quarantined'][]): Concern[] {
 
 function ofSite({ name, devices }: Schemas['PlaceCounts']): Concern[] {
   if (health(devices).tone !== 'bad') return [];
-  // Isolated, so that a name that is written from the right does not turn the sentence round.
-  const title = `Site \u2068${name}\u2069 is dark: ${count(down(devices))} of ${plural(expected(devices), 'device')} down`;
+  // Bidi isolation keeps a right-to-left name from reordering the sentence.
+  const title = `Outage at site \u2068${name}\u2069: ${count(down(devices))} of ${plural(expected(devices), 'device')} down`;
   return [{ key: `site ${name}`, tone: 'bad', title, site: name, href: link.site(name), button: 'Open site' }];
 }
 
-/** Devices need not have sites, and rules may be switched off: much of the fleet being down is never "all is well". */
+/** Reports a fleet-wide outage even if devices have no site or the alert rules are disabled. */
 function ofFleet(fleet: Known['fleet'], alerts: Alert[]): Concern[] {
   const tone = fleet && health(fleet.devices).tone;
   if (!fleet || (tone !== 'bad' && tone !== 'warn')) return [];
-  // Only alerts of devices that are offline have both a cause and a query.
+  // Only alerts for offline devices have both a cause and a query.
   const inAlerts = alerts.reduce((sum, alert) => sum + (alert.cause && alert.query ? (alert.count ?? 0) : 0), 0);
   const atDarkSites = fleet.sites.reduce(
     (sum, { devices }) => sum + (health(devices).tone === 'bad' ? down(devices) : 0),

@@ -1,9 +1,9 @@
-<!-- @component Certificates that are on record; with `waiting`, those of devices that somebody has to let in. -->
+<!-- @component Recorded certificates. With `waiting`, only those that are pending approval. -->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { api, ok, type Schemas } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
-  import { plural, words } from '$lib/format';
+  import { capital, plural, words } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Filter from '$lib/parts/Filter.svelte';
   import Pager from '$lib/parts/Pager.svelte';
@@ -22,7 +22,7 @@
     '': 'Any status',
     active: 'Active',
     inactive: 'Inactive',
-    pending_activation: 'Waiting',
+    pending_activation: 'Pending',
     revoked: 'Revoked',
   };
   const TONES: Record<string, Tone> = { active: 'ok', pending_activation: 'warn', revoked: 'bad' };
@@ -53,9 +53,10 @@
     const done = await ok(
       api.POST(`/api/v1/certificates/{id}/${verb}`, { params: { path: { id: certificate.id } }, body: {} }),
     );
-    const out = done.disconnected.length > 0 ? `, ${plural(done.disconnected.length, 'client')} thrown out` : '';
-    const left = done.remaining.length > 0 ? `; ${done.remaining.join(', ')} goes when its node answers` : '';
-    toast(`The certificate of ${called(certificate)} is ${verb}d${out}${left}`);
+    const out = done.disconnected.length > 0 ? ` and disconnected ${plural(done.disconnected.length, 'client')}` : '';
+    const left =
+      done.remaining.length > 0 ? `. Still connected until their node responds: ${done.remaining.join(', ')}` : '';
+    toast(`${capital(verb)}d the certificate of ${called(certificate)}${out}${left}`);
     certificates.reload();
   }
 
@@ -63,7 +64,7 @@
 </script>
 
 {#if !waiting}<Expiry />{/if}
-<Card flush title={waiting ? 'Waiting to be let in' : 'On record'}>
+<Card flush title={waiting ? 'Pending approval' : 'Recorded certificates'}>
   {#snippet actions()}
     {#if isNarrowed}<Button small variant="quiet" href={router.path}>Clear filters</Button>{/if}
     <Filter name="device" label="Device" />
@@ -76,8 +77,8 @@
         <table class="table">
           <thead>
             <tr>
-              <th>Device</th><th>Status</th><th class="wide-only">Id</th><th class="wide-only">Came by</th>
-              <th class="wide-only">{waiting ? 'Since' : 'Last used'}</th><th class="wide-only">Ends</th>
+              <th>Device</th><th>Status</th><th class="wide-only">ID</th><th class="wide-only">Origin</th>
+              <th class="wide-only">{waiting ? 'Since' : 'Last used'}</th><th class="wide-only">Expires</th>
               <th><span class="sr-only">Actions</span></th>
             </tr>
           </thead>
@@ -90,10 +91,10 @@
                   {:else}<bdi class="truncate">{called(certificate)}</bdi>{/if}
                 </th>
                 <td>
-                  {#if hasEnded(certificate)}<Status tone="bad" label="ended" />
+                  {#if hasEnded(certificate)}<Status tone="bad" label="expired" />
                   {:else}<Status
                       tone={TONES[status] ?? 'idle'}
-                      label={status === 'pending_activation' ? 'waiting' : words(status)}
+                      label={status === 'pending_activation' ? 'pending' : words(status)}
                     />{/if}
                 </td>
                 <td class="mono muted wide-only" title={id}>{id.slice(0, 12)}</td>
@@ -108,7 +109,7 @@
                       </Button>
                     {:else}
                       <Button small onclick={() => direct.run('activate', certificate)}>
-                        {waiting ? 'Let in' : 'Activate'}
+                        {waiting ? 'Approve' : 'Activate'}
                       </Button>
                     {/if}
                     <Button small variant="quiet" onclick={() => (asked = { verb: 'revoke', certificate })}>
@@ -121,15 +122,15 @@
           </tbody>
         </table>
       {:else if isNarrowed || next}
-        <p class="muted">None {next ? 'so far; there may be more on the next page' : 'matches'}.</p>
+        <p class="muted">No matching certificates{next ? ' on this page. The next page may have some' : ''}.</p>
       {:else if waiting}
-        <Empty title="No device is waiting">
-          A device waits here if its authority has <code>newcomers: register</code> and no template.
+        <Empty title="No pending devices">
+          A new device waits here for approval if its CA has <code>newcomers: register</code> and no template.
         </Empty>
       {:else}
-        <Empty title="No certificate is on record" command="umbel ctl certificate add door-7.pem">
-          A certificate of a trusted authority works without a record. To throw such a device out, open it and press
-          Revoke.
+        <Empty title="No recorded certificates" command="umbel ctl certificate add door-7.pem">
+          A certificate from a trusted CA works even if it is not recorded. To block such a device, open its page and
+          select Revoke on the Certificates tab.
         </Empty>
       {/if}
       <Pager {next} />
@@ -149,8 +150,9 @@
     onclose={() => (asked = undefined)}
   >
     <p>
-      Every node refuses it {verb === 'revoke' ? 'for ever' : 'until somebody activates it'}, and ends all connections
-      that use it.
+      All nodes close the connections that use this certificate, and reject it {verb === 'revoke'
+        ? 'permanently'
+        : 'until you activate it again'}.
     </p>
     <p class="mono muted">{certificate.id}</p>
   </Dialog>

@@ -1,4 +1,4 @@
-<!-- @component How many active certificates end in each of the next twelve months. -->
+<!-- @component The number of active certificates that expire in each of the next twelve months. -->
 <script lang="ts">
   import { api, ok } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
@@ -30,7 +30,7 @@
 </script>
 
 {#if most > 0}
-  <Card title="When active certificates end">
+  <Card title="Expiry of active certificates">
     <div class="bins">
       {#each bins as { label, href, certificates }, at (label)}
         <a {href} class={at < 2 ? 'bad' : at < 4 ? 'warn' : 'idle'}>

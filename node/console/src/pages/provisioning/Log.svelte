@@ -24,7 +24,7 @@
 </script>
 
 <Missing shards={log.value?.missing_shards} />
-<Card flush title="Who asked for a certificate">
+<Card flush title="Provisioning requests">
   {#snippet actions()}<Filter name="device" label="Device" />{/snippet}
   <Loaded of={log}>
     {#snippet children({ items, next })}
@@ -32,7 +32,9 @@
         <table class="table">
           <thead>
             <tr>
-              <th>When</th><th>Device</th><th>Outcome</th><th class="wide-only">Door</th><th class="wide-only">Who</th>
+              <th>Time</th><th>Device</th><th>Outcome</th><th class="wide-only">Method</th><th class="wide-only">
+                Requested by
+              </th>
             </tr>
           </thead>
           <tbody>
@@ -61,11 +63,12 @@
             {/each}
           </tbody>
         </table>
-      {:else if router.param('device') || next}
-        <p class="muted">Nothing {next ? 'so far; there may be more on the next page' : 'of this device'}.</p>
+      {:else if router.param('device') || next || log.value?.missing_shards?.length}
+        <p class="muted">No requests found{next ? ' on this page. The next page may have some' : ''}.</p>
       {:else}
-        <Empty title="No device has asked yet" command="umbel device register --help">
-          Each try of a device to get its certificate stands here, with the cause of a refusal and what to do.
+        <Empty title="No provisioning requests yet" command="umbel device register --help">
+          This log lists each request for a device certificate. For a rejected request, it shows the reason and the
+          remedy.
         </Empty>
       {/if}
       <Pager {next} />

@@ -8,10 +8,10 @@
 
   const PARTS = [
     { name: 'log', label: 'Log', area: 'certificates' },
-    { name: 'waiting', label: 'Waiting devices', area: 'certificates' },
+    { name: 'waiting', label: 'Pending devices', area: 'certificates' },
     { name: 'certificates', label: 'Certificates', area: 'certificates' },
     { name: 'templates', label: 'Templates', area: 'templates' },
-    { name: 'authorities', label: 'Authorities', area: 'authorities' },
+    { name: 'authorities', label: 'CAs', area: 'authorities' },
   ];
 </script>
 

@@ -1,4 +1,7 @@
-<!-- @component Changes a spec: the node tries it first, the difference is shown, and nobody else's change is overwritten. -->
+<!--
+@component
+Edits a spec. Validates it with a dry run, shows the diff, and saves only if the revision is unchanged.
+-->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { author, catalog, type Resource, type Spec } from '$lib/catalog';
@@ -11,7 +14,7 @@
 
   let { kinds, resource, onchange }: { kinds: string; resource: Resource; onchange: () => void } = $props();
 
-  /** What is being typed, and the spec that it began with. Until then the editor follows the node. */
+  /** The edited text, and the spec that it is based on. Without a draft, the editor shows live updates. */
   let draft = $state.raw<{ text: string; base: string }>();
   let reviewed = $state.raw<{ spec: Spec; shown: Spec; before: Resource }>();
   const stored = $derived(pretty(resource.spec));
@@ -30,7 +33,7 @@
 
   async function save(spec: Spec, { name, revision }: Resource) {
     await catalog.replace(kinds, name, spec, { revision });
-    toast(`${name} is saved`);
+    toast(`Saved ${name}`);
     draft = undefined;
     onchange();
   }
@@ -50,7 +53,8 @@
   <div class="stack">
     {#if isChanged && draft?.base !== stored}
       <p class="notice warn">
-        {author(resource.changed_by)} changed this while you were typing. The review shows what you would undo.
+        {author(resource.changed_by)} changed this resource while you were editing. Select Review to see which changes you
+        would overwrite.
       </p>
     {/if}
     <JsonEditor
@@ -75,7 +79,7 @@
   >
     <Diff before={before.spec} after={shown} />
     {#if pretty(shown).includes('"set"')}<p class="muted">
-        Secrets are shown as <code>set</code>, also when they change.
+        Secrets are shown as <code>set</code>, even if you changed them.
       </p>{/if}
   </Dialog>
 {/if}

@@ -17,12 +17,12 @@
 
   const found = load(
     async (signal) => {
-      if (!isKind(kinds)) throw new Error('the catalog has no such kind');
+      if (!isKind(kinds)) throw new Error(`"${kinds}" is not a resource kind. Check the URL.`);
       const [resource, revisions] = await Promise.all([
         catalog.get(kinds, name, signal),
         optional(catalog.revisions(kinds, name, signal)),
       ]);
-      // The cluster writes how far a rollout is, which changes no spec.
+      // Hide revisions that leave the spec unchanged, such as a rollout's progress.
       const changes = (revisions?.items ?? []).map((one, at, all) => ({ ...one, before: all[at + 1]?.spec }));
       return {
         resource,
@@ -38,7 +38,7 @@
 <Page title={name} crumbs={isKind(kinds) ? [[kindOf(kinds).label, homeOf(kinds)]] : []}>
   {#snippet actions()}
     {#if found.value}
-      {#if !pageOf(kinds, name).startsWith('/catalog')}<Button href={pageOf(kinds, name)}>Back to its page</Button>{/if}
+      {#if !pageOf(kinds, name).startsWith('/catalog')}<Button href={pageOf(kinds, name)}>Open details</Button>{/if}
       {#if found.value.resource.revision}<DeleteResource {kinds} {name} ondone={() => router.go(homeOf(kinds))} />{/if}
     {/if}
   {/snippet}
@@ -46,7 +46,7 @@
     {#snippet children({ resource, changes })}
       {#if resource.hidden_by}
         <p class="notice warn">
-          On node {resource.hidden_by.node}, what {resource.hidden_by.file} says under this name wins.
+          On node {resource.hidden_by.node}, a definition with the same name in {resource.hidden_by.file} overrides this resource.
         </p>
       {/if}
       <div class="grid">
@@ -66,13 +66,13 @@
                       <Time at={changed_at} /> by {author(changed_by)} <span class="muted">revision {revision}</span>
                     </span>
                     {#if at > 0 && mayWrite}<Button small variant="quiet" onclick={() => editor?.edit(pretty(spec))}>
-                        Put into the editor
+                        Load into editor
                       </Button>{/if}
                   </div>
                   {#if before}<Diff {before} after={spec} />{/if}
                 </div>
               {:else}
-                <p class="muted">This is built in. Deleting a changed one brings it back.</p>
+                <p class="muted">This resource is built in. After you edit it, deleting it restores the default.</p>
               {/each}
             </div>
           </Card>

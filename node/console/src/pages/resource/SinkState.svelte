@@ -1,4 +1,4 @@
-<!-- @component How a sink is, and the messages that the other side refused for good. -->
+<!-- @component A sink's status and its dead letters. -->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { api, ok } from '$lib/api';
@@ -26,7 +26,7 @@
 
   const retry = action(async () => {
     const done = await ok(api.POST('/api/v1/sinks/{name}/dead-letters/retry', { params: { path } }));
-    toast(`${plural(done.count, 'message')} to be sent again`);
+    toast(`${plural(done.count, 'message')} queued for retry`);
     sink.reload();
   });
 
@@ -43,7 +43,7 @@
         <dl class="facts">
           <dt>State</dt>
           <dd><Status tone={SINK_TONES[status.state] ?? 'idle'} label={status.state} /></dd>
-          <dt>Waiting</dt>
+          <dt>Queued</dt>
           <dd>{count(status.waiting)}, {bytes(status.waiting_bytes)} of {bytes(status.spool_bytes_max)}</dd>
           <dt>Lag</dt>
           <dd>{duration(status.lag_seconds * 1000)}</dd>
@@ -59,7 +59,7 @@
             </dd>
           {/if}
         </dl>
-      {:else}<p class="muted">Not known now.</p>{/if}
+      {:else}<p class="muted">Status unavailable.</p>{/if}
     {/snippet}
   </Loaded>
 </Card>
@@ -68,7 +68,7 @@
   <Card title={plural(refused, 'dead letter')}>
     {#snippet actions()}
       {#if session.may('sinks', 'write')}<Button small pending={retry.pending} onclick={() => retry.run()}>
-          Send again
+          Retry
         </Button>{/if}
       {#if session.may('sinks', 'delete')}<Button small variant="danger" onclick={() => (isDiscarding = true)}>
           Discard…
@@ -96,7 +96,7 @@
     onsubmit={discard}
     onclose={() => (isDiscarding = false)}
   >
-    <p>They are never delivered.</p>
+    <p>The sink will never deliver these messages. This cannot be undone.</p>
   </Dialog>
 {/if}
 

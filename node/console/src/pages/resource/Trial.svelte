@@ -1,4 +1,7 @@
-<!-- @component Tries a stream, a profile, a template or a channel, and shows the node's answer. Only a channel really sends something. -->
+<!--
+@component
+Tests a stream, profile, template or channel, and shows the result. Only a channel test sends anything.
+-->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { api, ok } from '$lib/api';
@@ -31,7 +34,7 @@
   });
 </script>
 
-<Card title="Try it">
+<Card title="Test">
   <form
     class="stack"
     onsubmit={(event) => {
@@ -43,14 +46,14 @@
       <Field label="Topic"><input bind:value={topic} class="mono" spellcheck="false" /></Field>
       <Field label="Payload"><textarea bind:value={text} rows="3" class="mono" spellcheck="false"></textarea></Field>
     {:else if kinds === 'templates'}
-      <Field label="Parameters of a device">
+      <Field label="Device parameters">
         <textarea bind:value={text} rows="3" class="mono" spellcheck="false" placeholder={'{"SerialNumber": "1"}'}
         ></textarea>
       </Field>
     {/if}
     <div class="row">
-      <Button type="submit" pending={trial.pending}>{kinds === 'channels' ? 'Send a test message' : 'Try'}</Button>
-      {#if kinds !== 'channels'}<span class="muted">With what is saved. Nothing is made.</span>{/if}
+      <Button type="submit" pending={trial.pending}>{kinds === 'channels' ? 'Send a test message' : 'Run test'}</Button>
+      {#if kinds !== 'channels'}<span class="muted">The test uses the saved spec and changes nothing.</span>{/if}
     </div>
     <Problem error={trial.error} />
     <div role="status">

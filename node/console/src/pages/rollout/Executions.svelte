@@ -1,4 +1,4 @@
-<!-- @component What became of a rollout on each device. Failures are shown first, if there are any. -->
+<!-- @component A rollout's status on each device. If there are failures, the list is initially filtered to them. -->
 <script lang="ts">
   import { api, ok } from '$lib/api';
   import { count, words } from '$lib/format';
@@ -40,7 +40,7 @@
   <Loaded of={executions}>
     {#snippet children({ items, next })}
       {#if items.length === 0}
-        <p class="muted">{next ? 'None so far; there may be some on the next page.' : 'None.'}</p>
+        <p class="muted">{next ? 'No devices on this page. The next page may have some.' : 'No matching devices.'}</p>
       {:else}
         <table class="table">
           <thead><tr><th>Device</th><th>Status</th><th>Reason</th><th class="wide-only">Changed</th></tr></thead>

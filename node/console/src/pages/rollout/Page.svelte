@@ -59,10 +59,10 @@
           <bdi>{capital(status.reason ?? '')}</bdi>
         </p>
       {:else if status.waits_for}
-        <p class="notice info">It waits for {status.waits_for}.</p>
+        <p class="notice info">Waiting for {status.waits_for}.</p>
       {:else if status.state === 'done' && given && active && active !== given.version && sum(counts ?? {}, FAILURES) === 0}
         <div class="notice info row">
-          <span class="grow">Devices that come later still get {active}.</span>
+          <span class="grow">New devices still receive the active version, {active}.</span>
           {#if session.may('configurations', 'write')}<Button small onclick={() => (isActivating = true)}>
               Activate {given.version}…
             </Button>{/if}
@@ -114,7 +114,7 @@
                 {#if spec.targets.devices}<dt>Named devices</dt>
                   <dd>{count(spec.targets.devices.length)}</dd>{/if}
                 {#if spec.targets.continuous}<dt>Continuous</dt>
-                  <dd>devices join as they come to match</dd>{/if}
+                  <dd>includes devices that match the targets later</dd>{/if}
                 {#if spec.timeout}<dt>Timeout</dt>
                   <dd>{spec.timeout}</dd>{/if}
               </dl>

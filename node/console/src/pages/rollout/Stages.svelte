@@ -1,4 +1,4 @@
-<!-- @component The plan as one bar: how far each stage is, and the gate that stands before it. -->
+<!-- @component The progress of each stage, and the gate before it. -->
 <script lang="ts">
   import { count } from '$lib/format';
   import { FAILURES, gateWords, stageSizes, sum, type RolloutStatus, type Stage } from '$lib/rollouts';
@@ -21,7 +21,7 @@
   function gate(number: number): { tone: Tone; label: string } {
     if (number <= status.stage) return { tone: 'ok', label: 'Gate passed' };
     if (!isLive || number > status.stage + 1) return { tone: 'idle', label: 'Gate' };
-    return isStoppedByGate ? { tone: 'warn', label: 'Stopped here' } : { tone: 'info', label: 'Next gate' };
+    return isStoppedByGate ? { tone: 'warn', label: 'Paused at this gate' } : { tone: 'info', label: 'Next gate' };
   }
 </script>
 
@@ -34,7 +34,7 @@
       <div class="row head">
         <strong>
           Stage {at + 1}
-          {#if String(stage.size).endsWith('%') || !devices}<span class="muted">to {stage.size}</span>{/if}
+          {#if String(stage.size).endsWith('%') || !devices}<span class="muted">up to {stage.size}</span>{/if}
         </strong>
         {#if devices}<span class="muted num">{count(released)} of {count(devices.size)}</span>{/if}
       </div>

@@ -1,4 +1,4 @@
-<!-- @component The orders that a rollout takes in its present state. -->
+<!-- @component The actions that are available in a rollout's current state. -->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { api, ok } from '$lib/api';
@@ -10,12 +10,15 @@
   type Order = 'start' | 'pause' | 'resume' | 'advance' | 'abort' | 'rollback';
 
   const ASKED = {
-    start: ['Start', 'The first stage begins now.'],
-    advance: ['Advance', 'The next stage begins now, whatever its gate says.'],
-    abort: ['Abort', 'Devices that have not got it will not get it. The others keep it. It cannot be resumed.'],
+    start: ['Start', 'The first stage starts immediately.'],
+    advance: ['Advance', 'The next stage starts immediately, even if the conditions of its gate are not met.'],
+    abort: [
+      'Abort',
+      'The rollout stops. Devices that have already received the change keep it. You cannot resume an aborted rollout.',
+    ],
     rollback: [
       'Roll back',
-      'Each device that it reached gets back what it had, without the rate limit. It cannot be resumed.',
+      'Each changed device returns to its previous state, without the rate limit. You cannot resume the rollout afterwards.',
     ],
   } as const;
 
@@ -34,7 +37,7 @@
     onchange();
   }
 
-  // Stopping has to be one press, and resuming judges the gate anew: neither asks.
+  // Pause must take one click, and resume evaluates the gate again, so neither asks for confirmation.
   const direct = action(send);
 </script>
 
@@ -69,9 +72,11 @@
     onclose={() => (asked = undefined)}
   >
     <p>{ASKED[order][1]}</p>
-    <Field label="Reason" hint="For its history. May be empty."><input bind:value={reason} maxlength="256" /></Field>
+    <Field label="Reason" hint="Optional. Shown in the rollout's history.">
+      <input bind:value={reason} maxlength="256" />
+    </Field>
     {#if order === 'abort'}<label class="row">
-        <input type="checkbox" bind:checked={force} /> Also cancel what devices are working on
+        <input type="checkbox" bind:checked={force} /> Also cancel executions that are in progress
       </label>{/if}
   </Dialog>
 {/if}

@@ -1,4 +1,7 @@
-<!-- @component The usual rollout as a form. Schedules, rates and other gates are written into its spec, as a draft. -->
+<!--
+@component
+The form for a typical rollout. For schedules, rates and other gates, users save a draft and edit its spec.
+-->
 <script lang="ts">
   import { catalog } from '$lib/catalog';
   import { clock } from '$lib/clock.svelte';
@@ -119,16 +122,17 @@
   {#if what === 'shadow' || what === 'job'}
     <JsonEditor bind:value={json} label={what === 'job' ? 'Job document' : 'Desired state'} rows={4} />
   {/if}
-  <Field label="Targets" hint="Empty for all devices.">
+  <Field label="Targets" hint="Leave empty to target all devices.">
     <QueryBar eager label="Targets" value={query} onsubmit={(typed) => (query = typed)} />
   </Field>
   <StageForm bind:rows />
   <div class="fields">
     <Field label="Name"><input bind:value={called} placeholder={suggested} spellcheck="false" /></Field>
-    <Field label="Timeout for a device"><input bind:value={timeout} placeholder="for ever" /></Field>
+    <Field label="Timeout per device"><input bind:value={timeout} placeholder="no timeout" /></Field>
   </div>
   <label class="row">
-    <input type="checkbox" bind:checked={draft} /> As a draft, to add a schedule, a rate or other gates first
+    <input type="checkbox" bind:checked={draft} /> Save as a draft, to add a schedule, a rate limit or other gates before
+    starting
   </label>
   <Reach {trial} />
 </Dialog>

@@ -29,12 +29,13 @@
       {#snippet children({ items, count: all })}
         {#if items.length === 0}
           <Empty title="No rollouts yet" command="umbel ctl command -q 'id:sim-000*' reboot">
-            A rollout takes one change to many devices: a few first, more when those are well.
+            A rollout applies one change to many devices in stages. It starts with a few devices, and continues if they
+            succeed.
           </Empty>
         {:else}
           <RolloutTable rollouts={items} />
           {#if all > items.length}<p class="muted">
-              These are the latest of {count(all)}. <a href="/catalog/rollouts">All, by name</a>
+              Showing the latest of {count(all)} rollouts. <a href="/catalog/rollouts">List all by name</a>
             </p>{/if}
         {/if}
       {/snippet}

@@ -1,7 +1,7 @@
 <script lang="ts" module>
   import type { Stage } from '$lib/rollouts';
 
-  /** A stage as it is typed. */
+  /** A stage as entered in the form. */
   export interface StageRow {
     size: string;
     maxFailed: string;
@@ -35,7 +35,7 @@
 <table aria-label="Stages">
   <thead>
     <tr>
-      <th>#</th><th>Devices up to</th><th>Max. failed</th><th>Wait first</th><th>Approval</th>
+      <th>#</th><th>Total devices</th><th>Max. failed</th><th>Delay</th><th>Approval</th>
       <td>
         <Button
           small
@@ -67,10 +67,10 @@
           <td>
             <input bind:value={row.maxFailed} aria-label="Failures allowed before stage {at + 1}" placeholder="0%" />
           </td>
-          <td><input bind:value={row.wait} aria-label="Wait before stage {at + 1}" placeholder="like 1h" /></td>
+          <td><input bind:value={row.wait} aria-label="Wait before stage {at + 1}" placeholder="1h" /></td>
           <td><input bind:checked={row.approval} type="checkbox" aria-label="Approval before stage {at + 1}" /></td>
         {:else}
-          <td colspan="3" class="muted">begins at once</td>
+          <td colspan="3" class="muted">starts immediately</td>
         {/if}
         <td>
           {#if !isLast}<Button

@@ -1,4 +1,4 @@
-<!-- @component The link of a site that runs a cluster of its own, and what was lost where both ends changed the same. -->
+<!-- @component The link of an edge site, and the conflicts from changes on both ends. -->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { api, ok, type Schemas } from '$lib/api';
@@ -13,7 +13,7 @@
   let { name }: { name: string } = $props();
 
   const SHOWN = 10;
-  /** Less is the time on the way. */
+  /** A smaller clock offset can be network latency. */
   const CLOCK_MS = 30_000;
 
   const path = $derived({ name });
@@ -58,18 +58,18 @@
         <dd>
           <Time at={own.last_exchange_at} />
           <span class="muted">
-            every {duration(own.every_seconds * 1000)}{own.live ? ', and with each change' : ''}
+            every {duration(own.every_seconds * 1000)}{own.live ? ', and after each change' : ''}
           </span>
         </dd>
         <dt>To send</dt>
         <dd>
           {toSend(own)}
-          {#if own.oldest_unsent_at}<span class="muted">the oldest from <Time at={own.oldest_unsent_at} /></span>{/if}
+          {#if own.oldest_unsent_at}<span class="muted">oldest change <Time at={own.oldest_unsent_at} /></span>{/if}
         </dd>
         <dt>To receive</dt>
         <dd>{count(own.to_receive)} <span class="muted">at the last exchange</span></dd>
         {#if Math.abs(own.clock_offset_ms) > CLOCK_MS}
-          <dt>Its clock</dt>
+          <dt>Remote clock</dt>
           <dd>{duration(Math.abs(own.clock_offset_ms))} {own.clock_offset_ms > 0 ? 'ahead' : 'behind'}</dd>
         {/if}
         {#if own.last_error}
@@ -93,10 +93,10 @@
                   {capital(one.explanation)}.
                   {#if one.device}<a href={link.device(one.device)}>Show the device</a>{/if}
                 </p>
-                <dl class="facts">{@render write('Kept', one.kept)}{@render write('Lost', one.lost)}</dl>
+                <dl class="facts">{@render write('Kept', one.kept)}{@render write('Discarded', one.lost)}</dl>
               </details>
             {:else}
-              <p class="muted none">None as of the last exchange.</p>
+              <p class="muted none">No conflicts as of the last exchange.</p>
             {/each}
             <Pager next={page?.next} />
           {/snippet}

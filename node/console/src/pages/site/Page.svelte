@@ -3,7 +3,7 @@
   import { catalog } from '$lib/catalog';
   import { clock } from '$lib/clock.svelte';
   import { DOWN, down, expected, health, outage, total, type Counts } from '$lib/fleet';
-  import { capital, count, plural } from '$lib/format';
+  import { capital, count, plural, UNKNOWN } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Missing from '$lib/parts/Missing.svelte';
   import NewResource from '$lib/parts/NewResource.svelte';
@@ -21,7 +21,7 @@
 
   const SHOWN = 10;
   const here = $derived(term('site', name));
-  /** A device may name a site that could be no resource. */
+  /** A device's site can be a string that is not a valid resource name. */
   const isName = $derived(/^\w[\w.:@+=,-]{0,127}$/.test(name));
 
   const now = load(
@@ -56,8 +56,8 @@
       ]);
       const counted = zones?.items.map((one) => ({
         zone: one.name ?? '',
-        devices: one.device_count ?? 0,
-        online: one.online ?? 0,
+        devices: one.device_count,
+        online: one.online,
       }));
       return { spec: resource?.spec, zones: counted ?? [] };
     },
@@ -66,7 +66,7 @@
   const spec = $derived(site.value?.spec);
   let isNew = $state(false);
 
-  /** Whether anybody there is awake. */
+  /** Formats the local time at the site. */
   function timeThere(timeZone: string): string {
     try {
       return new Date(clock.now).toLocaleString('en-GB', {
@@ -82,7 +82,9 @@
 </script>
 
 <Page title={name} crumbs={[['Sites', '/sites']]}>
-  {#snippet meta()}{#if now.value}<Status {...health(now.value.counts)} />{/if}{/snippet}
+  {#snippet meta()}{#if now.value?.missing?.length}<Status tone="idle" label={UNKNOWN} />{:else if now.value}<Status
+        {...health(now.value.counts)}
+      />{/if}{/snippet}
   {#snippet actions()}
     <Button icon="device" href={link.devices(here)}>Devices</Button>
     <Button icon="map" href="/map?q={encodeURIComponent(here)}">Map</Button>
@@ -104,11 +106,11 @@
         </p>
       {/if}
       {#if total(counts) > 0}
-        <StateFigures {counts} query={here} />
-      {:else}
+        <StateFigures {counts} query={here} {missing} />
+      {:else if !missing?.length}
         <Card>
           <Empty
-            title="No device is at this site"
+            title="No devices at this site"
             command={`umbel ctl edit -q 'id:door-7' '{"site": "${isName ? name : 'hq'}"}'`}
           />
         </Card>
@@ -119,8 +121,8 @@
       <div class="grid">
         {#if gone.length > 0}
           <div class="stack">
-            <Card flush title="Why devices are down"><Reasons {reasons} query={here} /></Card>
-            <Card flush title="Devices that are down">
+            <Card flush title="Reasons for down devices"><Reasons {reasons} query={here} /></Card>
+            <Card flush title="Down devices">
               {#snippet actions()}<a href={link.devices(both(here, DOWN))}>All {count(down(counts))}</a>{/snippet}
               <table class="table">
                 <thead><tr><th>Device</th><th>State</th><th>Since</th><th class="wide-only">Reason</th></tr></thead>
@@ -146,7 +148,7 @@
               {#snippet actions()}
                 {#if session.may('sites', 'write')}
                   {#if spec}<Button small icon="edit" href={link.resource('sites', name)}>Edit</Button>
-                  {:else}<Button small icon="plus" onclick={() => (isNew = true)}>Describe</Button>{/if}
+                  {:else}<Button small icon="plus" onclick={() => (isNew = true)}>Add details</Button>{/if}
                 {/if}
               {/snippet}
               {#if spec?.description || spec?.address || spec?.time_zone || spec?.broker}
@@ -155,13 +157,13 @@
                     <dd><bdi>{spec.description}</bdi></dd>{/if}
                   {#if spec.address}<dt>Address</dt>
                     <dd><bdi>{spec.address}</bdi></dd>{/if}
-                  {#if spec.time_zone}<dt>Time there</dt>
+                  {#if spec.time_zone}<dt>Local time</dt>
                     <dd>{timeThere(spec.time_zone)} <span class="muted">{spec.time_zone}</span></dd>{/if}
                   {#if spec.broker}<dt>Broker</dt>
                     <dd><code>{spec.broker}</code></dd>{/if}
                 </dl>
               {:else}
-                <p class="muted">Nobody has said where this site is.</p>
+                <p class="muted">This site has no description or address.</p>
               {/if}
             </Card>
             {#if site.value.zones.length > 0}
@@ -177,14 +179,16 @@
                           <a class="truncate" href={link.devices(both(here, term('zone', zone)))} dir="auto">{zone} </a>
                         </th>
                         <td>
-                          <Bar
-                            parts={[
-                              { value: devices - online, tone: 'bad', label: 'not online' },
-                              { value: online, tone: 'ok', label: 'online' },
-                            ]}
-                          />
+                          {#if devices != null && online != null}<Bar
+                              parts={[
+                                { value: devices - online, tone: 'bad', label: 'not online' },
+                                { value: online, tone: 'ok', label: 'online' },
+                              ]}
+                            />{/if}
                         </td>
-                        <td class="num">{count(online)} of {count(devices)}</td>
+                        <td class="num">
+                          {devices != null && online != null ? `${count(online)} of ${count(devices)}` : UNKNOWN}
+                        </td>
                       </tr>
                     {/each}
                   </tbody>

@@ -1,4 +1,4 @@
-<!-- @component Sites that run a cluster of their own, and how far each is in step. Nothing, where there are none. -->
+<!-- @component The sync status of edge sites. Renders nothing if there are none. -->
 <script lang="ts">
   import { api, ok } from '$lib/api';
   import { count } from '$lib/format';

@@ -9,7 +9,7 @@
   import { term } from '$lib/query';
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
-  import { Button, Card, Empty, Loaded, Page, Tabs } from '$lib/ui';
+  import { Button, Card, Empty, Loaded, Page, Problem, Tabs } from '$lib/ui';
   import Links from './Links.svelte';
 
   const SHOWN_MAX = 300;
@@ -20,14 +20,15 @@
     on: ['catalog'],
     pace: 10,
   });
+  const isIncomplete = $derived(Boolean(fleet.value?.missing_shards.length));
   const isRegions = $derived(router.param('by') === 'region');
   const isCut = $derived(!isRegions && fleet.value !== undefined && fleet.value.site_count > fleet.value.sites.length);
 
   const places = $derived.by((): Place[] => {
     if (!fleet.value) return [];
     if (isRegions) return fleet.value.regions;
-    // Those that are described and have no devices yet come last.
-    const empty = defined.value?.filter((site) => site.device_count === 0) ?? [];
+    // Sites that are defined but have no counted devices come last.
+    const empty = defined.value?.filter((site) => isIncomplete || site.device_count === 0) ?? [];
     const named = new Set(fleet.value.sites.map((site) => site.name));
     return [
       ...fleet.value.sites,
@@ -60,27 +61,34 @@
   {#if !isRegions && session.may('sites')}<Links />{/if}
   <Card flush>
     <Loaded of={fleet}>
-      {#if places.length === 0}
+      {#if isIncomplete && found.length === 0}
+        <Empty title="{isRegions ? 'Regions' : 'Sites'} are unavailable">
+          Some shards did not respond. Check the cluster.
+        </Empty>
+      {:else if places.length === 0 && !isRegions && !defined.value}
+        <Problem error={defined.error} retry={defined.reload} />
+      {:else if places.length === 0}
         <Empty
           title="No {isRegions ? 'regions' : 'sites'} yet"
           command={`umbel ctl edit -q 'id:door-7' '{"site": "hq", "region": "europe"}'`}
         >
-          A device is where its record says.
+          Set the site and region in each device's record.
         </Empty>
       {:else if found.length === 0}
-        <Empty title="None here is called so">
-          <a href={link.devices(term(isRegions ? 'region' : 'site', sought))}>Ask for its devices</a>
+        <Empty title="No matching names">
+          <a href={link.devices(term(isRegions ? 'region' : 'site', sought))}>Search for devices with this value</a>
         </Empty>
       {:else}
         <Places
           heading="Worst first"
+          missing={fleet.value?.missing_shards}
           places={found.slice(0, SHOWN_MAX)}
           href={isRegions ? (name) => link.devices(term('region', name)) : link.site}
         />
         {#if found.length > SHOWN_MAX || isCut}
           <p class="muted">
-            These are the worst of {count(isCut ? (fleet.value?.site_count ?? 0) : found.length)}. Filter by name to
-            find others.
+            Showing the least healthy of {count(isCut ? (fleet.value?.site_count ?? 0) : found.length)}. Filter by name
+            to find others.
           </p>
         {/if}
       {/if}

@@ -1,4 +1,7 @@
-<!-- @component One metric over time: its average as a line, its minimum and maximum as a band. Dragging chooses a range. -->
+<!--
+@component
+Chart of one metric: the average as a line, the minimum and maximum as a band. Dragging selects a time range.
+-->
 <script lang="ts">
   import { untrack } from 'svelte';
   import uPlot from 'uplot';
@@ -75,7 +78,7 @@
         {
           stroke: colour('--accent'),
           width: 1.5,
-          // A value without neighbours has no line.
+          // An isolated value has no line, so draw it as a point.
           points: { show: false, size: 5, fill: colour('--accent'), filter: () => lonely(data[1]) },
         },
         edge,

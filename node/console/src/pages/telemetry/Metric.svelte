@@ -1,4 +1,4 @@
-<!-- @component The history of one metric, of a device or of all that a query wants. -->
+<!-- @component The history of one metric, for a device or for all devices of a query. -->
 <script lang="ts">
   import { request } from '$lib/api';
   import { load } from '$lib/load.svelte';
@@ -33,8 +33,8 @@
       <Missing nodes={value.missing_nodes} />
       {#if value.points.length > 0}
         <Chart history={value} label={metric} {height} {onrange} />
-      {:else}
-        <p class="muted none">No values in this time.</p>
+      {:else if !value.missing_nodes?.length}
+        <p class="muted none">No values in this time range.</p>
       {/if}
     {/snippet}
   </Loaded>

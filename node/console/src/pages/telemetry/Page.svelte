@@ -16,7 +16,7 @@
     '-30d': '30 days',
     '-365d': 'year',
   };
-  /** Charts that are shown before anybody chooses, and at most: each is a question to every node. */
+  /** Default and maximum number of charts. Each chart queries every node. */
   const [USUAL, MOST] = [4, 12];
   const EXAMPLE = `mosquitto_pub -t umbel/devices/lamp/telemetry -m '{"temperature": 21.5}'`;
 
@@ -31,12 +31,14 @@
     async (signal) => {
       const path = device ? `/api/v1/devices/${encodeURIComponent(device)}/history/metrics` : '/api/v1/history/metrics';
       const query = { from, to, q: device ? null : q };
-      const { items } = await request<Answer<'/api/v1/history/metrics'>>('GET', path, { query, signal });
+      const { items, missing_nodes } = await request<Answer<'/api/v1/history/metrics'>>('GET', path, { query, signal });
+      if (items.length === 0 && missing_nodes?.length)
+        throw new Error(`the metrics are unavailable: no response from node ${missing_nodes.join(', ')}`);
       return items.map((item) => item.name).sort();
     },
     { every: 30 },
   );
-  // Names may hold commas, and no control characters.
+  // The separator is a line break, because metric names can contain commas but no control characters.
   const chosen = $derived.by(() => {
     const named = [...new Set(router.param('metric').split('\n'))].filter(Boolean);
     return named.length > 0 ? named.slice(0, MOST) : (names.value ?? []).slice(0, USUAL);
@@ -68,7 +70,7 @@
 
   function apply(range: { from: string; to: string }) {
     const [from, to] = [range.from, range.to].map((text) => new Date(clock.utc ? `${text}Z` : text));
-    if (!from || !to || !(from < to)) throw new Error('the end has to be after the beginning');
+    if (!from || !to || !(from < to)) throw new Error('the end time must be after the start time');
     show(from, to);
   }
 </script>
@@ -93,7 +95,7 @@
         </option>{/if}
       {#each Object.entries(RANGES) as [value, label] (value)}<option {value}>Last {label}</option>{/each}
     </select>
-    <Button onclick={edit}>Choose times</Button>
+    <Button onclick={edit}>Custom range</Button>
     {#if chosen.length > 0}<Button icon="download" href={download}>CSV</Button>{/if}
   {/snippet}
 
@@ -103,8 +105,8 @@
       {#snippet children(all)}
         {#if chosen.length === 0}
           <Card>
-            <Empty title="No telemetry in this time" command={EXAMPLE}>
-              Each number in a JSON object that a device publishes there becomes a metric.
+            <Empty title="No telemetry in this time range" command={EXAMPLE}>
+              Each number in a JSON object that a device publishes to its telemetry topic becomes a metric.
             </Empty>
           </Card>
         {:else}
@@ -127,8 +129,8 @@
             {/each}
           </div>
           <p class="muted">
-            The line is the average{device ? '' : ' over all these devices'}, the band reaches from minimum to maximum.
-            Drag across a chart to zoom in.
+            The line shows the average{device ? '' : ' of all matching devices'}. The band shows the minimum and
+            maximum. Drag across a chart to zoom in.
           </p>
         {/if}
       {/snippet}
@@ -139,7 +141,7 @@
 {#if typed}
   {const range = $derived(typed)}
   <Dialog
-    title="Choose times ({clock.utc ? 'UTC' : 'local'})"
+    title="Custom time range ({clock.utc ? 'UTC' : 'local'})"
     submit="Show"
     onsubmit={() => apply(range)}
     onclose={() => (typed = undefined)}

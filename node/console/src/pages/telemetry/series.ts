@@ -1,4 +1,4 @@
-/** From the history's buckets to what a chart draws. */
+/** Converts history buckets to chart data. */
 import type { Answer } from '$lib/api';
 
 export type History = Answer<'/api/v1/history'>;
@@ -6,7 +6,7 @@ type Bucket = Pick<History['points'][number], 'at' | 'avg' | 'min' | 'max' | 'co
 
 export type Columns = [seconds: number[], avg: (number | null)[], min: (number | null)[], max: (number | null)[]];
 
-/** So many usual distances without a value are a silence, and no line is drawn across it. */
+/** A gap of this many typical intervals breaks the line. */
 const GAP = 4;
 
 export function columns(points: Bucket[]): Columns {
@@ -38,7 +38,7 @@ const PLAIN = new Intl.NumberFormat('en', {
   roundingPriority: 'morePrecision',
 });
 
-/** A measured value, short enough to be read. */
+/** Formats a measured value compactly. */
 export function reading(value: number): string {
   const size = Math.abs(value);
   return size !== 0 && (size < 1e-4 || size >= 1e15) ? value.toExponential(2) : PLAIN.format(value);

@@ -30,7 +30,10 @@
           router.set({ device: typed.trim() }, { push: true });
         }}
       >
-        <Field label="Device" hint="Or the name that a device tries to connect with, even if it has never been let in.">
+        <Field
+          label="Device"
+          hint="A device ID or an MQTT client ID. You can also trace a client that has never connected successfully."
+        >
           <input required data-search autocapitalize="off" spellcheck="false" bind:value={typed} />
         </Field>
         <div><Button type="submit">Open</Button></div>

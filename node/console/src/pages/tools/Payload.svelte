@@ -1,4 +1,4 @@
-<!-- @component The bytes of a message: as text if they are, else in Base64. -->
+<!-- @component A message payload, as text or in Base64. -->
 <script lang="ts">
   import type { Schemas } from '$lib/api';
 

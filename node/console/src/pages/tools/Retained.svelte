@@ -74,7 +74,8 @@
     onclose={() => (doomed = undefined)}
   >
     <p>
-      An empty message is published to <code>{topic}</code>. Those who subscribe to it now get that, later ones nothing.
+      This publishes an empty retained message to <code>{topic}</code>. Current subscribers receive the empty message.
+      New subscribers receive nothing.
     </p>
   </Dialog>
 {/if}

@@ -13,23 +13,27 @@
     <Missing nodes={missing_nodes} />
     <Card flush>
       {#if items.length === 0}
-        <Empty title="No messages wait for anybody">
-          Clients that read more slowly than messages come, or are away, would be listed here.
+        <Empty title="No slow consumers{missing_nodes?.length ? ' on the nodes that responded' : ''}">
+          This page lists clients with queued messages, because they read too slowly or are disconnected.
         </Empty>
       {:else}
         <table class="table">
           <thead>
             <tr>
-              <th>Client</th><th>Connection</th><th class="num">Queued</th><th class="num wide-only">
-                Not acknowledged
-              </th><th class="num wide-only">Node</th>
+              <th>Client</th><th>Connection</th><th class="num">Queued</th><th class="num wide-only"> In flight </th><th
+                class="num wide-only"
+              >
+                Node
+              </th>
             </tr>
           </thead>
           <tbody>
             {#each items as one, index (index)}
               <tr>
                 <td><bdi class="truncate" title={one.client}>{one.client}</bdi></td>
-                <td><Status tone={one.connected ? 'warn' : 'idle'} label={one.connected ? 'behind' : 'away'} /></td>
+                <td>
+                  <Status tone={one.connected ? 'warn' : 'idle'} label={one.connected ? 'lagging' : 'disconnected'} />
+                </td>
                 <td class="num">{count(one.queued)}</td>
                 <td class="num wide-only">{count(one.inflight)}</td>
                 <td class="num wide-only">{one.node}</td>

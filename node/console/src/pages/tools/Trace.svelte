@@ -1,4 +1,4 @@
-<!-- @component What one device does on MQTT, on whichever node. The trace goes on when the page is left. -->
+<!-- @component Traces one device's MQTT activity on all nodes. The trace continues after the user leaves the page. -->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { api, ApiError, ok, type Schemas } from '$lib/api';
@@ -56,7 +56,7 @@
         label="recording for another {duration(Math.max(0, Date.parse(trace.value.until) - clock.now))}"
       />
     {:else if !isOutOfReach}
-      <label><input type="checkbox" bind:checked={payloads} /> With payloads</label>
+      <label><input type="checkbox" bind:checked={payloads} /> Include payloads</label>
     {/if}
     {#if trace.value?.items.length}<Button icon="download" href="/api/v1/devices/{encodeURIComponent(id)}/trace">
         JSON
@@ -78,12 +78,12 @@
         {#if value.started_at}<Missing nodes={value.missing_nodes} />{/if}
         {#if value.items.length === 0}
           <p class="muted">
-            {#if value.running}Waiting for the device to do something…
-            {:else if value.started_at}The device did nothing while it was traced.
-            {:else}Records its connects, subscriptions, messages and refusals with their reasons, on every node.{/if}
+            {#if value.running}Waiting for device activity…
+            {:else if value.started_at}The trace recorded no activity.
+            {:else}A trace records the device's connections, subscriptions, messages and rejected requests on all nodes.{/if}
           </p>
         {:else}
-          <ol aria-label="Entries, the latest first">
+          <ol aria-label="Trace entries, newest first">
             {#each value.items.toReversed() as entry (entry)}
               <li>
                 <span class="muted mono" title="{clock.format(entry.at)}, node {entry.node}">
@@ -103,7 +103,7 @@
             {/each}
           </ol>
           {#if value.items.length === SHOWN_MAX}<p class="muted">
-              These are the latest {count(SHOWN_MAX)} entries.
+              Showing the latest {count(SHOWN_MAX)} entries.
             </p>{/if}
         {/if}
       {/snippet}

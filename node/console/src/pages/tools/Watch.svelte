@@ -1,4 +1,4 @@
-<!-- @component Subscribes to a topic filter, and shows its messages one by one or the latest of each topic. -->
+<!-- @component Subscribes to a topic filter, and shows all messages or the latest per topic. -->
 <script lang="ts">
   import { asError, raw, type Schemas } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
@@ -25,7 +25,7 @@
     const [wanted] = [filter, attempt];
     if (!wanted) return;
     const ending = new AbortController();
-    // The page is drawn by the clock, not for each message.
+    // Not reactive: a timer renders these, instead of each message.
     const all = { messages: [] as Message[], topics: new Map<string, Message>(), seen: 0, skipped: 0 };
     const draw = () => {
       const topics = [...all.topics.values()].sort((one, other) => (one.topic < other.topic ? -1 : 1));
@@ -90,18 +90,18 @@
       <div class="row">
         <span class="muted grow">
           {plural(shown.seen, 'message')}{shown.skipped > 0
-            ? `, and ${count(shown.skipped)} that came too fast to be shown`
-            : ''}{isByTopic && shown.topics.length === TOPICS_MAX ? `; the first ${TOPICS_MAX} topics` : ''}
+            ? `, and ${count(shown.skipped)} skipped because of the high rate`
+            : ''}{isByTopic && shown.topics.length === TOPICS_MAX ? `; showing the first ${TOPICS_MAX} topics` : ''}
         </span>
         <label>
           <input type="checkbox" checked={isByTopic} onchange={() => router.set({ by: isByTopic ? null : 'topic' })} /> Latest
-          of each topic
+          per topic
         </label>
         {#if isOpen}<Button small icon={isPaused ? 'play' : 'pause'} onclick={() => (isPaused = !isPaused)}>
             {isPaused ? 'Resume' : 'Pause'}
           </Button>{/if}
       </div>
-      <!-- What scrolls has to be reached by the keyboard. -->
+      <!-- A scrollable area must be reachable by keyboard. -->
       <!-- svelte-ignore a11y_no_noninteractive_tabindex -->
       <ol aria-label="Messages" tabindex="0">
         {#each isByTopic ? shown.topics : shown.messages as message (isByTopic ? message.topic : message.number)}
@@ -117,8 +117,9 @@
       </ol>
     {:else}
       <p class="muted">
-        <code>+</code> stands for one level, <code>#</code> for the rest. Shadows are below
-        <code>$aws/things/+/shadow/#</code>, which <code>#</code> alone leaves out.
+        <code>+</code> matches one topic level, and <code>#</code> matches all remaining levels. For shadow messages,
+        use <code>$aws/things/+/shadow/#</code>: <code>#</code> alone does not match topics that start with
+        <code>$</code>.
       </p>
     {/if}
   </div>

@@ -1,4 +1,4 @@
-/** Server-sent events as the node writes them. `EventSource` would hide why a subscription was refused. */
+/** Parses server-sent events. `EventSource` would hide the reason for a rejected subscription. */
 export async function* frames(response: Response): AsyncGenerator<{ event: string; data: string }> {
   const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
   let rest = '';

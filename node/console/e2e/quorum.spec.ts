@@ -1,0 +1,53 @@
+import type { Schemas } from '../src/lib/api';
+import { read, startDev, until } from './dev.js';
+import { expect, test } from './fixtures';
+
+test('without quorum, no page shows an unknown number as zero', async ({ page }) => {
+  const { cluster, stop } = await startDev(['--nodes', '3', '--devices', '3'], { UMBEL__CLUSTER__SHARDS: '2' });
+  const [first, ...others] = cluster.nodes;
+  const open = (path: string) => page.goto(`http://localhost:${first?.http.split(':')[1] ?? ''}${path}`);
+  const main = page.getByRole('main');
+  try {
+    await until('every shard has three replicas', async () => {
+      const whole = (await read(first, 'cluster')) as Schemas['Cluster'];
+      return whole.nodes_up === 3 && whole.shards_ok === whole.shards;
+    });
+    for (const [path, body] of [
+      ['sites/hq', { spec: {} }],
+      ['devices/sim-0001', { site: 'hq' }],
+    ] as const) {
+      const request = { method: 'PUT', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify(body) };
+      await until(
+        `${path} is stored`,
+        async () => (await fetch(`http://${first?.http ?? ''}/api/v1/${path}`, request)).ok,
+      );
+    }
+    for (const { pid } of others) process.kill(pid, 'SIGKILL');
+    await until(
+      'no shard responds',
+      async () => ((await read(first, 'fleet')) as Schemas['FleetSummary']).missing_shards.length === 2,
+    );
+
+    await open('/sites');
+    await expect(main).toContainText('Incomplete data');
+    await expect(page.getByRole('row', { name: 'hq' })).toHaveText(/unknown\s*hq\s*unknown\s*unknown/);
+
+    await open('/sites?by=region');
+    await expect(main).toContainText('Regions are unavailable');
+
+    await open('/devices');
+    await expect(main.getByRole('status').first()).toHaveText('Count unknown');
+    await expect(main).not.toContainText('No devices yet');
+
+    await open('/map');
+    await expect(main).toContainText('Incomplete data');
+    await expect(main).not.toContainText(/0 online|No devices in view/);
+
+    await open('/');
+    await expect(main).toContainText('2 of 2 shards are unavailable');
+    await expect(main).not.toContainText(/No devices yet|Nothing needs attention/);
+  } finally {
+    await page.goto('about:blank');
+    await stop();
+  }
+});
