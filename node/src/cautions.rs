@@ -95,7 +95,8 @@ pub(crate) fn not_renewed(place: &str, why: Option<String>) {
 /// its end becomes no number, which no alert compares with anything.
 fn show(certificates: &[Watched]) {
     let set = |role: &'static str, subject: &str, end: f64| {
-        gauge!(EXPIRY, "certificate" => role, "subject" => subject.to_owned()).set(end);
+        gauge!(EXPIRY, "certificate" => role, "subject" => crate::telemetry::label(subject))
+            .set(end);
     };
     let used = certificates
         .iter()

@@ -7,7 +7,7 @@ use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::LocalFleet;
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    catalog::{Change, Decision, Fault, Rejected, decide},
+    catalog::{Catalog, Change, Decision, Fault, Rejected, decide},
     configuration::{Plan, Terms, resources},
     time::Timestamp,
 };
@@ -52,18 +52,14 @@ pub(crate) async fn check(
     change: &Change,
     now: Timestamp,
 ) -> Result<(), Rejected> {
-    let (mut all, decision) = catalog.read(|catalog| {
-        let decision = decide(catalog, change, u64::MAX, now);
-        (resources(catalog), decision)
-    });
+    let catalog = catalog.read(Catalog::clone);
+    let decision = decide(&catalog, change, u64::MAX, now);
     let Ok(Decision::Put(made)) = decision else {
         // Whoever decides it says why not.
         return Ok(());
     };
     let name = change.name.clone();
-    all.retain(|(other, _)| *other != name);
-    all.push((name.clone(), Arc::new(made)));
-    all.sort_by(|(one, _), (other, _)| one.cmp(other));
+    let all = catalog.overlapping_configurations(&name, made);
     let terms = terms.clone();
     let judged = spawn_blocking(move || {
         let plan = Plan::new(terms).next(&all);

@@ -69,6 +69,11 @@ pub fn start_log(log: &config::Log) -> Result<(), TelemetryError> {
     Ok(())
 }
 
+/// A user's text as a label value. The exporter takes two backslashes for one that is already escaped, and would merge series.
+pub(crate) fn label(text: &str) -> String {
+    text.replace('\\', "\\\\")
+}
+
 /// Installs the recorder of this process and the task that keeps its histograms small.
 pub fn start_metrics() -> Result<PrometheusHandle, TelemetryError> {
     let handle = PrometheusBuilder::new()
@@ -84,4 +89,27 @@ pub fn start_metrics() -> Result<PrometheusHandle, TelemetryError> {
         }
     });
     Ok(handle)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_backslash_of_a_label_is_escaped() {
+        let recorder = PrometheusBuilder::new().build_recorder();
+        metrics::with_local_recorder(&recorder, || {
+            for site in [r"a\b", r"a\\b", r#"\"q"#] {
+                metrics::gauge!("devices", "site" => label(site)).set(1);
+            }
+        });
+        let page = recorder.handle().render();
+        for series in [
+            r#"{site="a\\b"}"#,
+            r#"{site="a\\\\b"}"#,
+            r#"{site="\\\"q"}"#,
+        ] {
+            assert!(page.contains(series), "{series}: {page}");
+        }
+    }
 }

@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use umbel_core::{
-    catalog::{Name, Resource},
+    catalog::Resources,
     configuration::{Plan, Terms},
     ids::{ClientId, Term},
 };
@@ -50,7 +50,7 @@ impl Configurations {
     }
 
     /// Goes by what `read` finds. One at a time, so that what is older never comes last.
-    pub(crate) fn follow(&self, read: impl FnOnce() -> Vec<(Name, Arc<Resource>)>) {
+    pub(crate) fn follow(&self, read: impl FnOnce() -> Resources) {
         let _one = self.following.lock();
         if let Some(next) = self.plan().next(&read()) {
             *self.plan.lock() = Arc::new(next);

@@ -9,7 +9,10 @@ use super::*;
 use crate::ConfigurationProgress;
 
 /// Resources as the catalog has them, at a revision.
-pub(super) fn configurations(revision: u64, specs: &[(&str, &str)]) -> Vec<(Name, Arc<Resource>)> {
+pub(super) fn configurations(
+    revision: u64,
+    specs: &[(&str, &str)],
+) -> umbel_core::catalog::Resources {
     let resources = specs.iter().map(|(name, spec)| {
         let resource = Resource {
             spec: (*spec).to_owned(),

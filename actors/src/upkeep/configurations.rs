@@ -14,7 +14,7 @@ use tokio::{
 };
 use tracing::debug;
 use umbel_core::{
-    catalog::{Name, Resource},
+    catalog::Resources,
     configuration::{Held, Issued, Misfit, Plan, REMINDER, Step, Wanted, is_ordinary, step},
     device::{Attributes, DeviceRecord},
     ids::{ClientId, DeviceId, ShardId},
@@ -49,7 +49,7 @@ type Answers = BTreeMap<Alike, Result<Option<Arc<Wanted>>, Misfit>>;
 
 impl LocalFleet {
     /// Has devices follow the configurations that `read` finds, from now on.
-    pub fn adopt_configurations(&self, read: impl FnOnce() -> Vec<(Name, Arc<Resource>)>) {
+    pub fn adopt_configurations(&self, read: impl FnOnce() -> Resources) {
         self.common.configurations.follow(read);
     }
 

@@ -155,8 +155,7 @@ pub(super) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
     Ok(uses.collect())
 }
 
-/// Refuses a silence or a rollout that names a rule which is not there. Neither keeps a rule from being deleted: both stay
-/// for a while after they are over.
+/// Rejects a silence or a rollout that names a missing rule.
 pub(super) fn check_named(catalog: &Catalog, kind: Kind, wanted: &Members) -> Result<(), Fault> {
     let spec = Spec::new(wanted);
     let check = |spec: &Spec<'_>, member, name: Name| match catalog.get(Kind::AlertRule, &name) {

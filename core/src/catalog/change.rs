@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{
-    alert_rule,
+    administrators, alert_rule,
     authority::Authority,
     built_in, configuration,
     copy::{BYTES_MAX, Catalog, RESOURCES_MAX, Resource, SPEC_BYTES_MAX, members, weight},
+    dependents,
     group::{self, Group},
     kind::{Kind, Name},
     merge::merged,
@@ -17,7 +18,6 @@ use super::{
     spec::{Fault, Use},
     status, template,
     token::{self, Token},
-    user,
     versions::{self, Revise},
 };
 use crate::{
@@ -27,8 +27,9 @@ use crate::{
     time::Timestamp,
 };
 
-/// Resources that are named when they need another one.
-const USERS_SHOWN: usize = 5;
+/// Marks a forced deletion in [`Conditions::differs`]. No resource reaches this revision. Release 0.2 cannot decode a new field,
+/// but it ignores a condition that always holds.
+const FORCED: u64 = u64::MAX;
 
 /// What is to become of a resource. The order is part of the format between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +77,21 @@ pub struct Conditions {
     pub matches: Option<Tags>,
     /// Only if it has none of them.
     pub differs: Option<Tags>,
+}
+
+impl Conditions {
+    /// The same conditions for a deletion that ignores dependents.
+    #[must_use]
+    pub fn forced(mut self) -> Self {
+        if let Tags::OneOf(revisions) = self.differs.get_or_insert(Tags::OneOf(Vec::new())) {
+            revisions.push(FORCED);
+        }
+        self
+    }
+
+    pub(super) fn is_forced(&self) -> bool {
+        matches!(&self.differs, Some(Tags::OneOf(revisions)) if revisions.contains(&FORCED))
+    }
 }
 
 /// A change that is asked for.
@@ -187,9 +203,10 @@ pub enum Rejected {
 fn in_use(by: &[(Kind, Name)], all: usize) -> String {
     let shown: Vec<String> = by
         .iter()
+        .take(5)
         .map(|(kind, name)| format!("{kind} `{name}`"))
         .collect();
-    let more = match all - by.len() {
+    let more = match all - shown.len() {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
@@ -198,6 +215,17 @@ fn in_use(by: &[(Kind, Name)], all: usize) -> String {
 
 /// Decides a change on all resources as of now. What is stored gets `revision` and `now`.
 pub fn decide(
+    catalog: &Catalog,
+    change: &Change,
+    revision: u64,
+    now: Timestamp,
+) -> Result<Decision, Rejected> {
+    let decision = propose(catalog, change, revision, now)?;
+    administrators::check(catalog, change, &decision)?;
+    Ok(decision)
+}
+
+fn propose(
     catalog: &Catalog,
     change: &Change,
     revision: u64,
@@ -225,7 +253,7 @@ pub fn decide(
             let wanted = merged(before.as_ref().ok_or_else(not_found)?, &said);
             (wanted, said)
         },
-        Verb::Delete => return free(catalog, kind, name).map(|()| Decision::Delete),
+        Verb::Delete => return check_deletion(catalog, change, now).map(|()| Decision::Delete),
         Verb::Steer(steer) => {
             let wanted = rollout::steered(catalog, change, steer, now)?;
             return stored(catalog, change, wanted, (revision, now));
@@ -365,8 +393,9 @@ fn read(spec: &str) -> Result<Members, Rejected> {
     members(spec).map_err(|error| Rejected::Invalid(Fault::new("/spec", error.to_string())))
 }
 
-/// Whether nobody needs the resource. What belongs to a user goes with them.
-fn free(catalog: &Catalog, kind: Kind, name: &Name) -> Result<(), Rejected> {
+/// A built-in resource returns when the resource that replaced it is deleted, so no dependent loses it.
+fn check_deletion(catalog: &Catalog, change: &Change, now: Timestamp) -> Result<(), Rejected> {
+    let (kind, name) = (change.kind, &change.name);
     if built_in::of(kind).is_some_and(|all| all.contains_key(name)) {
         let why = "it is built in, and stays: `disabled: true` in its spec switches it off";
         let made = catalog.made(kind, name);
@@ -374,18 +403,7 @@ fn free(catalog: &Catalog, kind: Kind, name: &Name) -> Result<(), Rejected> {
             .map(drop)
             .ok_or_else(|| Rejected::State(why.to_owned()));
     }
-    let mut by: Vec<(Kind, Name)> = catalog
-        .users(kind, name)
-        .filter(|(other, _)| kind != Kind::User || !user::belongs(*other))
-        .map(|(kind, name)| (kind, name.clone()))
-        .collect();
-    let all = by.len();
-    by.truncate(USERS_SHOWN);
-    if all == 0 {
-        Ok(())
-    } else {
-        Err(Rejected::InUse { by, all })
-    }
+    dependents::check(catalog, change, now)
 }
 
 /// Whether what a resource needs is there and fits. Apps get the policy of a role, and devices all others.
@@ -416,14 +434,15 @@ fn check_users(
     name: &Name,
     wanted: &Members,
 ) -> Result<(), Rejected> {
-    let mut users = catalog.users(kind, name);
+    let mut users = catalog
+        .users(kind, name)
+        .take_while(|_| kind == Kind::Policy);
     match users.find(|(kind, _)| *kind == Kind::Role) {
-        Some((user, whose)) if kind == Kind::Policy => policy::check_for(Subject::App, wanted)
-            .map_err(|fault| {
-                let detail = format!("{}; the {user} `{whose}` gives it to apps", fault.detail);
-                Rejected::Invalid(Fault::new(fault.pointer, detail))
-            }),
-        Some(_) | None => Ok(()),
+        Some((user, whose)) => policy::check_for(Subject::App, wanted).map_err(|fault| {
+            let detail = format!("{}; the {user} `{whose}` gives it to apps", fault.detail);
+            Rejected::Invalid(Fault::new(fault.pointer, detail))
+        }),
+        None => Ok(()),
     }
 }
 

@@ -1,11 +1,11 @@
 //! A configuration: what some devices should run, in versions that never change.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     change::Rejected,
-    copy::Resource,
-    kind::Kind,
+    copy::{Catalog, Resource, Resources},
+    kind::{Kind, Name},
     spec::{Fault, Spec},
     status::STATUS,
 };
@@ -44,6 +44,33 @@ impl Configuration {
         };
         let read = read(&Spec::new(&said)).ok()?;
         Some(Self { activation, ..read })
+    }
+}
+
+/// The type and the site of the devices that a configuration is for. `None` stands for any.
+pub(super) type Reach = [Option<Arc<str>>; 2];
+
+pub(super) fn reach(spec: &Members) -> Reach {
+    ["type", "site"].map(|field| {
+        let only = spec.get(field).and_then(Json::text);
+        only.filter(|only| *only != ANY).map(Arc::from)
+    })
+}
+
+impl Catalog {
+    /// A new version of a configuration, and the other configurations that can apply to the same device.
+    pub fn overlapping_configurations(&self, name: &Name, resource: Resource) -> Resources {
+        let own = reach(&resource.members());
+        let overlaps = |other: &Reach| {
+            let mut pairs = own.iter().zip(other);
+            pairs.all(|(own, other)| own.is_none() || other.is_none() || own == other)
+        };
+        let others = self.reaches.iter().filter(|(_, reach)| overlaps(reach));
+        let others = others.filter_map(|(other, _)| {
+            let resource = self.get(Kind::Configuration, other)?;
+            Some((other.clone(), Arc::clone(resource)))
+        });
+        others.chain([(name.clone(), Arc::new(resource))]).collect()
     }
 }
 

@@ -1,16 +1,23 @@
 //! All resources, as a node holds them in memory.
 
-use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
 use super::{
     built_in,
+    configuration::{self, Reach},
     group::Group,
     kind::{Kind, Name},
+    versions,
 };
 use crate::{
     json::{self, DEPTH_MAX, Json, JsonError, JsonLimits, Members},
+    shared_map::SharedMap,
     time::Timestamp,
 };
 
@@ -59,20 +66,26 @@ pub fn members(spec: &str) -> Result<Members, JsonError> {
     }
 }
 
-/// A resource, and what it needs.
-#[derive(Clone, Debug)]
-struct Entry {
-    resource: Arc<Resource>,
-    uses: Box<[(Kind, Name)]>,
-}
+/// The resources of one kind.
+pub type Resources = SharedMap<Name, Arc<Resource>>;
 
-/// A copy of all resources.
+type Key = (Kind, Name);
+
+/// A copy of all resources. A clone is a cheap snapshot.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
-    kinds: BTreeMap<Kind, BTreeMap<Name, Entry>>,
+    kinds: BTreeMap<Kind, Resources>,
+    /// Pairs of a resource and another one that needs it. `None` is never stored: it is where a lookup starts.
+    needed_by: SharedMap<(Key, Option<Key>), ()>,
+    /// The groups that have a query.
+    pub(super) dynamic_groups: Resources,
+    /// The type and the site of each configuration.
+    pub(super) reaches: SharedMap<Name, Reach>,
     resources: usize,
     /// Counted, because every change of a device asks whether there are any.
     pub(super) groups_with_policies: usize,
+    /// The policies and templates for which [`super::may_attach`] holds.
+    pub(super) attaching: usize,
     bytes: usize,
 }
 
@@ -85,8 +98,7 @@ impl Catalog {
 
     /// One resource that somebody made.
     pub(super) fn made(&self, kind: Kind, name: &Name) -> Option<&Arc<Resource>> {
-        let entry = self.kinds.get(&kind)?.get(name)?;
-        Some(&entry.resource)
+        self.kinds.get(&kind)?.get(name)
     }
 
     /// The resources of a kind in the order of their names, after one of them.
@@ -96,13 +108,21 @@ impl Catalog {
         after: Option<&Name>,
     ) -> impl Iterator<Item = (&Name, &Arc<Resource>)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let entries = self.kinds.get(&kind).into_iter();
-        let made = entries
-            .flat_map(move |entries| entries.range::<Name, _>((from, Bound::Unbounded)))
-            .map(|(name, entry)| (name, &entry.resource));
+        let made = self.kinds.get(&kind).map(|made| made.after(after));
+        let made = made.into_iter().flatten();
         let built_in = built_in::of(kind).into_iter();
         let built_in = built_in.flat_map(move |all| all.range::<Name, _>((from, Bound::Unbounded)));
         built_in::overlaid(made, built_in)
+    }
+
+    /// A snapshot of the resources of a kind, without those that are built in.
+    pub fn snapshot(&self, kind: Kind) -> Resources {
+        self.kinds.get(&kind).cloned().unwrap_or_default()
+    }
+
+    /// The names of the resources of a kind that were created, changed or deleted since an earlier clone of the catalog.
+    pub fn changed_since(&self, earlier: &Self, kind: Kind) -> BTreeSet<Name> {
+        self.snapshot(kind).changed_since(&earlier.snapshot(kind))
     }
 
     /// How many resources there are.
@@ -122,47 +142,61 @@ impl Catalog {
 
     /// Takes a resource as it is from now on; `None` if there is none any more.
     pub fn put(&mut self, kind: Kind, name: &Name, resource: Option<Resource>) {
-        let has_policies =
-            |one: &Resource| kind == Kind::Group && !Group::of(one).policies.is_empty();
+        let resource = resource.map(Arc::new);
         let entries = self.kinds.entry(kind).or_default();
-        let before = match resource {
-            Some(resource) => {
-                self.resources += 1;
-                self.groups_with_policies += usize::from(has_policies(&resource));
-                self.bytes += weight(name, &resource);
-                let entry = Entry {
-                    uses: uses(kind, name, &resource),
-                    resource: Arc::new(resource),
-                };
-                entries.insert(name.clone(), entry)
-            },
-            None => entries.remove(name),
-        };
-        if let Some(before) = before {
-            self.resources -= 1;
-            self.groups_with_policies -= usize::from(has_policies(&before.resource));
-            self.bytes -= weight(name, &before.resource);
+        if let Some(before) = entries.set(name, resource.clone()) {
+            self.index((kind, name), &before, false);
+        }
+        if let Some(resource) = resource {
+            self.index((kind, name), &resource, true);
         }
     }
 
-    /// The resources that need this one.
-    pub fn users(&self, kind: Kind, name: &Name) -> impl Iterator<Item = (Kind, &Name)> {
-        let all = self.kinds.iter();
-        let all = all.filter(move |(other, _)| other.needs().contains(&kind));
-        let all = all.flat_map(|(kind, entries)| entries.iter().map(|entry| (*kind, entry)));
-        let needs = move |entry: &Entry| {
-            let mut uses = entry.uses.iter();
-            uses.any(|(used, other)| *used == kind && other == name)
+    /// Adds a resource to the counters and indexes, or removes it from them.
+    fn index(&mut self, (kind, name): (Kind, &Name), resource: &Arc<Resource>, is_added: bool) {
+        let count = |counter: &mut usize, by: usize| {
+            *counter = if is_added {
+                *counter + by
+            } else {
+                *counter - by
+            };
         };
-        all.filter(move |(_, (_, entry))| needs(entry))
-            .map(|(kind, (name, _))| (kind, name))
+        count(&mut self.resources, 1);
+        count(&mut self.bytes, weight(name, resource));
+        count(
+            &mut self.attaching,
+            versions::attaches(kind, resource).into(),
+        );
+        for used in uses(kind, name, resource) {
+            let pair = (used, Some((kind, name.clone())));
+            self.needed_by.set(&pair, is_added.then_some(()));
+        }
+        if kind == Kind::Group {
+            let group = Group::of(resource);
+            let has_policies = !group.policies.is_empty();
+            count(&mut self.groups_with_policies, has_policies.into());
+            let is_dynamic = is_added && group.query.is_some();
+            self.dynamic_groups
+                .set(name, is_dynamic.then(|| Arc::clone(resource)));
+        } else if kind == Kind::Configuration {
+            let reach = is_added.then(|| configuration::reach(&resource.members()));
+            self.reaches.set(name, reach);
+        }
+    }
+
+    /// The resources that are invalid without this one.
+    pub fn users(&self, kind: Kind, name: &Name) -> impl Iterator<Item = (Kind, &Name)> {
+        let start = ((kind, name.clone()), None);
+        let pairs = self.needed_by.after(Some(&start));
+        let pairs = pairs.take_while(move |((used, _), ())| *used == start.0);
+        pairs.filter_map(|((_, user), ())| user.as_ref().map(|(kind, name)| (*kind, name)))
     }
 }
 
 /// What a resource needs. What an earlier release let in may not fit the rules of today, and then protects nothing.
-fn uses(kind: Kind, name: &Name, resource: &Resource) -> Box<[(Kind, Name)]> {
+fn uses(kind: Kind, name: &Name, resource: &Resource) -> Vec<Key> {
     if kind.needs().is_empty() {
-        return Box::default();
+        return Vec::new();
     }
     let uses = kind.check(name, &resource.members()).unwrap_or_default();
     uses.into_iter()

@@ -19,10 +19,7 @@ use crate::{
 impl Catalog {
     /// The groups that choose their devices by a query.
     pub fn groups_with_query(&self) -> impl Iterator<Item = (&Name, &Arc<Resource>)> {
-        // Most groups have none, and reading them all would take long.
-        let may_have_one = |group: &Resource| group.spec.contains("\"query\":");
-        let groups = self.list(Kind::Group, None);
-        groups.filter(move |(_, group)| may_have_one(group) && Group::of(group).query.is_some())
+        self.dynamic_groups.iter()
     }
 
     /// A query as devices can be asked: they know those groups that they were put into, and not where their site is.

@@ -6,6 +6,7 @@
 //! Who orders changes, stores rows and carries them to other nodes is not known here. A new kind is a number in [`Kind`] and
 //! a file with its check. What a policy has beside its document is in [`Versions`].
 
+mod administrators;
 mod alert_rule;
 mod authority;
 mod built_in;
@@ -15,6 +16,7 @@ mod channel;
 mod command;
 mod configuration;
 mod copy;
+mod dependents;
 mod device_type;
 pub mod document;
 mod first_connect;
@@ -48,7 +50,8 @@ pub use authority::Authority;
 pub use cascade::gone_with;
 pub use change::{Change, Conditions, Decision, Outcome, Rejected, Tags, Verb, decide};
 pub use configuration::Configuration;
-pub use copy::{BYTES_MAX, Catalog, RESOURCES_MAX, Resource, SPEC_BYTES_MAX, members};
+pub use copy::{BYTES_MAX, Catalog, RESOURCES_MAX, Resource, Resources, SPEC_BYTES_MAX, members};
+pub use dependents::DEPENDENTS_MAX;
 pub use device_type::DeviceType;
 pub use first_connect::{FirstConnect, Newcomers, Recipe};
 pub use group::Group;

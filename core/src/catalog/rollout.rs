@@ -156,7 +156,7 @@ pub(super) fn status(
     let definition = read(catalog, &Spec::new(wanted)).map_err(Rejected::Invalid)?;
     let stored = catalog.get(Kind::Rollout, &change.name);
     let Some((stored, current)) = stored.zip(catalog.rollout(&change.name)) else {
-        if stored.is_none() && catalog.list(Kind::Rollout, None).count() >= ALL_MAX {
+        if stored.is_none() && catalog.snapshot(Kind::Rollout).len() >= ALL_MAX {
             let (what, max) = ("rollouts".into(), ALL_MAX);
             return Err(Rejected::Full { what, max });
         }
@@ -191,7 +191,7 @@ pub(super) fn status(
     Ok(written(&status))
 }
 
-/// What has to hold until a rollout starts. Later, what it names may go: its file can still be applied.
+/// Checks what must hold until a rollout starts. The file of a finished rollout stays valid after the resources it names are deleted.
 fn check_start(catalog: &Catalog, definition: &Definition, now: Timestamp) -> Result<(), Fault> {
     if definition.schedule.end.is_some_and(|end| end <= now) {
         return Err(Fault::new("/spec/schedule/end", "is in the past"));

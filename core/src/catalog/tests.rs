@@ -4,6 +4,7 @@ use super::{
 };
 use crate::time::Timestamp;
 
+mod dependents;
 mod groups;
 mod people;
 mod sinks;

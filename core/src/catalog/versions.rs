@@ -165,14 +165,15 @@ fn number(members: &Members, name: &str) -> Option<u64> {
 /// Whether certificates may have policies at all: one was attached, or a template or group names some. Otherwise, nobody has to
 /// ask what a certificate has. A policy stays marked until it is deleted, which nobody can while a certificate has it.
 pub fn may_attach(catalog: &Catalog) -> bool {
-    let mut policies = catalog.list(Kind::Policy, None);
-    let mut templates = catalog.list(Kind::Template, None);
-    // Reading all policies would cost more than to look for the member.
-    policies.any(|(_, policy)| policy.spec.contains(MEMBER) && Versions::of(policy).is_attached)
-        || catalog.has_group_policies()
-        || templates.any(|(_, template)| {
-            Template::of(template).is_some_and(|template| template.has_policies())
-        })
+    catalog.attaching > 0 || catalog.has_group_policies()
+}
+
+/// Whether a resource is a policy that a certificate may have, or a template that gives policies to certificates.
+pub(super) fn attaches(kind: Kind, resource: &Resource) -> bool {
+    if kind == Kind::Template {
+        return Template::of(resource).is_some_and(|template| template.has_policies());
+    }
+    kind == Kind::Policy && resource.spec.contains(MEMBER) && Versions::of(resource).is_attached
 }
 
 /// The document alone, of what is stored.

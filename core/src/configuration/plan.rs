@@ -9,11 +9,12 @@ use super::{
     wish::{self, OWN, PIN, Pins},
 };
 use crate::{
-    catalog::{Catalog, Configuration, Kind, Name, Resource},
+    catalog::{Catalog, Configuration, Kind, Name, Resources},
     device::Attributes,
     ids::ShadowName,
     json::{self, Json, Members},
     shadow::{Patch, ShadowKind},
+    shared_map::SharedMap,
 };
 
 /// Pairs of a type and a site that are tried out for a change. Beyond, devices are judged when it is their turn.
@@ -97,23 +98,21 @@ pub enum Misfit {
 /// A type and a site; `None` is any.
 type Reach = (Option<String>, Option<String>);
 
-/// A configuration and its revision; `None` if this release cannot read it.
-type Known = (u64, Option<Arc<Configuration>>);
-
 /// All configurations, sorted by whom they are for.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
     terms: Terms,
     number: u64,
-    known: BTreeMap<Name, Known>,
-    reaches: BTreeMap<Reach, Vec<Name>>,
+    resources: Resources,
+    /// The resources that this release can read.
+    known: SharedMap<Name, Arc<Configuration>>,
+    /// Names in ascending order.
+    reaches: SharedMap<Reach, Arc<[Name]>>,
 }
 
 /// The resources of which a plan is made.
-pub fn resources(catalog: &Catalog) -> Vec<(Name, Arc<Resource>)> {
-    let all = catalog.list(Kind::Configuration, None);
-    all.map(|(name, resource)| (name.clone(), Arc::clone(resource)))
-        .collect()
+pub fn resources(catalog: &Catalog) -> Resources {
+    catalog.snapshot(Kind::Configuration)
 }
 
 impl Plan {
@@ -127,28 +126,40 @@ impl Plan {
 
     /// The plan that follows this one; `None` if nothing changed. What did not change is not read again.
     #[must_use]
-    pub fn next(&self, resources: &[(Name, Arc<Resource>)]) -> Option<Self> {
-        let revisions = self.known.iter().map(|(name, (known, _))| (name, *known));
-        let now = resources.iter().map(|(name, one)| (name, one.revision));
-        if revisions.eq(now) {
+    pub fn next(&self, resources: &Resources) -> Option<Self> {
+        let changed = resources.changed_since(&self.resources);
+        if changed.is_empty() {
             return None;
         }
-        let mut next = Self::new(self.terms.clone());
-        next.number = self.number + 1;
-        for (name, resource) in resources {
-            let before = self.known.get(name);
-            let before = before.filter(|(revision, _)| *revision == resource.revision);
-            let one = match before {
-                Some((_, one)) => one.clone(),
-                None => Configuration::of(resource).map(Arc::new),
-            };
-            if let Some(one) = &one {
-                let reach = (one.device_type.clone(), one.site.clone());
-                next.reaches.entry(reach).or_default().push(name.clone());
+        let mut next = Self {
+            number: self.number + 1,
+            resources: resources.clone(),
+            ..self.clone()
+        };
+        for name in &changed {
+            let one = resources.get(name).and_then(|one| Configuration::of(one));
+            let one = one.map(Arc::new);
+            if let Some(before) = next.known.set(name, one.clone()) {
+                next.list(name, &before, false);
             }
-            next.known.insert(name.clone(), (resource.revision, one));
+            if let Some(one) = one {
+                next.list(name, &one, true);
+            }
         }
         Some(next)
+    }
+
+    /// Adds a configuration to the list for its type and site, or removes it.
+    fn list(&mut self, name: &Name, one: &Configuration, is_added: bool) {
+        let reach = (one.device_type.clone(), one.site.clone());
+        let listed = self.reaches.get(&reach);
+        let mut names = listed.map(|names| names.to_vec()).unwrap_or_default();
+        names.retain(|other| other != name);
+        if is_added {
+            names.insert(names.partition_point(|other| other < name), name.clone());
+        }
+        self.reaches
+            .set(&reach, (!names.is_empty()).then(|| names.into()));
     }
 
     /// How configurations reach devices.
@@ -176,10 +187,10 @@ impl Plan {
         let names = reaches.iter().filter_map(|reach| self.reaches.get(reach));
         let mut layers = Vec::new();
         for name in names
-            .flatten()
+            .flat_map(|names| names.iter())
             .filter(|name| !wish::is_left_out(said, name))
         {
-            let Some((_, Some(one))) = self.known.get(name) else {
+            let Some(one) = self.known.get(name) else {
                 continue;
             };
             let pinned = pins.version(name, one);
@@ -212,7 +223,7 @@ impl Plan {
         said: &Attributes,
         name: &Name,
     ) -> Result<&Configuration, String> {
-        let Some((_, Some(one))) = self.known.get(name) else {
+        let Some(one) = self.known.get(name) else {
             return Err(format!("there is no configuration `{name}`"));
         };
         let reach = (one.device_type.clone(), one.site.clone());
@@ -224,7 +235,7 @@ impl Plan {
         }
         match Pins::of(said).ok().and_then(|pins| pins.version(name, one)) {
             Some(version) => Err(format!("it is pinned to {version}")),
-            None => Ok(one),
+            None => Ok(one.as_ref()),
         }
     }
 
@@ -247,7 +258,7 @@ impl Plan {
 
     /// Whether all devices could have what a configuration brings them, together with the others. Says for whom it is wrong.
     pub fn check(&self, name: &Name) -> Result<(), (String, Misfit)> {
-        let Some((_, Some(one))) = self.known.get(name) else {
+        let Some(one) = self.known.get(name) else {
             return Ok(());
         };
         for (version, body) in &one.versions {
@@ -285,8 +296,8 @@ impl Plan {
     fn named(&self, part: impl Fn(&Reach) -> &Option<String>) -> Vec<Option<&String>> {
         let mut named: Vec<_> = self
             .reaches
-            .keys()
-            .map(|reach| part(reach).as_ref())
+            .iter()
+            .map(|(reach, _)| part(reach).as_ref())
             .collect();
         named.push(None);
         named.sort_unstable();

@@ -1,6 +1,7 @@
 //! Rows as CSV, which an import reads back as they were.
 
 use super::{Row, Table, schema::Cell};
+use crate::spreadsheet;
 
 /// The first line of a table's file. With the byte-order mark, spreadsheets show `°C` as it is.
 pub fn csv_header(table: Table) -> String {
@@ -17,25 +18,25 @@ pub fn csv_line(row: &Row) -> String {
             let pairs = text.as_bytes().chunks(2).map(String::from_utf8_lossy);
             pairs.collect::<Vec<_>>().join(":")
         },
-        Some(Cell::Text(text)) if needs_guard(text) => format!("'{text}"),
+        Some(Cell::Text(text)) if looks_null(text) => format!("'{text}"),
+        Some(Cell::Text(text)) => spreadsheet::guarded(text).into_owned(),
         cell => cell.as_ref().map(Cell::to_string).unwrap_or_default(),
     };
     line(row.cells.iter().enumerate().map(text))
 }
 
 /// What a field of a CSV file says: nothing if it is a database's null.
-pub(super) fn unguarded(field: &str) -> &str {
+pub(super) fn unguarded(field: &str) -> String {
     match field.strip_prefix('\'') {
-        Some(text) if needs_guard(text) => text,
-        _ if is_null(field) => "",
-        _ => field,
+        Some(text) if looks_null(text) => text.to_owned(),
+        _ if is_null(field) => String::new(),
+        _ => spreadsheet::unguarded(field),
     }
 }
 
-/// Whether a spreadsheet would run it as a formula, or an import take it for something else.
-fn needs_guard(text: &str) -> bool {
-    let text = text.trim_start_matches('\'');
-    text.trim_start().starts_with(['=', '+', '-', '@']) || is_null(text)
+/// Whether an import would take a text for a null, or for a guarded one.
+fn looks_null(text: &str) -> bool {
+    is_null(text.trim_start_matches('\''))
 }
 
 fn is_null(text: &str) -> bool {
@@ -44,7 +45,7 @@ fn is_null(text: &str) -> bool {
 
 fn line(fields: impl Iterator<Item = String>) -> String {
     let quoted = |field: String| {
-        if field.contains(['"', ',', ';']) || field.trim() != field {
+        if field.contains(['"', ',', ';', '\t', '\r', '\n']) || field.trim() != field {
             format!("\"{}\"", field.replace('"', "\"\""))
         } else {
             field

@@ -14,7 +14,7 @@ use super::{
     schema::{Cell, normalized},
     wiring::encoding,
 };
-use crate::{json::shown, spelling::distance, text};
+use crate::{json::shown, spelling::distance, spreadsheet::Sheet, text};
 
 /// Who has more than these mends a whole column, and needs no list.
 pub(super) const FAULTS_MAX: usize = 50;
@@ -200,35 +200,13 @@ impl Import {
     }
 
     fn add_csv(&mut self, name: &str, text: &str) -> Result<(), String> {
-        let first = |text: &str| {
-            text.lines()
-                .find(|line| !line.trim().is_empty())
-                .unwrap_or_default()
-                .to_owned()
-        };
-        let header = first(text);
-        let count = |delimiter: &u8| header.matches(char::from(*delimiter)).count();
-        let delimiter = b"|\t;,".iter().copied().max_by_key(count).unwrap_or(b',');
-        let mut reader = csv::ReaderBuilder::new();
-        let reader = reader
-            .has_headers(false)
-            .flexible(true)
-            .delimiter(delimiter);
-        // A line that ends in CR LF would be counted with the one before it.
-        let text = text.replace("\r\n", "\n").replace('\r', "\n");
+        let sheet = Sheet::new(text)?;
         let mut known: Option<(Table, Positions)> = None;
-        for record in reader.from_reader(text.as_bytes()).records() {
-            let record = record.map_err(|why| why.to_string())?;
-            let number = record
-                .position()
-                .map_or(0, |position| line_of(&text, position));
-            let fields: Vec<_> = record.iter().collect();
-            let is_hint = known.is_none() && record.as_slice().starts_with("sep=");
-            if is_hint || record.as_slice().trim().is_empty() {
-                continue;
-            }
+        for record in sheet.records() {
+            let record = record?;
+            let (number, fields) = (record.line, record.fields());
             let Some((table, positions)) = &known else {
-                known = self.header(name, number, &fields, delimiter)?;
+                known = self.header(name, number, &fields, sheet.delimiter())?;
                 if known.is_none() {
                     return Ok(());
                 }
@@ -240,7 +218,7 @@ impl Import {
                     "row {number} of {table} has {has} fields, and the header {wanted}"
                 ));
             }
-            let fields = fields.iter().map(|field| Ok(unguarded(field).to_owned()));
+            let fields = fields.iter().map(|field| Ok(unguarded(field)));
             self.add(*table, number, positions, fields);
         }
         Ok(())
@@ -252,9 +230,9 @@ impl Import {
         name: &str,
         number: usize,
         fields: &[&str],
-        delimiter: u8,
+        delimiter: char,
     ) -> Result<Option<(Table, Positions)>, String> {
-        let between = char::from(delimiter).to_string();
+        let between = delimiter.to_string();
         let quoted = format!(
             " (the header is `{}`)",
             shown(&fields.join(between.as_str()))
@@ -364,13 +342,6 @@ impl Import {
             self.warnings.insert(warning);
         }
     }
-}
-
-/// The reader's position is that before the empty lines which it skipped.
-fn line_of(text: &str, position: &csv::Position) -> usize {
-    let from = usize::try_from(position.byte()).unwrap_or_default();
-    let skipped = text.bytes().skip(from).take_while(|byte| *byte == b'\n');
-    usize::try_from(position.line()).unwrap_or_default() + skipped.count()
 }
 
 /// The table of a file such as `export/Device_20261205.csv`; or else the last whose primary key is among the columns, since

@@ -7,8 +7,12 @@ use thiserror::Error;
 use super::place::{At, Mistake};
 use crate::json::{Json, Members};
 
-/// Longest text that a function makes. Texts are made of texts, so this also bounds the work.
+/// Longest text that a function makes.
 const TEXT_BYTES_MAX: usize = 10 << 10;
+/// The most bytes that one property may expand to, including intermediate values.
+const EXPANSION_BYTES_MAX: usize = 1 << 20;
+/// The memory of a list item, without its text.
+const ITEM_BYTES: usize = 64;
 /// How parameters begin that the server fills from the certificate.
 const OF_CERTIFICATE: &str = "AWS::IoT::Certificate::";
 /// What comes behind it.
@@ -80,6 +84,11 @@ pub enum Unresolved {
     /// A text came out too long.
     #[error("a text of the template came out longer than {TEXT_BYTES_MAX} bytes")]
     TooLong,
+    /// The references of a property expand to too much data.
+    #[error(
+        "a property of the template expands to more than {EXPANSION_BYTES_MAX} bytes: send shorter parameters"
+    )]
+    TooLarge,
     /// It is for another certificate than the device's.
     #[error(
         "the template does not take the certificate of the device: its `CertificateId` has to be \
@@ -238,44 +247,66 @@ impl Expression {
 
     /// What it comes to with these parameters.
     pub(super) fn resolve(&self, with: &With<'_>) -> Result<Json, Unresolved> {
+        self.expand(with, &mut Budget(EXPANSION_BYTES_MAX))
+    }
+
+    fn expand(&self, with: &With<'_>, budget: &mut Budget) -> Result<Json, Unresolved> {
         match self {
             Self::Plain(json) => Ok(json.clone()),
             Self::List(items) => {
-                let items = items.iter().map(|item| item.resolve(with));
+                let items = items.iter().map(|item| item.expand(with, budget));
                 Ok(Json::Array(items.collect::<Result<_, _>>()?))
             },
             Self::Object(members) => {
                 let members = members.iter();
-                let members =
-                    members.map(|(name, member)| Ok((Arc::clone(name), member.resolve(with)?)));
+                let members = members
+                    .map(|(name, member)| Ok((Arc::clone(name), member.expand(with, budget)?)));
                 Ok(Json::Object(members.collect::<Result<_, Unresolved>>()?))
             },
-            Self::Ref(name) => with.value(name).map(Json::Text),
+            Self::Ref(name) => with.value(name, budget).map(Json::Text),
             Self::Join(between, parts) => {
-                let parts = list("the list of Fn::Join", parts.resolve(with)?)?;
-                joined("an item of Fn::Join", parts.into_iter().map(Ok), between)
+                let parts = list("the list of Fn::Join", parts.expand(with, budget)?)?;
+                let whole = joined("an item of Fn::Join", parts.into_iter().map(Ok), between)?;
+                budget.text(&whole).map(Json::Text)
             },
             Self::Sub(parts) => {
-                let parts = parts.iter().map(|part| part.resolve(with));
-                joined("a value of Fn::Sub", parts, "")
+                let parts = parts.iter().map(|part| part.expand(with, budget));
+                let whole = joined("a value of Fn::Sub", parts, "")?;
+                budget.text(&whole).map(Json::Text)
             },
             Self::Split(at, whole) => {
-                let whole = whole.resolve(with)?;
+                let whole = whole.expand(with, budget)?;
                 let whole = plain("the text of Fn::Split", &whole)?;
+                budget.spend(whole.len() + whole.matches(at.as_ref()).count() * ITEM_BYTES)?;
                 let parts = whole.split(at.as_ref());
                 let parts = parts.map(|part| Json::Text(Arc::from(part)));
                 Ok(Json::Array(parts.collect()))
             },
             Self::Select(at, items) => {
-                let at = at.resolve(with)?;
+                let at = at.expand(with, budget)?;
                 let at = plain("the number of Fn::Select", &at)?;
-                let items = list("the list of Fn::Select", items.resolve(with)?)?;
+                let items = list("the list of Fn::Select", items.expand(with, budget)?)?;
                 let item = at.parse().ok().and_then(|at: usize| items.get(at));
                 let item = item.cloned();
                 item.ok_or_else(|| Unresolved::NoItem(at.into_owned(), items.len()))
             },
-            Self::FindInMap(all) => with.find(all),
+            Self::FindInMap(all) => with.find(all, budget),
         }
+    }
+}
+
+/// The bytes that an expansion may still allocate.
+struct Budget(usize);
+
+impl Budget {
+    fn spend(&mut self, bytes: usize) -> Result<(), Unresolved> {
+        self.0 = self.0.checked_sub(bytes).ok_or(Unresolved::TooLarge)?;
+        Ok(())
+    }
+
+    /// Copies a text.
+    fn text(&mut self, text: &str) -> Result<Arc<str>, Unresolved> {
+        self.spend(text.len()).map(|()| Arc::from(text))
     }
 }
 
@@ -283,18 +314,17 @@ fn joined(
     what: &str,
     parts: impl Iterator<Item = Result<Json, Unresolved>>,
     between: &str,
-) -> Result<Json, Unresolved> {
+) -> Result<String, Unresolved> {
     let mut whole = String::new();
     for (at, part) in parts.enumerate() {
-        if at > 0 {
-            whole.push_str(between);
-        }
-        whole.push_str(&plain(what, &part?)?);
-        if whole.len() > TEXT_BYTES_MAX {
+        let (between, part) = (if at > 0 { between } else { "" }, part?);
+        let part = plain(what, &part)?;
+        if whole.len() + between.len() + part.len() > TEXT_BYTES_MAX {
             return Err(Unresolved::TooLong);
         }
+        whole.extend([between, &part]);
     }
-    Ok(Json::Text(Arc::from(whole)))
+    Ok(whole)
 }
 
 /// What expressions are computed with.
@@ -306,23 +336,27 @@ pub(super) struct With<'a> {
 }
 
 impl With<'_> {
-    fn value(&self, name: &str) -> Result<Arc<str>, Unresolved> {
-        let given = self.values.get(name).map(|given| Arc::from(given.as_str()));
-        let default = || self.names.get(name).cloned().flatten();
-        let value = given.or_else(default);
-        value.ok_or_else(|| Unresolved::Missing(name.to_owned()))
+    fn value(&self, name: &str, budget: &mut Budget) -> Result<Arc<str>, Unresolved> {
+        let given = self.values.get(name).map(String::as_str);
+        let value = given.or_else(|| self.names.get(name)?.as_deref());
+        budget.text(value.ok_or_else(|| Unresolved::Missing(name.to_owned()))?)
     }
 
-    fn find(&self, [map, first, second]: &[Expression; 3]) -> Result<Json, Unresolved> {
-        let key = |one: &Expression| -> Result<String, Unresolved> {
-            let key = one.resolve(self)?;
+    fn find(
+        &self,
+        [map, first, second]: &[Expression; 3],
+        budget: &mut Budget,
+    ) -> Result<Json, Unresolved> {
+        let mut key = |one: &Expression| -> Result<String, Unresolved> {
+            let key = one.expand(self, budget)?;
             Ok(plain("a key of Fn::FindInMap", &key)?.into_owned())
         };
         let (map, first, second) = (key(map)?, key(first)?, key(second)?);
         let found = self.mappings.get(&map).and_then(Json::members);
         let found = found.and_then(|map| map.get(&first)?.members()?.get(&second));
-        let found = found.cloned();
-        found.ok_or(Unresolved::NoEntry { map, first, second })
+        let found = found.ok_or(Unresolved::NoEntry { map, first, second })?;
+        budget.spend(found.to_text().len())?;
+        Ok(found.clone())
     }
 }
 
@@ -366,5 +400,33 @@ pub(super) fn plain<'a>(
         Json::Null | Json::Array(_) | Json::Object(_) => {
             Err(Unresolved::Kind(what.to_owned(), "a text"))
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expansion_stops_at_its_budget() {
+        let values = BTreeMap::from([("S".to_owned(), "x,".repeat(4_000))]);
+        let with = With {
+            names: &BTreeMap::new(),
+            values: &values,
+            mappings: &Members::default(),
+        };
+        let one = Expression::Ref("S".into());
+        let split = Expression::Split(",".into(), Box::new(one.clone()));
+        let join = |count| {
+            Expression::Join(
+                "".into(),
+                Box::new(Expression::List(vec![one.clone(); count])),
+            )
+        };
+        assert!(join(1).resolve(&with).is_ok() && split.resolve(&with).is_ok());
+        assert_eq!(join(2).resolve(&with), Err(Unresolved::TooLong));
+        for large in [join(700), Expression::List(vec![split; 10])] {
+            assert_eq!(large.resolve(&with), Err(Unresolved::TooLarge));
+        }
     }
 }

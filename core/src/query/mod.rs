@@ -153,6 +153,15 @@ impl Query {
         Ok(())
     }
 
+    /// Whether a term selects this value of a field. A pattern counts only for groups, where it expands to their queries.
+    pub(crate) fn names(&self, field: &Field, value: &str) -> bool {
+        self.tree.has_term(&|own, test| {
+            own == field
+                && (*field == Field::Group || matches!(test, Test::Same(_)))
+                && test.passes(Value::Text(value))
+        })
+    }
+
     /// The query as it is evaluated.
     pub(crate) const fn tree(&self) -> &Node {
         &self.tree

@@ -44,6 +44,15 @@ impl Node {
         }
     }
 
+    /// Whether any term passes a check.
+    pub(super) fn has_term(&self, check: &dyn Fn(&Field, &Test) -> bool) -> bool {
+        match self {
+            Self::All(parts) | Self::Any(parts) => parts.iter().any(|part| part.has_term(check)),
+            Self::Not(part) => part.has_term(check),
+            Self::Term(term) => check(&term.0, &term.1),
+        }
+    }
+
     /// Whether it holds, if the record can say.
     pub(super) fn verdict(&self, facts: &dyn Facts) -> Option<bool> {
         match self {

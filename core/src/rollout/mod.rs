@@ -12,7 +12,7 @@ mod status;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 pub use definition::{
     AbortRule, Action, Definition, Failure, Gate, OfflineLimit, Retries, Size, Stage, Targets,
@@ -25,6 +25,7 @@ pub use status::{Cancel, Order, State, Status, Steer, Transition};
 use crate::{
     catalog::{Catalog, EventType, Kind, Name},
     query::Query,
+    shared_map::SharedMap,
     time::Timestamp,
 };
 
@@ -73,8 +74,10 @@ impl Rollout {
 #[derive(Clone, Debug, Default)]
 pub struct Rollouts {
     revision: u64,
-    by_id: BTreeMap<u64, Arc<Rollout>>,
-    ids: BTreeMap<Name, u64>,
+    /// The catalog that they were read from.
+    source: Catalog,
+    by_id: SharedMap<u64, Arc<Rollout>>,
+    ids: SharedMap<Name, u64>,
     publishes_jobs: bool,
     publishes_executions: bool,
 }
@@ -85,22 +88,29 @@ impl Rollouts {
     #[must_use]
     pub fn next(&self, catalog: &Catalog, revision: u64) -> Self {
         let mut next = Self {
-            revision,
+            revision: revision.max(self.revision),
+            source: catalog.clone(),
             publishes_jobs: catalog.publishes(EventType::Job),
             publishes_executions: catalog.publishes(EventType::JobExecution),
-            ..Self::default()
+            ..self.clone()
         };
-        for (name, resource) in catalog.list(Kind::Rollout, None) {
-            let known = self.named(name).filter(|known| {
-                known.revision == resource.revision
-                    && (known.status.state.has_ended()
-                        || known.selector == known.definition.targets.selector(catalog))
+        let has_changed = |kind| !catalog.changed_since(&self.source, kind).is_empty();
+        let mut changed = catalog.changed_since(&self.source, Kind::Rollout);
+        if has_changed(Kind::Group) || has_changed(Kind::Site) {
+            let retargeted = self.iter().filter(|known| {
+                !known.status.state.has_ended()
+                    && known.selector != known.definition.targets.selector(catalog)
             });
-            let read = || catalog.rollout(name).map(Arc::new);
-            if let Some(rollout) = known.cloned().or_else(read) {
+            changed.extend(retargeted.map(|known| known.name.clone()));
+        }
+        for name in &changed {
+            let rollout = catalog.rollout(name);
+            if let Some(before) = next.ids.set(name, rollout.as_ref().map(Rollout::id)) {
+                next.by_id.set(&before, None);
+            }
+            if let Some(rollout) = rollout {
                 next.revision = next.revision.max(rollout.revision);
-                next.ids.insert(name.clone(), rollout.id());
-                next.by_id.insert(rollout.id(), rollout);
+                next.by_id.set(&rollout.id(), Some(Arc::new(rollout)));
             }
         }
         next
@@ -133,6 +143,6 @@ impl Rollouts {
 
     /// All of them, the oldest first.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Rollout>> {
-        self.by_id.values()
+        self.by_id.iter().map(|(_, rollout)| rollout)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     fmt::Display,
-    io::{self, Write as _},
+    io::{self, IsTerminal as _, Write as _},
     sync::atomic::{AtomicBool, Ordering},
 };
 
@@ -13,15 +13,18 @@ use tracing_subscriber::fmt::{
     time::{FormatTime as _, SystemTime},
 };
 
+use crate::terminal::plain_output;
+
 /// Tells the user something. Nobody has to be there to hear it (`umbel config show | head`); but what was sent to a file and
 /// did not get there is an error of the command.
 pub fn say(text: impl Display) -> Result<()> {
     print(&format!("{text}\n"))
 }
 
-/// The same for text that has its ends of lines.
+/// Writes text that has its own line ends. Escapes the characters that a terminal would interpret.
 pub fn print(text: &str) -> Result<()> {
     let mut out = io::stdout().lock();
+    let text = plain_output(text, out.is_terminal());
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         written => written.context("standard output"),
@@ -49,7 +52,7 @@ pub fn complain(text: impl Display) {
     } else {
         format!("umbel: {text}")
     };
-    writeln!(io::stderr(), "{line}").unwrap_or_default();
+    writeln!(io::stderr(), "{}", plain_output(&line, false)).unwrap_or_default();
 }
 
 /// Joins an error and its causes, and omits a cause that the text already contains.

@@ -404,7 +404,7 @@ impl Backend for Api {
         let fleet = self.router.local();
         // A change that was confirmed a moment ago counts already.
         fleet.adopt_configurations(|| {
-            let mut all = Vec::new();
+            let mut all = umbel_core::catalog::Resources::default();
             let catalog = &self.instruments.catalog;
             catalog.read(&mut |catalog| all = resources(catalog));
             all

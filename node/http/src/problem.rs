@@ -228,12 +228,22 @@ pub(crate) struct FieldError {
     pub(crate) detail: String,
 }
 
+/// Something that refers to the resource that a request tried to delete.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub(crate) struct Dependent {
+    /// A resource kind in the singular, `device` or `certificate`.
+    pub(crate) kind: &'static str,
+    /// The name of the resource, or the ID of the device or certificate.
+    pub(crate) name: String,
+}
+
 /// An error that the edge will render.
 #[derive(Clone, Debug)]
 pub(crate) struct Problem {
     pub(crate) kind: Kind,
     pub(crate) detail: Option<String>,
     pub(crate) errors: Vec<FieldError>,
+    pub(crate) dependents: Vec<Dependent>,
     pub(crate) current: Option<u64>,
     /// When to try again, if it is known better than by the kind.
     retry_after: Option<Duration>,
@@ -260,6 +270,10 @@ pub(crate) struct ProblemBody {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub(crate) errors: Vec<FieldError>,
+    /// What prevents a deletion: up to 100 dependents that the caller may read.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub(crate) dependents: Vec<Dependent>,
 }
 
 impl Problem {
@@ -268,6 +282,7 @@ impl Problem {
             kind,
             detail: None,
             errors: Vec::new(),
+            dependents: Vec::new(),
             current: None,
             retry_after: None,
         }
@@ -339,6 +354,7 @@ impl Problem {
             detail: self.detail,
             instance: request_id.to_owned(),
             errors: self.errors,
+            dependents: self.dependents,
         }
     }
 }

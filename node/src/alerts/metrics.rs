@@ -8,6 +8,8 @@ use umbel_core::{
     catalog::Name,
 };
 
+use crate::telemetry::label;
+
 const ALERTS: &str = "umbel_alerts";
 const EVALUATOR: &str = "umbel_alerts_evaluator";
 const INCOMPLETE: &str = "umbel_alert_rules_incomplete";
@@ -92,7 +94,7 @@ impl Series {
 }
 
 fn set(rule: &Name, group: &str, (devices, affected): (u64, u64)) {
-    let labels = [("rule", rule.to_string()), ("group", group.to_owned())];
+    let labels = [("rule", rule.to_string()), ("group", label(group))];
     gauge!(DEVICES, &labels).set(number(devices));
     gauge!(AFFECTED, &labels).set(number(affected));
 }

@@ -109,6 +109,9 @@ pub enum Command {
         /// Delete the shadows of the device, also if it is gone itself already.
         #[arg(long)]
         shadows: bool,
+        /// Delete the resource even if resources, devices or certificates depend on it.
+        #[arg(long, requires = "name")]
+        force: bool,
     },
     /// Show what people defined: sites, groups, types, configurations, rollouts, commands, profiles, streams, sinks, alert-rules, channels, silences, policies, roles, users, tokens, authorities and templates.
     Get(Selection),

@@ -13,8 +13,8 @@ use super::{
     Printed,
     catalog::files,
     client::{Client, Method},
+    download::copy_out,
     failure::Failure,
-    history::copy_out,
     list, noted, print,
     show::{Style, cell, items, text},
     table::{Cell, columns},
@@ -110,7 +110,8 @@ pub(super) async fn run(
         },
         ControllerCommand::Export { csv } => {
             let query = Vec::from_iter(csv.map(|table| ("csv", table.to_string())));
-            copy_out(client.download(&METADATA, &query).await?.into_body()).await?;
+            let body = client.download(&METADATA, &query).await?.into_body();
+            copy_out(body, "export", csv.is_none()).await?;
             Ok(Printed::default())
         },
         ControllerCommand::Get { table, id: None } => {

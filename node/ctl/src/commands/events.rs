@@ -1,14 +1,12 @@
 //! `umbel ctl events`: what devices saw and heard.
 
-use std::io::{ErrorKind, Write as _, stdout};
-
 use clap::{Args, Subcommand};
-use http_body_util::BodyExt as _;
 use serde_json::Value;
 
 use super::{
     Printed, args,
     client::{Client, Method},
+    download::copy_out,
     failure::Failure,
     list, print,
     show::{Style, cell, items, text},
@@ -192,19 +190,8 @@ fn counted(deleted: &Value, is_dry_run: bool, style: Style) -> Printed {
 }
 
 async fn download(client: &Client, path: &[&str]) -> Result<(), Failure> {
-    let mut body = client.download(path, &[]).await?.into_body();
-    let broken = |why: &dyn std::fmt::Display| {
-        Failure::Incomplete(format!("the file is not complete: {why}"))
-    };
-    while let Some(frame) = body.frame().await {
-        let bytes = frame.map_err(|error| broken(&error))?.into_data();
-        match stdout().write_all(&bytes.unwrap_or_default()) {
-            // Nobody has to read it all.
-            Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
-            written => written.map_err(|error| broken(&error))?,
-        }
-    }
-    stdout().flush().map_err(|error| broken(&error))
+    let body = client.download(path, &[]).await?.into_body();
+    copy_out(body, "file", false).await
 }
 
 fn table(body: &Value, style: Style) -> String {

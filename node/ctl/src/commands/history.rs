@@ -1,17 +1,14 @@
 //! What devices measured, and what happened to them. Times go to the server as they were typed: it reads them, by its clock.
 
-use std::{
-    collections::BTreeSet,
-    io::{ErrorKind, Write as _, stdout},
-};
+use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand, ValueEnum};
-use http_body_util::BodyExt as _;
 use serde_json::Value;
 
 use super::{
     PAGE, Printed, args,
     client::Client,
+    download::copy_out,
     failure::Failure,
     show::{self, Style, cell, items},
     table::{Cell, columns},
@@ -348,7 +345,7 @@ async fn export(client: &Client, args: HistoryArgs, format: Format) -> Result<Pr
     query.extend([args.fleet.query(), args.during.query()].concat());
     let path = ["api", "v1", "history", "export"];
     let (head, body) = client.download(&path, &query).await?.into_parts();
-    copy_out(body).await?;
+    copy_out(body, "export", format == "ndjson").await?;
     match head.headers.get("umbel-incomplete-nodes") {
         Some(nodes) => Err(broken(&format_args!(
             "these nodes did not answer, or have damaged files: {}",
@@ -356,20 +353,6 @@ async fn export(client: &Client, args: HistoryArgs, format: Format) -> Result<Pr
         ))),
         None => Ok(Printed::default()),
     }
-}
-
-/// Writes an export to standard output as it comes.
-pub(super) async fn copy_out(mut body: hyper::body::Incoming) -> Result<(), Failure> {
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| broken(&error))?;
-        let lines = frame.into_data().unwrap_or_default();
-        match stdout().write_all(&lines) {
-            // Nobody has to read it all.
-            Err(error) if error.kind() == ErrorKind::BrokenPipe => break,
-            written => written.map_err(|error| broken(&error))?,
-        }
-    }
-    Ok(())
 }
 
 fn broken(why: &dyn std::fmt::Display) -> Failure {

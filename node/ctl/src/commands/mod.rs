@@ -21,6 +21,7 @@ mod cluster;
 mod config;
 mod controllers;
 mod counts;
+mod download;
 mod events;
 pub mod failure;
 mod history;
@@ -56,7 +57,10 @@ use umbel_core::{
     text,
 };
 
-use crate::{Exit, output, terminal::plain_lines};
+use crate::{
+    Exit, output,
+    terminal::{plain_lines, plain_output},
+};
 
 /// Entries of a page, the most the API gives.
 const PAGE: usize = 1000;
@@ -121,7 +125,8 @@ fn redraw(done: &mut Result<Printed, Failure>, style: Style) -> bool {
     } else {
         ""
     };
-    let text = format!("{clear}{}", std::mem::take(&mut printed.out));
+    let page = plain_output(&std::mem::take(&mut printed.out), style.is_colored);
+    let text = format!("{clear}{page}");
     let shown = stdout().write_all(text.as_bytes());
     shown.and_then(|()| stdout().flush()).is_ok()
 }
@@ -156,8 +161,9 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
         Command::Delete {
             id: kind,
             name: Some(name),
+            force,
             ..
-        } => catalog::delete(client, &kind, &name).await,
+        } => catalog::delete(client, &kind, &name, force).await,
         Command::Get(selection) => catalog::get(client, &selection, style).await,
         Command::Apply(files) => catalog::apply(client, &files, style).await,
         Command::Diff(files) => catalog::diff(client, &files).await,
@@ -165,6 +171,7 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
             id,
             name: None,
             shadows,
+            ..
         } => {
             let query = [("shadows", shadows.to_string())];
             let path = ["api", "v1", "devices", &id];

@@ -3,6 +3,7 @@
 
 mod configured;
 mod counts;
+mod dependents;
 pub(super) mod described;
 mod input;
 mod wish;
@@ -59,6 +60,16 @@ struct Trying {
     /// Answer as if it were done, and change nothing.
     #[param(required = false, default = false)]
     dry_run: bool,
+}
+
+/// Whether a deletion ignores dependents.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `Parameters` reads")]
+struct Forcing {
+    /// Delete the resource even if resources, devices or certificates depend on it.
+    #[param(required = false, default = false)]
+    force: bool,
 }
 
 /// The resources of this kind, in the order of their names.
@@ -252,27 +263,28 @@ async fn patch(
     wish.carry_out(&context).await
 }
 
-/// Takes it away, unless another resource needs it.
+/// Deletes a resource. Returns 409 and a list of `dependents` if it is in use.
 #[utoipa::path(
     delete,
     path = "/api/v1/Anys/{name}",
     operation_id = "deleteAny",
     tag = "catalog",
-    params(ResourcePath, Trying, Only),
+    params(ResourcePath, Trying, Forcing, Only),
     responses((status = 204, description = "It is gone"), OnWrite)
 )]
 async fn delete(
     State(context): State<Context>,
     asked: Asked,
     Segments(ResourcePath { name }): Segments<ResourcePath>,
+    parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let conditions = conditions(&headers)?;
-    if asked.kind == Kind::Policy {
-        return asked.delete_policy(&context, name, conditions).await;
+    if parameters.flag("force")? {
+        let wish = asked.wish(name, Verb::Delete, conditions.forced());
+        return wish.carry_out(&context).await;
     }
-    let wish = asked.wish(name, Verb::Delete, conditions);
-    wish.carry_out(&context).await
+    asked.delete_unused(&context, name, conditions).await
 }
 
 /// What it was before, as far as that is kept.
@@ -374,8 +386,12 @@ pub(super) fn problem(refused: Refused, conditions: &Conditions) -> Problem {
                 return Problem::invalid(pointer, "invalid", fault.detail);
             },
             Rejected::TooLarge { .. } => Trouble::TooLarge,
+            Rejected::InUse { by, .. } => {
+                let mut problem = Problem::new(Trouble::Conflict).with_detail(detail);
+                problem.dependents = dependents::of_resources(by);
+                return problem;
+            },
             Rejected::Exists(..)
-            | Rejected::InUse { .. }
             | Rejected::Full { .. }
             | Rejected::State(_)
             | Rejected::TooOld { .. } => Trouble::Conflict,

@@ -13,6 +13,7 @@ mod api_clients;
 mod api_cluster;
 mod api_configurations;
 mod api_counts;
+mod api_dependents;
 mod api_devices;
 mod api_events;
 mod api_groups;

@@ -80,7 +80,12 @@ pub(super) async fn get(
 }
 
 /// Takes a resource away.
-pub(super) async fn delete(client: &Client, word: &str, name: &str) -> Result<Printed, Failure> {
+pub(super) async fn delete(
+    client: &Client,
+    word: &str,
+    name: &str,
+    is_forced: bool,
+) -> Result<Printed, Failure> {
     let kind = kind(word)?;
     let path = if kind == Kind::Session {
         let [api, version, sessions] = SESSIONS;
@@ -88,7 +93,10 @@ pub(super) async fn delete(client: &Client, word: &str, name: &str) -> Result<Pr
     } else {
         ["api", "v1", kind.plural(), name]
     };
-    client.send(Method::DELETE, &path, &[], None, None).await?;
+    let query = Vec::from_iter(is_forced.then(|| ("force", "true".to_owned())));
+    client
+        .send(Method::DELETE, &path, &query, None, None)
+        .await?;
     Ok(noted(format!("{kind} {name} deleted\n")))
 }
 

@@ -19,7 +19,7 @@ use super::{
         input::{Parameters, Segments},
         rollouts::count_targets,
     },
-    Definition, ResourcePath, conditions, made, problem, read,
+    Definition, ResourcePath, conditions, dependents, made, problem, read,
 };
 use crate::{
     aws::registry_events::change_catalog,
@@ -81,8 +81,37 @@ impl Asked {
         }
     }
 
-    /// Deletes a policy, which no certificate may have.
-    pub(super) async fn delete_policy(
+    /// Deletes a resource unless it has dependents.
+    pub(super) async fn delete_unused(
+        self,
+        context: &Context,
+        name: Name,
+        conditions: Conditions,
+    ) -> Result<Response, Problem> {
+        let (kind, rights) = (self.kind, self.rights.clone());
+        let conflict = |found| dependents::conflict((kind, &name), found, rights.as_deref());
+        let in_shards = dependents::in_shards(context, kind, &name).await?;
+        if !in_shards.is_empty() {
+            let now = context.backend.now();
+            let resources = read(context, |catalog| catalog.dependents(kind, &name, now));
+            return Err(conflict(
+                [dependents::of_resources(resources), in_shards].concat(),
+            ));
+        }
+        let deleted = if kind == Kind::Policy {
+            self.delete_policy(context, name.clone(), conditions).await
+        } else {
+            let wish = self.wish(name.clone(), Verb::Delete, conditions);
+            wish.carry_out(context).await
+        };
+        match deleted {
+            Err(problem) if !problem.dependents.is_empty() => Err(conflict(problem.dependents)),
+            other => other,
+        }
+    }
+
+    /// Deletes a policy, unless a certificate gets it at the same time.
+    async fn delete_policy(
         self,
         context: &Context,
         policy: Name,

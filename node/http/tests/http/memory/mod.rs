@@ -481,7 +481,7 @@ impl Backend for Memory {
     }
 
     fn configurations(&self) -> Arc<Plan> {
-        let mut all = Vec::new();
+        let mut all = umbel_core::catalog::Resources::default();
         self.shelf.read(&mut |catalog| all = resources(catalog));
         Arc::new(Plan::default().next(&all).unwrap_or_default())
     }

@@ -4,7 +4,7 @@ use std::{borrow::Cow, fmt::Write as _};
 
 use axum::http::{HeaderMap, header};
 use serde_json::{Value, json};
-use umbel_core::time::Timestamp;
+use umbel_core::{spreadsheet, time::Timestamp};
 use umbel_history::{Answer, Target};
 
 use crate::{
@@ -114,21 +114,13 @@ impl Format {
     }
 }
 
-/// A name in CSV. Devices choose the names of their metrics, and a spreadsheet runs what begins like a formula: an apostrophe
-/// makes it text. Some part lines at semicolons and mind no quotes inside a field, so it follows each of those, too.
+/// A name as a CSV field. Devices choose the names of their metrics.
 fn field(name: &str) -> Cow<'_, str> {
-    let is_formula = |text: &str| {
-        text.trim_start_matches([' ', '"'])
-            .starts_with(['=', '+', '-', '@'])
-    };
-    if !name.contains([',', ';', '"']) && !is_formula(name) {
-        return name.into();
+    let guarded = spreadsheet::guarded(name);
+    if guarded == name && !name.contains([',', ';', '"', '\t', '\r', '\n']) {
+        return guarded;
     }
-    let parts = name.split(';').map(|part| {
-        let mark = if is_formula(part) { "'" } else { "" };
-        format!("{mark}{}", part.replace('"', "\"\""))
-    });
-    format!("\"{}\"", parts.collect::<Vec<_>>().join(";")).into()
+    format!("\"{}\"", guarded.replace('"', "\"\"")).into()
 }
 
 #[cfg(test)]

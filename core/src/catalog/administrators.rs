@@ -1,0 +1,59 @@
+//! Keeps the last administrator.
+
+use super::{
+    change::{Change, Decision, Rejected},
+    copy::Catalog,
+    kind::{Kind, Name},
+    user::User,
+};
+use crate::access::Rights;
+
+/// Rejects a change of a user or a role that leaves no enabled user with every permission. A forced deletion is no exception.
+pub(super) fn check(
+    catalog: &Catalog,
+    change: &Change,
+    decision: &Decision,
+) -> Result<(), Rejected> {
+    let (kind, name) = (change.kind, &change.name);
+    if !matches!(kind, Kind::User | Kind::Role) || catalog.get(kind, name).is_none() {
+        return Ok(());
+    }
+    let resource = match decision {
+        Decision::Keep(_) => return Ok(()),
+        Decision::Put(resource) => Some(resource),
+        Decision::Delete => None,
+    };
+    let user = resource.filter(|_| kind == Kind::User).map(User::of);
+    // The identity provider decides the roles of its users, and must be able to withdraw them.
+    if user.is_some_and(|user| user.identity.is_some() && !user.is_disabled) {
+        return Ok(());
+    }
+    let holders = catalog
+        .users(kind, name)
+        .filter(|(kind, _)| *kind == Kind::User);
+    let own = (kind == Kind::User).then_some(name);
+    let mut affected = holders.map(|(_, name)| name).chain(own);
+    let Some(last) = affected.find(|user| is_administrator(catalog, user)) else {
+        return Ok(());
+    };
+    let mut after = catalog.clone();
+    after.put(kind, name, resource.cloned());
+    let users = after.list(Kind::User, None).map(|(name, _)| name);
+    if std::iter::once(last)
+        .chain(users)
+        .any(|user| is_administrator(&after, user))
+    {
+        return Ok(());
+    }
+    Err(Rejected::State(format!(
+        "user `{last}` is the last administrator, and cannot be deleted, disabled or lose permissions: give another user \
+         the role `admin` first"
+    )))
+}
+
+fn is_administrator(catalog: &Catalog, name: &Name) -> bool {
+    let user = catalog.get(Kind::User, name).map(|user| User::of(user));
+    user.is_some_and(|user| {
+        !user.is_disabled && Rights::of_roles(catalog, &user.roles).cover(&Rights::everything())
+    })
+}

@@ -1,0 +1,198 @@
+//! Which resources refer to another one, and what protects a resource from deletion.
+
+use std::collections::BTreeSet;
+
+use super::{
+    change::{Change, Rejected},
+    copy::{Catalog, Resource, members},
+    kind::{Kind, Name},
+    mirror, user,
+};
+use crate::{
+    alert::Silence,
+    json::Json,
+    query::{Field, Query},
+    time::Timestamp,
+};
+
+/// The most dependents that a refusal lists.
+pub const DEPENDENTS_MAX: usize = 100;
+
+/// What a text in a spec refers to.
+#[derive(Clone, Copy)]
+enum Target {
+    /// The resource of this kind and name.
+    Named(Kind),
+    /// A stream, or a profile as `profile:NAME`.
+    Stream,
+    /// The groups, sites and types in a device query.
+    Query,
+}
+
+/// The references that may name a missing resource: the kind of the spec, the path in it, and the target. A path passes through
+/// lists, and `*` stands for every field. All other references are in [`Catalog::users`].
+const REFERENCES: [(Kind, &str, Target); 24] = [
+    (Kind::Group, "parent", Target::Named(Kind::Group)),
+    (Kind::Group, "query", Target::Query),
+    (Kind::Role, "devices", Target::Query),
+    (Kind::Token, "devices", Target::Query),
+    (
+        Kind::Template,
+        "document.Resources.*.Properties.ThingGroups",
+        Target::Named(Kind::Group),
+    ),
+    (
+        Kind::Template,
+        "document.Resources.*.Properties.ThingTypeName",
+        Target::Named(Kind::Type),
+    ),
+    (Kind::Configuration, "site", Target::Named(Kind::Site)),
+    (Kind::Configuration, "type", Target::Named(Kind::Type)),
+    (Kind::Rollout, "targets.query", Target::Query),
+    (Kind::Rollout, "targets.groups", Target::Named(Kind::Group)),
+    (
+        Kind::Rollout,
+        "action.configuration.name",
+        Target::Named(Kind::Configuration),
+    ),
+    (
+        Kind::Rollout,
+        "action.command.name",
+        Target::Named(Kind::Command),
+    ),
+    (
+        Kind::Rollout,
+        "action.edit.groups",
+        Target::Named(Kind::Group),
+    ),
+    (Kind::Rollout, "action.edit.site", Target::Named(Kind::Site)),
+    (Kind::Rollout, "action.edit.type", Target::Named(Kind::Type)),
+    (
+        Kind::Rollout,
+        "stages.gate.alerts",
+        Target::Named(Kind::AlertRule),
+    ),
+    (Kind::Rollout, "stages.gate.offline.query", Target::Query),
+    (Kind::Sink, "streams", Target::Stream),
+    (Kind::AlertRule, "devices", Target::Query),
+    (Kind::AlertRule, "match", Target::Query),
+    (Kind::AlertRule, "stream", Target::Stream),
+    (Kind::Silence, "rule", Target::Named(Kind::AlertRule)),
+    (Kind::Silence, "devices", Target::Query),
+    (Kind::Profile, "type", Target::Named(Kind::Type)),
+];
+
+impl Target {
+    fn can_be(self, kind: Kind) -> bool {
+        match self {
+            Self::Named(own) => own == kind,
+            Self::Stream => matches!(kind, Kind::Stream | Kind::Profile),
+            Self::Query => query_field(kind).is_some(),
+        }
+    }
+
+    fn is(self, text: &str, kind: Kind, name: &Name) -> bool {
+        match self {
+            Self::Stream if kind == Kind::Profile => {
+                text.strip_prefix("profile:") == Some(name.as_str())
+            },
+            Self::Named(_) | Self::Stream => text == name.as_str(),
+            Self::Query => {
+                let query = Query::try_from(text.to_owned()).ok();
+                let asked = query.zip(query_field(kind));
+                asked.is_some_and(|(query, field)| query.names(&field, name.as_str()))
+            },
+        }
+    }
+}
+
+fn query_field(kind: Kind) -> Option<Field> {
+    let fields = [
+        (Kind::Group, Field::Group),
+        (Kind::Site, Field::Site),
+        (Kind::Type, Field::Type),
+    ];
+    fields
+        .into_iter()
+        .find_map(|(own, field)| (own == kind).then_some(field))
+}
+
+/// Whether a text at a path passes a test.
+fn any_text(value: &Json, path: &str, passes: &dyn Fn(&str) -> bool) -> bool {
+    let (first, rest) = path.split_once('.').unwrap_or((path, ""));
+    match value {
+        Json::Array(items) => items.iter().any(|item| any_text(item, path, passes)),
+        Json::Object(fields) => fields.iter().any(|(field, value)| {
+            (first == "*" || first == field.as_ref()) && any_text(value, rest, passes)
+        }),
+        Json::Text(text) if path.is_empty() => passes(text),
+        // The document of a template can be a JSON string.
+        Json::Text(text) => {
+            members(text).is_ok_and(|inner| any_text(&Json::Object(inner), path, passes))
+        },
+        Json::Null | Json::Bool(_) | Json::Number(_) => false,
+    }
+}
+
+impl Catalog {
+    /// The resources that refer to this one, by name or inside a query. Finished rollouts and expired silences do not count. Nor
+    /// do the tokens and sessions of a user, which are deleted with the user.
+    pub fn dependents(&self, kind: Kind, name: &Name, now: Timestamp) -> BTreeSet<(Kind, Name)> {
+        let users = self.users(kind, name);
+        let users = users.filter(|(other, _)| kind != Kind::User || !user::belongs(*other));
+        let mut found: BTreeSet<_> = users.map(|(kind, name)| (kind, name.clone())).collect();
+        for (of, path, target) in REFERENCES {
+            if !target.can_be(kind) {
+                continue;
+            }
+            // A substring search rules out most specs without parsing them.
+            let hint = match target {
+                Target::Query => path.rsplit('.').next().unwrap_or(path),
+                Target::Named(_) | Target::Stream => name.as_str(),
+            };
+            let referring = self.list(of, None).filter(|(other, resource)| {
+                resource.spec.contains(hint)
+                    && any_text(&Json::Object(resource.members()), path, &|text| {
+                        target.is(text, kind, name)
+                    })
+                    && !self.is_over(of, other, resource, now)
+            });
+            found.extend(referring.map(|(other, _)| (of, other.clone())));
+        }
+        found.remove(&(kind, name.clone()));
+        found
+    }
+
+    fn is_over(&self, kind: Kind, name: &Name, resource: &Resource, now: Timestamp) -> bool {
+        if kind == Kind::Silence {
+            return Silence::of(name, resource).is_some_and(|silence| silence.ends_at <= now);
+        }
+        kind == Kind::Rollout
+            && self
+                .rollout(name)
+                .is_some_and(|one| one.status.state.has_ended())
+    }
+}
+
+/// Rejects the deletion of a resource that has dependents, unless the deletion is forced.
+pub(super) fn check(catalog: &Catalog, change: &Change, now: Timestamp) -> Result<(), Rejected> {
+    if change.conditions.is_forced() {
+        return Ok(());
+    }
+    let mut dependents = catalog.dependents(change.kind, &change.name, now);
+    if change.by == mirror::BY {
+        // The cloud has already checked its own resources.
+        dependents.retain(|(kind, name)| {
+            catalog
+                .get(*kind, name)
+                .is_some_and(|one| one.changed_by != mirror::BY)
+        });
+    }
+    match dependents.len() {
+        0 => Ok(()),
+        all => Err(Rejected::InUse {
+            by: dependents.into_iter().take(DEPENDENTS_MAX).collect(),
+            all,
+        }),
+    }
+}

@@ -1,0 +1,187 @@
+//! Deleting resources that are in use, and the last administrator.
+
+use super::*;
+use crate::rollout::{Cancel, Order};
+
+fn forced(kind: Kind, of: &str) -> Change {
+    Change {
+        conditions: Conditions::default().forced(),
+        ..change(kind, of, Verb::Delete)
+    }
+}
+
+fn rollout(rest: &str) -> String {
+    format!(r#"{{"targets":{{"query":"*"}},"draft":true,{rest}}}"#)
+}
+
+#[test]
+fn a_resource_with_a_dependent_is_deleted_only_by_force() {
+    let group = (Kind::Group, r#"{"query":"state:online"}"#);
+    let rule = (Kind::AlertRule, r#"{"type":"offline"}"#);
+    let stream = (Kind::Stream, r#"{"topics":["t/{device}"]}"#);
+    let job = r#""action":{"job":{"document":{"a":1}}}"#;
+    let cases = [
+        (
+            group,
+            Kind::Role,
+            r#"{"devices":"NOT group:used"}"#.to_owned(),
+        ),
+        (
+            group,
+            Kind::Role,
+            r#"{"devices":"thingGroupNames:(a OR US*)"}"#.to_owned(),
+        ),
+        (
+            group,
+            Kind::AlertRule,
+            r#"{"type":"query","match":"group:\"used\""}"#.to_owned(),
+        ),
+        (
+            group,
+            Kind::Rollout,
+            format!(r#"{{"targets":{{"groups":["used"]}},{job}}}"#),
+        ),
+        (
+            (Kind::Group, "{}"),
+            Kind::Group,
+            r#"{"parent":"used"}"#.to_owned(),
+        ),
+        (
+            (Kind::Site, "{}"),
+            Kind::Group,
+            r#"{"query":"site:used"}"#.to_owned(),
+        ),
+        (
+            (Kind::Type, "{}"),
+            Kind::Configuration,
+            r#"{"type":"used","versions":{"v1.0":{}}}"#.to_owned(),
+        ),
+        (
+            (Kind::Role, "{}"),
+            Kind::User,
+            r#"{"roles":["used"]}"#.to_owned(),
+        ),
+        (
+            (Kind::Command, r#"{"payload":{"a":1}}"#),
+            Kind::Rollout,
+            rollout(r#""action":{"command":{"name":"used"}}"#),
+        ),
+        (
+            (Kind::Configuration, r#"{"versions":{"v1.0":{}}}"#),
+            Kind::Rollout,
+            rollout(r#""action":{"configuration":{"name":"used","version":"v1.0"}}"#),
+        ),
+        (
+            rule,
+            Kind::Rollout,
+            rollout(&format!(
+                r#"{job},"stages":[{{"size":1}},{{"size":"100%","gate":{{"alerts":["used"]}}}}]"#
+            )),
+        ),
+        (
+            rule,
+            Kind::Silence,
+            r#"{"rule":"used","ends_at":"2100-01-01T00:00:00Z"}"#.to_owned(),
+        ),
+        (
+            stream,
+            Kind::Sink,
+            r#"{"type":"webhook","url":"https://example.com","streams":["used"]}"#.to_owned(),
+        ),
+    ];
+    for ((kind, spec), user, of_user) in cases {
+        let mut world = World::default();
+        world.put(kind, "used", spec).expect(spec);
+        world.put(user, "user", &of_user).expect(&of_user);
+        let by = vec![(user, name("user"))];
+        let refused = world.decide(&change(kind, "used", Verb::Delete));
+        assert_eq!(refused, Err(Rejected::InUse { by, all: 1 }), "{of_user}");
+        assert_eq!(world.decide(&forced(kind, "used")), Ok(Decision::Delete));
+    }
+}
+
+#[test]
+fn finished_rollouts_and_other_names_are_no_dependents() {
+    let mut world = World::default();
+    world.put(Kind::Group, "hall", "{}").unwrap();
+    world
+        .put(
+            Kind::Role,
+            "r",
+            r#"{"devices":"site:hall OR group:hall-2"}"#,
+        )
+        .unwrap();
+    let spec = r#"{"targets":{"query":"group:hall"},"action":{"job":{"document":{"a":1}}}}"#;
+    world.put(Kind::Rollout, "r", spec).unwrap();
+    let delete = change(Kind::Group, "hall", Verb::Delete);
+    assert!(world.decide(&delete).is_err());
+    for order in [Order::Abort(Cancel::All), Order::Finish] {
+        world
+            .decide(&change(Kind::Rollout, "r", Verb::Steer(order.into())))
+            .unwrap();
+    }
+    assert_eq!(world.decide(&delete), Ok(Decision::Delete));
+}
+
+#[test]
+fn the_last_administrator_is_not_deleted_disabled_or_demoted() {
+    let mut world = World::default();
+    world
+        .put(
+            Kind::Role,
+            "root",
+            r#"{"rights":[{"kinds":["*"],"verbs":["*"]}]}"#,
+        )
+        .unwrap();
+    world
+        .put(Kind::User, "anna", r#"{"roles":["root"]}"#)
+        .unwrap();
+    world
+        .put(Kind::User, "otto", r#"{"roles":["admin"],"disabled":true}"#)
+        .unwrap();
+    let patch = |kind, of, patch: &str| change(kind, of, Verb::Merge(patch.to_owned()));
+    let harmful = [
+        change(Kind::User, "anna", Verb::Delete),
+        forced(Kind::User, "anna"),
+        forced(Kind::Role, "root"),
+        patch(Kind::User, "anna", r#"{"disabled":true}"#),
+        patch(Kind::User, "anna", r#"{"roles":["operator"]}"#),
+        patch(Kind::Role, "root", r#"{"devices":"site:hq"}"#),
+    ];
+    for one in &harmful {
+        let why = world.decide(one).unwrap_err().to_string();
+        assert!(
+            why.contains("`anna` is the last administrator"),
+            "{one:?}: {why}"
+        );
+    }
+    world
+        .decide(&patch(Kind::User, "anna", r#"{"full_name":"Anna"}"#))
+        .unwrap();
+    world
+        .decide(&patch(Kind::User, "otto", r#"{"disabled":false}"#))
+        .unwrap();
+    for one in &harmful {
+        assert!(decide(&world.catalog, one, 99, NOW).is_ok(), "{one:?}");
+    }
+}
+
+#[test]
+fn a_configuration_is_checked_only_against_those_for_the_same_devices() {
+    let mut world = World::default();
+    let spec = |reach: &str| format!(r#"{{{reach}"versions":{{"v1.0":{{}}}}}}"#);
+    for (of, reach) in [
+        ("all", ""),
+        ("cameras", r#""type":"camera","#),
+        ("hq", r#""site":"hq","#),
+        ("lab", r#""site":"lab","#),
+    ] {
+        world.put(Kind::Configuration, of, &spec(reach)).unwrap();
+    }
+    let hq = world.catalog.get(Kind::Configuration, &name("hq")).unwrap();
+    let found = world
+        .catalog
+        .overlapping_configurations(&name("new"), hq.as_ref().clone());
+    let found: Vec<_> = found.iter().map(|(name, _)| name.as_str()).collect();
+    assert_eq!(found, ["all", "cameras", "hq", "new"]);
+}

@@ -1,0 +1,178 @@
+//! CSV as spreadsheets and databases write it, and text that a spreadsheet must not run as a formula.
+
+use std::borrow::Cow;
+
+/// The most columns in a row. Excel has the same limit, and can pad its rows up to it.
+pub const COLUMNS_MAX: usize = 16_384;
+
+/// Where a spreadsheet with another list separator starts a new cell. It ignores the quotes around the field there.
+const CELL_BREAKS: [char; 4] = [';', '\t', '\r', '\n'];
+
+/// A CSV file. The delimiter is the most frequent of `,`, `;`, tab and `|` in its first line.
+#[derive(Debug)]
+pub struct Sheet {
+    text: String,
+    delimiter: u8,
+}
+
+/// A row that has content.
+#[derive(Debug)]
+pub struct Record {
+    /// The line on which the row starts, from 1.
+    pub line: usize,
+    fields: csv::StringRecord,
+}
+
+impl Record {
+    /// The fields, without their quotes.
+    pub fn fields(&self) -> Vec<&str> {
+        self.fields.iter().collect()
+    }
+}
+
+impl Sheet {
+    /// Finds the delimiter, and rejects a file with too many columns before any row is parsed.
+    pub fn new(text: &str) -> Result<Self, String> {
+        // The CSV reader would count a line that ends in CR LF with the line before it.
+        let text = text.replace("\r\n", "\n").replace('\r', "\n");
+        let header = text.lines().find(|line| !line.trim().is_empty());
+        let count = |delimiter: &u8| {
+            header
+                .unwrap_or_default()
+                .matches(char::from(*delimiter))
+                .count()
+        };
+        let delimiter = b"|\t;,".iter().copied().max_by_key(count).unwrap_or(b',');
+        check_columns(&text, delimiter)?;
+        Ok(Self { text, delimiter })
+    }
+
+    /// The character between fields.
+    pub fn delimiter(&self) -> char {
+        self.delimiter.into()
+    }
+
+    /// The rows, without empty rows and without Excel's `sep=` line.
+    pub fn records(&self) -> impl Iterator<Item = Result<Record, String>> {
+        let mut builder = csv::ReaderBuilder::new();
+        builder
+            .has_headers(false)
+            .flexible(true)
+            .delimiter(self.delimiter);
+        let records = builder.from_reader(self.text.as_bytes()).into_records();
+        let records = records.map(|fields| {
+            let fields = fields.map_err(|why| why.to_string())?;
+            let line = fields
+                .position()
+                .map_or(0, |position| self.line_of(position));
+            Ok(Record { line, fields })
+        });
+        let holds = |record: &Result<Record, String>, test: fn(&str) -> bool| {
+            record
+                .as_ref()
+                .is_ok_and(|record| test(record.fields.as_slice()))
+        };
+        records
+            .filter(move |record| !holds(record, |text| text.trim().is_empty()))
+            .skip_while(move |record| holds(record, |text| text.starts_with("sep=")))
+    }
+
+    /// The reader reports the position before the empty lines that it skipped.
+    fn line_of(&self, position: &csv::Position) -> usize {
+        let from = usize::try_from(position.byte()).unwrap_or_default();
+        let skipped = self
+            .text
+            .bytes()
+            .skip(from)
+            .take_while(|byte| *byte == b'\n');
+        usize::try_from(position.line()).unwrap_or_default() + skipped.count()
+    }
+}
+
+/// Follows the quoting rule of the CSV reader: a quote opens a field only at its start, or continues it directly after a quote.
+fn check_columns(text: &str, delimiter: u8) -> Result<(), String> {
+    let (mut line, mut columns) = (1_usize, 1);
+    let (mut is_quoted, mut may_quote) = (false, true);
+    for byte in text.bytes() {
+        line += usize::from(byte == b'\n');
+        if is_quoted {
+            is_quoted = byte != b'"';
+        } else if byte == b'\n' || byte == delimiter {
+            columns = if byte == delimiter { columns + 1 } else { 1 };
+            may_quote = true;
+        } else {
+            is_quoted = may_quote && byte == b'"';
+            may_quote = is_quoted;
+        }
+        if columns > COLUMNS_MAX {
+            return Err(format!(
+                "line {line} has more than {COLUMNS_MAX} columns: remove the unused columns"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a cell starts like a formula, behind any apostrophes that [`unguarded`] would otherwise remove.
+fn is_formula(cell: &str) -> bool {
+    let is_skipped = |c: char| c.is_whitespace() || matches!(c, '"' | '\'');
+    cell.trim_start_matches(is_skipped)
+        .starts_with(['=', '+', '-', '@'])
+}
+
+/// Puts an apostrophe before everything in a field that a spreadsheet could run as a formula.
+pub fn guarded(field: &str) -> Cow<'_, str> {
+    let cells = || field.split_inclusive(CELL_BREAKS);
+    if !cells().any(is_formula) {
+        return field.into();
+    }
+    let parts = cells().flat_map(|cell| [if is_formula(cell) { "'" } else { "" }, cell]);
+    Cow::Owned(parts.collect())
+}
+
+/// Reverses [`guarded`].
+pub fn unguarded(field: &str) -> String {
+    let cells = field.split_inclusive(CELL_BREAKS);
+    cells
+        .map(|cell| {
+            cell.strip_prefix('\'')
+                .filter(|rest| is_formula(rest))
+                .unwrap_or(cell)
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_formula_is_guarded_in_every_cell_that_a_spreadsheet_may_see() {
+        for (text, written) in [
+            ("Hall 3", "Hall 3"),
+            ("'tis", "'tis"),
+            ("=1+1", "'=1+1"),
+            ("'=1", "''=1"),
+            ("a;=SUM(1); \"@x", "a;'=SUM(1);' \"@x"),
+            ("a\t-1\r\n+2", "a\t'-1\r\n'+2"),
+        ] {
+            assert_eq!(guarded(text), written);
+            assert_eq!(unguarded(written), text);
+        }
+    }
+
+    #[test]
+    fn a_row_with_too_many_columns_is_rejected_wherever_it_is() {
+        let commas = ",".repeat(COLUMNS_MAX);
+        for wide in [
+            format!("a{commas}"),
+            format!("a,b\n5\" pipe{commas}"),
+            format!("a,b\n\"x\"\"\ny\"{commas}"),
+        ] {
+            let why = Sheet::new(&wide).unwrap_err();
+            assert!(why.contains("more than 16384 columns"), "{why}");
+        }
+        let sheet = Sheet::new(&format!("a,b\n1,\"{commas}\"")).unwrap();
+        assert_eq!(sheet.records().last().unwrap().unwrap().fields().len(), 2);
+    }
+}

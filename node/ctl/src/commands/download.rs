@@ -1,0 +1,37 @@
+//! Streams an export or a file to standard output.
+
+use std::io::{self, ErrorKind, IsTerminal as _, Write as _, stdout};
+
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+
+use super::failure::Failure;
+use crate::terminal::Escaper;
+
+/// Writes a response body as it arrives. Control characters are escaped on a terminal. In JSON they are always escaped, because
+/// that changes no value. Any other file or pipe gets the exact bytes.
+pub(super) async fn copy_out(body: Incoming, what: &str, is_json: bool) -> Result<(), Failure> {
+    let escaper = (is_json || stdout().is_terminal()).then(Escaper::default);
+    match copy(body, escaper).await {
+        // The reader, such as `head`, has all that it wants.
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
+        copied => {
+            copied.map_err(|why| Failure::Incomplete(format!("the {what} is not complete: {why}")))
+        },
+    }
+}
+
+async fn copy(mut body: Incoming, mut escaper: Option<Escaper>) -> io::Result<()> {
+    while let Some(frame) = body.frame().await {
+        let bytes = frame
+            .map_err(io::Error::other)?
+            .into_data()
+            .unwrap_or_default();
+        match &mut escaper {
+            Some(escaper) => stdout().write_all(escaper.push(&bytes).as_bytes())?,
+            None => stdout().write_all(&bytes)?,
+        }
+    }
+    stdout().write_all(escaper.unwrap_or_default().finish().as_bytes())?;
+    stdout().flush()
+}

@@ -1,0 +1,133 @@
+//! What prevents the deletion of a resource, and the 409 response that lists it.
+
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use umbel_actors::Filter as DeviceFilter;
+use umbel_core::{
+    access::{Area, Reach, Rights, Verb},
+    catalog::{Authority, DEPENDENTS_MAX, Kind, Name, Versions},
+    certificate::{CertificateId, Filter, Status},
+};
+use umbel_pki::certificate_id;
+
+use super::{super::Context, read};
+use crate::problem::{Dependent, Kind as Trouble, Problem};
+
+const DEVICE: &str = "device";
+const CERTIFICATE: &str = "certificate";
+/// The dependents that the `detail` of a response names.
+const NAMED_MAX: usize = 5;
+
+/// Dependents that are in the catalog.
+pub(super) fn of_resources(resources: impl IntoIterator<Item = (Kind, Name)>) -> Vec<Dependent> {
+    let dependent = |(kind, name): (Kind, Name)| Dependent {
+        kind: kind.singular(),
+        name: name.into(),
+    };
+    resources.into_iter().map(dependent).collect()
+}
+
+/// Finds the devices or certificates that depend on a resource. The meta group cannot see them: they are stored in the shards.
+pub(super) async fn in_shards(
+    context: &Context,
+    kind: Kind,
+    name: &Name,
+) -> Result<Vec<Dependent>, Problem> {
+    let Some(resource) = read(context, |catalog| catalog.get(kind, name).cloned()) else {
+        return Ok(Vec::new());
+    };
+    let (mut of_devices, mut of_certificates) = (DeviceFilter::default(), Filter::default());
+    if kind == Kind::Site {
+        of_devices.site = Some(name.to_string());
+        return devices(context, of_devices).await;
+    } else if kind == Kind::Type {
+        of_devices.device_type = Some(name.to_string());
+        return devices(context, of_devices).await;
+    } else if kind == Kind::Policy && Versions::of(&resource).is_attached {
+        of_certificates.policy = Some(name.clone());
+    } else if kind == Kind::Authority
+        && let Some(issuer) = Authority::of(&resource).and_then(|one| id_of(&one))
+    {
+        of_certificates.issuer = Some(issuer);
+        of_certificates.statuses = vec![Status::Active];
+        of_certificates.ends_from = Some(context.backend.now());
+    } else {
+        return Ok(Vec::new());
+    }
+    certificates(context, of_certificates).await
+}
+
+fn id_of(authority: &Authority) -> Option<CertificateId> {
+    let certificate = CertificateDer::from_pem_slice(authority.certificate.as_bytes());
+    Some(certificate_id(&certificate.ok()?))
+}
+
+async fn devices(context: &Context, filter: DeviceFilter) -> Result<Vec<Dependent>, Problem> {
+    let mut after = None;
+    loop {
+        let page = context
+            .backend
+            .devices(filter.clone(), after, DEPENDENTS_MAX);
+        let page = page.await?;
+        // An empty page can have a successor.
+        if !page.devices.is_empty() || page.next.is_none() {
+            let ids = page.devices.iter().map(|device| device.id.to_string());
+            return Ok(ids.map(|name| Dependent { kind: DEVICE, name }).collect());
+        }
+        after = page.next;
+    }
+}
+
+async fn certificates(context: &Context, filter: Filter) -> Result<Vec<Dependent>, Problem> {
+    let mut after = None;
+    loop {
+        let page = context
+            .backend
+            .certificates()
+            .list(filter.clone(), after, DEPENDENTS_MAX);
+        let page = page.await?;
+        if !page.certificates.is_empty() || page.next.is_none() {
+            let ids = page.certificates.iter().map(|one| one.id.to_string());
+            return Ok(ids
+                .map(|name| Dependent {
+                    kind: CERTIFICATE,
+                    name,
+                })
+                .collect());
+        }
+        after = page.next;
+    }
+}
+
+/// The response to a refused deletion. It names only the dependents of kinds that the caller may read completely.
+pub(super) fn conflict(
+    (kind, name): (Kind, &Name),
+    mut dependents: Vec<Dependent>,
+    rights: Option<&Rights>,
+) -> Problem {
+    let all = dependents.len();
+    dependents.retain(|dependent| {
+        let area = match Kind::parse(dependent.kind) {
+            Some(kind) => Area::Catalog(kind),
+            None if dependent.kind == DEVICE => Area::Devices,
+            None => Area::Certificates,
+        };
+        rights.is_none_or(|rights| rights.reach(area, Verb::Read) == Reach::Everything)
+    });
+    dependents.truncate(DEPENDENTS_MAX);
+    let named = dependents.iter().take(NAMED_MAX);
+    let named: Vec<_> = named
+        .map(|one| format!("{} `{}`", one.kind, one.name))
+        .collect();
+    let users = match named.len() {
+        0 => "resources that you may not read".to_owned(),
+        count if count < all => format!("{} and others", named.join(", ")),
+        _ => named.join(", "),
+    };
+    let detail = format!(
+        "{kind} `{name}` is in use: it is needed by {users}. Change or remove these first, or force the deletion with \
+         `--force` or `?force=true`"
+    );
+    let mut problem = Problem::new(Trouble::Conflict).with_detail(detail);
+    problem.dependents = dependents;
+    problem
+}
