@@ -5,10 +5,13 @@ use std::borrow::Cow;
 /// The most columns in a row. Excel has the same limit, and can pad its rows up to it.
 pub const COLUMNS_MAX: usize = 16_384;
 
+/// The most lines without any delimiter that are skipped to find it.
+const TITLE_LINES_MAX: usize = 10;
+
 /// Where a spreadsheet with another list separator starts a new cell. It ignores the quotes around the field there.
 const CELL_BREAKS: [char; 4] = [';', '\t', '\r', '\n'];
 
-/// A CSV file. The delimiter is the most frequent of `,`, `;`, tab and `|` in its first line.
+/// A CSV file. The delimiter is the most frequent of `,`, `;`, tab and `|` in the first line that has any.
 #[derive(Debug)]
 pub struct Sheet {
     text: String,
@@ -35,7 +38,10 @@ impl Sheet {
     pub fn new(text: &str) -> Result<Self, String> {
         // The CSV reader would count a line that ends in CR LF with the line before it.
         let text = text.replace("\r\n", "\n").replace('\r', "\n");
-        let header = text.lines().find(|line| !line.trim().is_empty());
+        let lines = text.lines().filter(|line| !line.trim().is_empty());
+        let header = lines
+            .take(TITLE_LINES_MAX + 1)
+            .find(|line| line.contains(['|', '\t', ';', ',']));
         let count = |delimiter: &u8| {
             header
                 .unwrap_or_default()

@@ -49,7 +49,7 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
 
 /// The text of a file as Excel saves it in western countries. That is a guess, of which people have to be told. `None` for what
 /// is no text, or says that it is UTF-8.
-pub(crate) fn windows_1252(bytes: &[u8]) -> Option<String> {
+pub fn windows_1252(bytes: &[u8]) -> Option<String> {
     /// From 0x80. All other bytes are those of Latin-1.
     const OWN: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
     let character = |byte: u8| {

@@ -35,6 +35,10 @@ pub(crate) struct Defined {
 }
 
 impl Definitions for Defined {
+    fn now(&self) -> Timestamp {
+        self.clock.shared()
+    }
+
     fn shadow_fields(&self) -> ShadowFields {
         self.shadow_fields.clone()
     }

@@ -84,6 +84,9 @@ struct Measured<'a> {
 
 impl Facts for Measured<'_> {
     fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
+        if *field == Field::LastSeen {
+            return Some(self.view.last_seen.is_some_and(|at| passes(at.into())));
+        }
         let Field::Metric(metric) = field else {
             return self.view.any(field, passes);
         };

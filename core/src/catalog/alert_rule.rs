@@ -253,7 +253,7 @@ fn device_rule(concern: Concern, spec: &Spec<'_>) -> Result<DeviceRule, Fault> {
         clear,
         min_devices: spec.whole("min_devices", 1..=u32::MAX)?.unwrap_or(1).into(),
     };
-    if let Some(Err(error)) = rule.query("group").map(|query| Query::parse(&query)) {
+    if let Some(Err(error)) = rule.query("group").map(|query| Query::stored(&query)) {
         let detail = format!(
             "is too long for the query of an alert, which adds to it ({}); name a group that has it",
             error.cause

@@ -297,6 +297,8 @@ fn is_in_the_way(catalog: &Catalog, change: &Change) -> bool {
 /// Checks a spec by itself, and beside the other resources.
 fn check(catalog: &Catalog, kind: Kind, name: &Name, wanted: &Members) -> Result<(), Rejected> {
     let uses = kind.check(name, wanted).map_err(Rejected::Invalid)?;
+    let stored = catalog.get(kind, name).map(AsRef::as_ref);
+    dependents::check_queries(kind, stored, wanted).map_err(Rejected::Invalid)?;
     check_uses(catalog, kind, &uses)?;
     check_users(catalog, kind, name, wanted)?;
     alert_rule::check_named(catalog, kind, wanted).map_err(Rejected::Invalid)?;

@@ -6,11 +6,13 @@ use super::{
     change::{Change, Rejected},
     copy::{Catalog, Resource, members},
     kind::{Kind, Name},
-    mirror, user,
+    mirror,
+    spec::Fault,
+    user,
 };
 use crate::{
     alert::Silence,
-    json::Json,
+    json::{Json, Members},
     query::{Field, Query},
     time::Timestamp,
 };
@@ -98,7 +100,7 @@ impl Target {
             },
             Self::Named(_) | Self::Stream => text == name.as_str(),
             Self::Query => {
-                let query = Query::try_from(text.to_owned()).ok();
+                let query = Query::stored(text).ok();
                 let asked = query.zip(query_field(kind));
                 asked.is_some_and(|(query, field)| query.names(&field, name.as_str()))
             },
@@ -118,7 +120,7 @@ fn query_field(kind: Kind) -> Option<Field> {
 }
 
 /// Whether a text at a path passes a test.
-fn any_text(value: &Json, path: &str, passes: &dyn Fn(&str) -> bool) -> bool {
+fn any_text(value: &Json, path: &str, passes: &mut dyn FnMut(&str) -> bool) -> bool {
     let (first, rest) = path.split_once('.').unwrap_or((path, ""));
     match value {
         Json::Array(items) => items.iter().any(|item| any_text(item, path, passes)),
@@ -152,7 +154,7 @@ impl Catalog {
             };
             let referring = self.list(of, None).filter(|(other, resource)| {
                 resource.spec.contains(hint)
-                    && any_text(&Json::Object(resource.members()), path, &|text| {
+                    && any_text(&Json::Object(resource.members()), path, &mut |text| {
                         target.is(text, kind, name)
                     })
                     && !self.is_over(of, other, resource, now)
@@ -172,6 +174,38 @@ impl Catalog {
                 .rollout(name)
                 .is_some_and(|one| one.status.state.has_ended())
     }
+}
+
+/// Applies the type checks to the queries that a change brings. A query that is already stored stays valid.
+pub(super) fn check_queries(
+    kind: Kind,
+    stored: Option<&Resource>,
+    wanted: &Members,
+) -> Result<(), Fault> {
+    for (_, path, _) in REFERENCES
+        .iter()
+        .filter(|(of, _, target)| *of == kind && matches!(target, Target::Query))
+    {
+        let is_stored = |text: &str| {
+            stored.is_some_and(|stored| {
+                any_text(&Json::Object(stored.members()), path, &mut |old| {
+                    old == text
+                })
+            })
+        };
+        let mut error = None;
+        any_text(&Json::Object(wanted.clone()), path, &mut |text| {
+            error = Query::parse(text).err().filter(|_| !is_stored(text));
+            error.is_some()
+        });
+        if let Some(error) = error {
+            return Err(Fault::new(
+                format!("/spec/{}", path.replace('.', "/")),
+                error.to_string(),
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Rejects the deletion of a resource that has dependents, unless the deletion is forced.

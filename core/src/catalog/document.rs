@@ -6,7 +6,11 @@
 
 use serde::de::IgnoredAny;
 use serde_json::Value;
-use serde_saphyr::{alias_limits, budget, options};
+use serde_saphyr::{
+    alias_limits, budget,
+    granit_parser::{Event, Parser, ScalarStyle},
+    options,
+};
 use thiserror::Error;
 
 use super::{
@@ -129,6 +133,28 @@ pub fn read(bytes: &[u8], format: Format) -> Result<Vec<Document>, DocumentError
     Ok(found)
 }
 
+/// Warnings about unquoted YAML values whose spelling is lost because YAML reads them as numbers, such as `2.10` or `+15550100`.
+pub fn respelled_numbers(bytes: &[u8], format: Format) -> Vec<String> {
+    let Some(text) = text::decode(bytes).ok().filter(|_| format == Format::Yaml) else {
+        return Vec::new();
+    };
+    let events = Parser::new_from_str(&text).map_while(Result::ok);
+    let warnings = events.filter_map(|(event, span)| {
+        let Event::Scalar { value: written, style: ScalarStyle::Plain { .. }, tag: None, .. } = event else {
+            return None;
+        };
+        let may_change = written.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c))
+            && !written.parse::<i64>().is_ok_and(|number| number.to_string() == written);
+        let read = may_change.then(|| yaml(&written).ok()?.pop())??;
+        let number = matches!(read, Json::Number(_)).then(|| read.to_text())?;
+        (number != written).then(|| {
+            let line = span.start.line();
+            format!("line {line}: YAML reads `{written}` as the number {number}. To keep it as text, write \"{written}\"")
+        })
+    });
+    warnings.collect()
+}
+
 fn yaml(text: &str) -> Result<Vec<Json>, DocumentError> {
     // `no` and `0012` are texts, as in JSON, and whoever needs a catalog's worth of documents may have them.
     let options = options! {
@@ -142,8 +168,13 @@ fn yaml(text: &str) -> Result<Vec<Json>, DocumentError> {
             max_documents: 2 * RESOURCES_MAX,
             max_nodes: 2_000_000,
             max_events: 4_000_000,
+            // The limit on replayed events bounds the expansion, however often one anchor is used.
+            enforce_alias_anchor_ratio: false,
+            max_aliases: 10 * RESOURCES_MAX,
+            max_anchors: 10 * RESOURCES_MAX,
+            max_merge_keys: 10 * RESOURCES_MAX,
         },
-        alias_limits: alias_limits! { max_total_replayed_events: 200_000 },
+        alias_limits: alias_limits! { max_total_replayed_events: 2_000_000 },
     };
     let values: Vec<Value> =
         serde_saphyr::from_multiple_with_options(text, options).map_err(|error| {

@@ -100,7 +100,7 @@ fn entries(spec: &Spec<'_>, member: &str) -> Result<(), Fault> {
 /// The query that a member holds, if it is there.
 pub(super) fn query(spec: &Spec<'_>, member: &str) -> Result<Option<Query>, Fault> {
     let text = spec.text(member)?;
-    let read = |text| Query::parse(text).and_then(|query| query.without_metrics().map(|()| query));
+    let read = |text| Query::stored(text).and_then(|query| query.without_metrics().map(|()| query));
     text.map(read)
         .transpose()
         .map_err(|error| spec.fault(member, error.to_string()))

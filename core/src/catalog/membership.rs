@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    copy::{Catalog, Resource},
+    copy::{Catalog, Resource, Resources},
     device_type::DeviceType,
     group::Group,
     kind::{Kind, Name},
@@ -20,6 +20,11 @@ impl Catalog {
     /// The groups that choose their devices by a query.
     pub fn groups_with_query(&self) -> impl Iterator<Item = (&Name, &Arc<Resource>)> {
         self.dynamic_groups.iter()
+    }
+
+    /// The same groups as a map, which can be compared with an earlier one.
+    pub const fn dynamic_groups(&self) -> &Resources {
+        &self.dynamic_groups
     }
 
     /// A query as devices can be asked: they know those groups that they were put into, and not where their site is.
@@ -44,7 +49,7 @@ impl Catalog {
 
     /// The devices that a right is for, from its text.
     pub fn selector(&self, text: &str) -> Result<Query, QueryError> {
-        self.asked(&Query::parse(text)?)
+        self.asked(&Query::stored(text)?)
     }
 
     /// The groups that a device is in because it matches their query.

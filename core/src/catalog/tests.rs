@@ -9,6 +9,7 @@ mod groups;
 mod people;
 mod sinks;
 mod versions;
+mod yaml;
 
 const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 const OPEN: &str =

@@ -67,12 +67,34 @@ pub struct Import {
     pub faults: Vec<Fault>,
     /// What was left out, or may not be meant so.
     pub warnings: BTreeSet<String>,
+    /// Whether the file that is being read holds none of the tables.
+    is_foreign: bool,
 }
 
 /// Of each field of a row: which column it is.
 type Positions = Vec<Option<usize>>;
 
 impl Import {
+    /// Reads several files. A CSV file of an unknown table is ignored with a warning, unless no file has a known table.
+    pub fn of_files<'a>(files: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Self {
+        let (mut import, mut foreign) = (Self::default(), Vec::new());
+        for (name, bytes) in files {
+            let earlier = import.faults.len();
+            import.add_file(name, bytes);
+            if std::mem::take(&mut import.is_foreign) {
+                foreign.extend(import.faults.split_off(earlier));
+            }
+        }
+        for fault in foreign {
+            if import.is_empty() {
+                import.fault(fault);
+            } else {
+                import.warn(format!("{fault}; the file is ignored"));
+            }
+        }
+        import
+    }
+
     /// Adds a file: JSON with a list for each table, or one table as CSV or as a JSON list. Which table that is follows from
     /// the name, or else from the columns.
     pub fn add_file(&mut self, name: &str, bytes: &[u8]) {
@@ -237,7 +259,9 @@ impl Import {
             " (the header is `{}`)",
             shown(&fields.join(between.as_str()))
         );
-        let table = table_of(name, fields).map_err(|why| format!("{why}{quoted}"))?;
+        let table = table_of(name, fields);
+        self.is_foreign = table.is_err();
+        let table = table.map_err(|why| format!("{why}{quoted}"))?;
         let earlier = self.faults.len();
         let positions = self.positions(table, number, fields);
         if let Some(fault) = self.faults.get_mut(earlier) {

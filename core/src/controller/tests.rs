@@ -414,3 +414,17 @@ proptest! {
         prop_assert_eq!(read.row(Table::Datapoints, 1), Some(row));
     }
 }
+
+#[test]
+fn a_file_of_an_unknown_table_is_ignored_beside_a_known_one() {
+    let icons = ("icons.csv", b"id,label\n1,drop\n".as_slice());
+    let devices = ("devices.csv", b"deviceid,devicename\n1,Hall\n".as_slice());
+    let both = Import::of_files([icons, devices]);
+    assert_eq!((both.len(), both.faults.len()), (1, 0));
+    assert!(
+        both.warnings
+            .iter()
+            .any(|warning| warning.starts_with("icons.csv"))
+    );
+    assert_eq!(Import::of_files([icons]).faults.len(), 1);
+}

@@ -78,6 +78,7 @@ impl Facts for Condition {
             | Field::Fact(_)
             | Field::Position
             | Field::ConnectionChanged
+            | Field::LastSeen
             | Field::Metric(_)
             | Field::NotKept(_) => return None,
         };

@@ -58,6 +58,7 @@ impl Facts for Known<'_> {
                 let changed = record.connection_changed();
                 changed.is_some_and(|at| passes(number(at.millis())))
             },
+            Field::LastSeen => record.last_seen.is_some_and(|at| passes(at.into())),
             Field::Metric(_) | Field::NotKept(_) => return None,
         })
     }
@@ -140,6 +141,12 @@ fn any_of(
 )]
 fn number(number: u64) -> Value<'static> {
     Value::Number(number as f64)
+}
+
+impl From<Timestamp> for Value<'_> {
+    fn from(at: Timestamp) -> Self {
+        number(at.millis())
+    }
 }
 
 impl DeviceRecord {

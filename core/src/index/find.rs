@@ -163,6 +163,8 @@ impl Index {
             | Field::Connected
             | Field::DisconnectReason => found = self.standing(field, ask),
             Field::ConnectionChanged => found.sure = self.those(ask, |at| self.changed_at(at)),
+            // It changes with every packet, so the index does not keep it.
+            Field::LastSeen => found.open = self.there.clone(),
             Field::Tag(name) | Field::Attribute(name) | Field::Fact(name) if name.is_empty() => {
                 let is_same = |other: &&Field| {
                     std::mem::discriminant(*other) == std::mem::discriminant(field)

@@ -35,6 +35,7 @@ impl Tally {
             Field::Any
             | Field::Id
             | Field::ConnectionChanged
+            | Field::LastSeen
             | Field::Position
             | Field::Metric(_) => Err(format!(
                 "devices cannot be counted by `{name}`: nearly each has its own"

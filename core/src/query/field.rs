@@ -37,6 +37,8 @@ pub enum Field {
     Connected,
     /// When it connected, or when its connection ended.
     ConnectionChanged,
+    /// The last sign of life. Only the memory of the owner has the current value.
+    LastSeen,
     /// Why its last connection ended.
     DisconnectReason,
     /// Whether somebody has taken it out of service.
@@ -52,12 +54,13 @@ pub enum Field {
 }
 
 /// What people write, for "did you mean". A dot is followed by a name.
-const WORDS: [&str; 31] = [
+const WORDS: [&str; 32] = [
     "id",
     "state",
     "reason",
     "flapping",
     "listed",
+    "last_seen",
     "type",
     "site",
     "region",
@@ -92,6 +95,15 @@ impl Field {
         matches!(self, Self::Fact(name) if &**name == "firmware" || name.starts_with("models."))
     }
 
+    /// Whether the name of a tag, an attribute or a shadow field says that it holds a version.
+    pub(super) fn is_named_version(&self) -> bool {
+        let (Self::Tag(name) | Self::Attribute(name) | Self::Fact(name)) = self else {
+            return false;
+        };
+        let name = name.to_ascii_lowercase();
+        name.ends_with("version") || name.ends_with("firmware")
+    }
+
     /// The field of this name, or what was meant.
     pub fn parse(name: &str) -> Result<Self, String> {
         Ok(match name {
@@ -99,6 +111,7 @@ impl Field {
             "state" => Self::State,
             "reason" => Self::Reason,
             "flapping" => Self::Flapping,
+            "last_seen" => Self::LastSeen,
             "listed" => Self::Listed,
             "type" | "thingTypeName" => Self::Type,
             "site" => Self::Site,

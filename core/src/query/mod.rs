@@ -13,6 +13,7 @@
 mod field;
 mod groups;
 mod parser;
+mod rewrite;
 mod sites;
 #[cfg(test)]
 mod tests;
@@ -26,7 +27,7 @@ use std::{fmt, sync::Arc};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::device::ShadowFields;
+use crate::{device::ShadowFields, time::Timestamp};
 use token::Token;
 
 pub use field::Field;
@@ -102,9 +103,40 @@ impl Query {
     /// Longest text.
     pub const BYTES_MAX: usize = 1024;
 
-    /// Reads a query.
+    /// Reads a query that a user typed. It cannot contain a relative time.
     pub fn parse(text: &str) -> Result<Self, QueryError> {
-        Self::read(text, &WRITTEN)
+        Self::typed(text, None)
+    }
+
+    /// Reads a query that is answered once, and can therefore contain times relative to `now`.
+    pub fn parse_at(text: &str, now: Timestamp) -> Result<Self, QueryError> {
+        Self::typed(text, Some(now))
+    }
+
+    /// Reads a query of the catalog. One that only an earlier release accepted keeps the meaning that it had there.
+    pub fn stored(text: &str) -> Result<Self, QueryError> {
+        Self::parse(text).or_else(|error| Self::read(text, &WRITTEN).map_err(|_same| error))
+    }
+
+    fn typed(text: &str, now: Option<Timestamp>) -> Result<Self, QueryError> {
+        if text.len() > WRITTEN.bytes {
+            return Self::read(text, &WRITTEN);
+        }
+        let rewritten = rewrite::rewrite(text, now)?;
+        let limits = Limits {
+            bytes: COMPOSED.bytes,
+            terms: WRITTEN.terms + rewritten.added_terms,
+            depth: WRITTEN.depth + usize::from(rewritten.text != text),
+            ..WRITTEN
+        };
+        Self::read(&rewritten.text, &limits).map_err(|error| QueryError {
+            column: rewritten
+                .columns
+                .get(error.column - 1)
+                .copied()
+                .unwrap_or(1),
+            ..error
+        })
     }
 
     fn read(text: &str, limits: &Limits) -> Result<Self, QueryError> {
@@ -117,7 +149,7 @@ impl Query {
         })
     }
 
-    /// The query as it was written.
+    /// The query in the basic syntax: as it was written, with its lists and dates expanded.
     pub fn as_str(&self) -> &str {
         &self.text
     }
@@ -139,14 +171,18 @@ impl Query {
         Ok(())
     }
 
-    /// Refuses a query for a metric. Latest values are in one node's memory, and change with nobody being told: they answer a
+    /// Refuses a query for a metric or for `last_seen`. These values are in one node's memory, and change with nobody being told: they answer a
     /// question, but cannot say who is in a group or what somebody may do.
     pub fn without_metrics(&self) -> Result<(), QueryError> {
         for pair in token::tokens(&self.text)?.windows(2) {
             if let [(column, Token::Word(name)), (_, Token::Sign(_))] = *pair
-                && matches!(Field::parse(&token::plain(name)), Ok(Field::Metric(_)))
+                && matches!(
+                    Field::parse(&token::plain(name)),
+                    Ok(Field::Metric(_) | Field::LastSeen)
+                )
             {
-                let cause = "metrics can be asked for in lists and counts only".to_owned();
+                let cause =
+                    "`last_seen` and metrics can be asked for in lists and counts only".to_owned();
                 return Err(QueryError { column, cause });
             }
         }

@@ -201,11 +201,123 @@ fn a_field_of_a_later_release_is_one_that_no_record_has() {
     assert!(!later.matches(&device) && !later.excludes(&device));
 }
 
+#[test]
+fn shorthands_become_the_basic_syntax() {
+    let now = Timestamp::from_millis(1_800_000_000_000);
+    for (typed, basic) in [
+        ("attributes.watts<5", "attributes.watts:<5"),
+        ("NOT tags.t >= -2", "NOT tags.t: >= -2"),
+        ("site:hq,plant", r"site:(hq OR plant OR hq\,plant)"),
+        ("NOT site:(hq, plant) x", "NOT site:((hq OR plant)) x"),
+        ("site:\"a b\" , c*,or", r#"site:("a b" OR c* OR \or)"#),
+        ("state:stale|offline", "state:(stale OR offline)"),
+        (
+            "attributes.t:(-5 OR -10)",
+            r"attributes.t:((\-5) OR (\-10))",
+        ),
+        ("metrics.t:-5,-10", r"metrics.t:(\-5 OR \-10)"),
+        ("last_seen>now-1h", "last_seen:>1799996400000"),
+        (
+            "last_seen:[2020-01-01 TO now}",
+            "last_seen:[1577836800000 TO 1800000000000}",
+        ),
+        (
+            "connectivity.timestamp:<2020-01-01T02:00:00+02:00 a",
+            "connectivity.timestamp:<1577836800000 a",
+        ),
+        (
+            r#"near:1,2,3 site:"a,b" site:a\,b id:(cam* -cam-1)"#,
+            r#"near:1,2,3 site:"a,b" site:a\,b id:(cam* -cam-1)"#,
+        ),
+    ] {
+        let query = Query::parse_at(typed, now).expect(typed);
+        assert_eq!(query.as_str(), basic);
+        assert_eq!(
+            Query::try_from(basic.to_owned()).expect(basic).tree,
+            query.tree
+        );
+        assert_eq!(parse(basic).tree, query.tree, "{basic}");
+    }
+    let ids: Vec<_> = (0..60).map(|id| format!("d{id}")).collect();
+    assert!(matches(
+        &format!("type:{},camera", ids.join(",")),
+        &camera()
+    ));
+    assert!(!matches("tags.floor:(-3 OR -10)", &camera()));
+}
+
+#[test]
+fn a_value_of_the_wrong_type_is_rejected_at_its_column_unless_it_is_stored() {
+    for (text, column, cause) in [
+        ("metrics.battery:<20%", 18, "without a unit"),
+        ("metrics.t:2,5", 11, "with a point"),
+        ("tags.weight:>5kg", 14, "not a number"),
+        ("site:a,b site:!hq", 15, "operator"),
+        ("site:!=hq", 6, "operator"),
+        ("site:(hq plant)", 10, "`OR`"),
+        ("site:hq, type:x", 10, "after the separator"),
+        ("config_version:>v2", 17, "like `v2.10`"),
+        ("state:>online", 8, "no order"),
+        ("last_seen:>yesterday", 12, "not a time"),
+        ("last_seen:>1700000000", 12, "not a time"),
+        ("last_seen:2020-01-01", 11, "compare it"),
+        ("last_seen:>now-1h", 12, "lists and counts"),
+        ("tags.built:>now-1d", 13, "only `last_seen`"),
+    ] {
+        let error = Query::parse(text).expect_err(text);
+        assert!(
+            error.column == column && error.cause.contains(cause),
+            "{text}: {error}"
+        );
+        assert_eq!(Query::stored(text).expect(text).as_str(), text);
+    }
+    assert_eq!(
+        Query::parse("site:a,b state:ofline").unwrap_err().column,
+        16
+    );
+}
+
+#[test]
+fn versions_in_attributes_are_ordered_as_versions() {
+    for text in [
+        "attributes.firmware:>1.9",
+        "attributes.firmware:[v1.2 TO 1.10.1}",
+    ] {
+        assert!(matches(text, &camera()), "{text}");
+    }
+}
+
 /// Texts that are nearly queries.
 fn noise() -> impl Strategy<Value = String> {
     let piece = prop::sample::select(vec![
-        "site", "state", ":", "(", ")", "[", "]", "{", "}", " ", "AND", " OR ", "NOT ", "-", "\"",
-        "\\", "*", "?", "TO", "<", ">=", "ü", "tags.", "a", "7",
+        "site",
+        "state",
+        ":",
+        "(",
+        ")",
+        "[",
+        "]",
+        "{",
+        "}",
+        " ",
+        "AND",
+        " OR ",
+        "NOT ",
+        "-",
+        "\"",
+        "\\",
+        "*",
+        "?",
+        "TO",
+        "<",
+        ">=",
+        "ü",
+        "tags.",
+        "a",
+        "7",
+        ",",
+        "last_seen",
+        "now",
     ]);
     prop::collection::vec(piece, 0..40).prop_map(|pieces| pieces.concat())
 }

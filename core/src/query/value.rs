@@ -133,8 +133,13 @@ impl Word {
 
     /// The end of a range of a field's values.
     pub(super) fn bound(written: &str, field: &Field) -> Self {
+        let digits = written.trim_start_matches(['v', 'V']);
+        let is_dotted = digits.starts_with(|c: char| c.is_ascii_digit()) && digits.contains('.');
+        // `2.10.1` and `v2.10` can only be versions. `2.10` is a number, unless the field says otherwise.
+        let is_version = is_dotted
+            && (field.is_named_version() || number(written).is_none() && !written.contains(':'));
         Self {
-            is_version: field.holds_versions(),
+            is_version: field.holds_versions() || is_version,
             ..Self::new(written)
         }
     }
@@ -173,7 +178,7 @@ impl Word {
 }
 
 /// `nan` and `infinity` are words.
-fn number(text: &str) -> Option<f64> {
+pub(super) fn number(text: &str) -> Option<f64> {
     text.parse().ok().filter(|number: &f64| number.is_finite())
 }
 

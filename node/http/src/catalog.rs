@@ -72,6 +72,8 @@ pub trait Definitions: Send + Sync + 'static {
     fn revision(&self) -> u64 {
         0
     }
+    /// The time that `now` in a query stands for.
+    fn now(&self) -> Timestamp;
     /// The fields of shadows that devices can be asked for.
     fn shadow_fields(&self) -> ShadowFields {
         ShadowFields::default()

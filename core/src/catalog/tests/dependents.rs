@@ -185,3 +185,19 @@ fn a_configuration_is_checked_only_against_those_for_the_same_devices() {
     let found: Vec<_> = found.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(found, ["all", "cameras", "hq", "new"]);
 }
+
+#[test]
+fn a_stored_query_stays_valid_although_a_new_one_would_be_rejected() {
+    let (mut world, spec) = (World::default(), r#"{"query":"site:!hq"}"#);
+    assert!(world.put(Kind::Group, "g", spec).is_err());
+    let stored = Resource {
+        spec: spec.to_owned(),
+        revision: 1,
+        changed_at: NOW,
+        changed_by: String::new(),
+    };
+    assert!(Group::of(&stored).query.is_some());
+    world.catalog.put(Kind::Group, &name("g"), Some(stored));
+    let patch = Verb::Merge(r#"{"description":"old"}"#.to_owned());
+    world.decide(&change(Kind::Group, "g", patch)).unwrap();
+}

@@ -5,19 +5,21 @@
 
 use std::{
     collections::BTreeSet,
-    io,
+    fs,
+    io::{self, Read as _},
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context as _, Result, bail};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use futures_util::{StreamExt as _, stream};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 use umbel_core::{certificate::KeyKind, ids::DeviceId};
 use umbel_pki::{DeviceKey, SigningRequest};
 
+use super::list::{self, Row};
 use crate::{
     commands::{
         client::{Client, Method},
@@ -29,18 +31,6 @@ use crate::{
 
 /// Requests that are under way at once: a node signs hundreds in a second, and every other client of it is served, too.
 const TOGETHER: usize = 32;
-
-/// What a list says of a device.
-#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Row {
-    /// Its id; that of the request if there is none.
-    #[serde(default, alias = "device_id")]
-    id: Option<String>,
-    /// Its request, if its key stays with it: PKCS #10, as PEM or as base64 in one line.
-    #[serde(default)]
-    csr: Option<String>,
-}
 
 /// A row that can be signed.
 struct Wanted {
@@ -77,12 +67,8 @@ pub(super) async fn issue(
     connection: &Connection,
     is_dry: bool,
 ) -> Result<()> {
-    let text = if list == Path::new("-") {
-        crate::text_file::read_from(io::stdin())
-    } else {
-        crate::text_file::read(list)
-    };
-    let text = text.with_context(|| list.display().to_string())?;
+    let rows = read_file(list).and_then(|bytes| wanted(&bytes));
+    let rows = rows.with_context(|| list.display().to_string())?;
     let client = Client::of(connection)?;
     // Whoever is not let in, or reaches nobody, hears it once and not for each row.
     let first = [("limit", "1".to_owned())];
@@ -90,7 +76,6 @@ pub(super) async fn issue(
     if !is_dry {
         create_folder(&keys.out).with_context(|| keys.out.display().to_string())?;
     }
-    let rows = wanted(&text);
     let client = &client;
     let issuing = rows.into_iter().map(|(line, row)| async move {
         match row {
@@ -134,39 +119,26 @@ fn outcome(
 
 type Read = Result<Wanted, (Option<String>, anyhow::Error)>;
 
-/// The rows of a list with their lines: JSON, or an id and a request with a comma between.
-fn wanted(text: &str) -> Vec<(usize, Read)> {
+fn read_file(path: &Path) -> Result<Vec<u8>> {
+    if path != Path::new("-") {
+        return Ok(fs::read(path)?);
+    }
+    let mut bytes = Vec::new();
+    io::stdin().read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// The checked rows of a list, with their line numbers.
+fn wanted(bytes: &[u8]) -> Result<Vec<(usize, Read)>> {
     let mut seen = BTreeSet::new();
-    let lines = text.lines().enumerate();
-    let lines = lines.map(|(index, line)| (index + 1, line.trim()));
-    let rows = lines.filter(|(number, line)| {
-        let is_head = *number == 1 && ["id", "id,csr"].contains(line);
-        !line.is_empty() && !is_head
-    });
-    rows.map(|(number, line)| {
-        let row = read(line).map_err(|why| (None, why));
-        let row = row.and_then(|row| {
+    let rows = list::read(bytes)?.into_iter().map(|(number, row)| {
+        let row = row.map_err(|why| (None, why)).and_then(|row| {
             let id = row.id.clone();
             check(row, &mut seen).map_err(|why| (id, why))
         });
         (number, row)
-    })
-    .collect()
-}
-
-fn read(line: &str) -> Result<Row> {
-    if line.starts_with('{') {
-        return Ok(serde_json::from_str(line)?);
-    }
-    let (id, csr) = line.split_once(',').unwrap_or((line, ""));
-    let text = |text: &str| {
-        let text = text.trim().trim_matches('"');
-        (!text.is_empty()).then(|| text.to_owned())
-    };
-    Ok(Row {
-        id: text(id),
-        csr: text(csr),
-    })
+    });
+    Ok(rows.collect())
 }
 
 fn check(row: Row, seen: &mut BTreeSet<DeviceId>) -> Result<Wanted> {
@@ -240,8 +212,8 @@ mod tests {
 
     #[test]
     fn each_row_is_a_device_or_says_what_is_wrong() {
-        let list = "id,csr\ncam-1\n\n\"cam-2\",\n{\"id\":\"cam-3\"}\n{\"device_id\":\"cam-1\"}\na b\n{\"name\":1}\ncam-4,xyz\n,\n";
-        let read = wanted(list);
+        let list = "id,csr\ncam-1\n\n\"cam-2\",\n{\"id\":\"cam-3\"}\n{\"device_id\":\"cam-1\"}\na b\n{\"name\":1}\ncam-4,xyz\n,,remark\n";
+        let read = wanted(list.as_bytes()).unwrap();
         let shown: Vec<_> = read
             .iter()
             .map(|(line, row)| match row {

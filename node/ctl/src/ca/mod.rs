@@ -2,6 +2,7 @@
 
 mod args;
 mod bulk;
+mod list;
 
 use std::{
     fs,

@@ -192,11 +192,15 @@ async fn import(
     is_dry_run: bool,
     style: Style,
 ) -> Result<Printed, Failure> {
-    let mut import = Import::default();
-    for path in paths {
-        let (name, bytes) = files::bytes(path)?;
-        import.add_file(&name, &bytes);
-    }
+    let files: Vec<_> = paths
+        .iter()
+        .map(|path| files::bytes(path))
+        .collect::<Result<_, _>>()?;
+    let import = Import::of_files(
+        files
+            .iter()
+            .map(|(name, bytes)| (name.as_str(), bytes.as_slice())),
+    );
     if !import.faults.is_empty() {
         return Err(nothing_imported(
             import.faults.iter().map(ToString::to_string),

@@ -38,8 +38,14 @@ pub(super) async fn run(
     let counted = client.get(&["api", "v1", "devices", route], &query).await?;
     let shards = show::items(&counted, "missing_shards").filter_map(Value::as_u64);
     let note = missing(&shards.collect());
+    if !note.is_empty() {
+        let (count, note) = (show::text(&counted["count"]), note.trim_end());
+        return Err(Failure::Incomplete(format!(
+            "the count is incomplete (at least {count}): {note}"
+        )));
+    }
     let out = style.value(&counted, if filter.by.is_some() { values } else { number });
-    Ok(Printed { out, note })
+    Ok(super::print(out))
 }
 
 /// Counts the devices of a site by its zones.

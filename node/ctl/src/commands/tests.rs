@@ -103,17 +103,18 @@ async fn devices_are_counted_instead_of_listed() {
     let missing = r#"{"count":7,"missing_shards":[3]}"#;
     let sites = r#"{"by":"site","items":[{"value":"hq","count":5},{"value":"plant","count":1}],
         "others":0,"without":1,"count":7}"#;
-    let (url, asked) = server(vec![(200, missing), (200, missing), (200, sites)]).await;
+    let (url, asked) = server(vec![(200, missing), (200, r#"{"count":7}"#), (200, sites)]).await;
     let counted = ctl(&url, &["devices", "--site", "hq", "--count"]).await;
-    let counted = counted.expect("counted");
-    assert_eq!(counted.out, "7\n");
+    let Err(incomplete) = counted else {
+        panic!("a partial count is no result");
+    };
+    assert_eq!((incomplete.exit_code(), incomplete.shown()), (1, ""));
     assert!(
-        counted.note.contains("shards hold is missing"),
-        "{}",
-        counted.note
+        incomplete.to_string().contains("at least 7"),
+        "{incomplete}"
     );
     let offline = ["devices", "state:offline", "--count"];
-    ctl(&url, &offline).await.expect("counted");
+    assert_eq!(ctl(&url, &offline).await.expect("counted").out, "7\n");
     let by_site = ["devices", "state:offline", "--by", "site"];
     let table = ctl(&url, &by_site).await.expect("counted").out;
     assert_eq!(table, "SITE    DEVICES\nhq      5\nplant   1\n(none)  1\n");

@@ -39,6 +39,10 @@ impl Shelf {
 }
 
 impl Definitions for Shelf {
+    fn now(&self) -> umbel_core::time::Timestamp {
+        NOW
+    }
+
     fn read(&self, read: &mut dyn FnMut(&Catalog)) {
         read(&self.0.lock().expect("whole").catalog);
     }
@@ -227,7 +231,11 @@ async fn a_refusal_says_what_is_wrong_and_who_needs_it() {
     assert_eq!(put("/api/v1/roles/till", role).await.status, 201);
     let needed = api.send("DELETE", "/api/v1/policies/shop", &[], "").await;
     let problem = needed.is_problem(409, "conflict");
-    assert_eq!(problem["detail"], "it is needed by role `till`");
+    assert_eq!(
+        problem["detail"],
+        "policy `shop` is in use: it is needed by role `till`. Change or remove these first, or force the deletion with \
+         `--force` or `?force=true`"
+    );
     for (path, body, pointer) in [
         (
             "/api/v1/roles/x",

@@ -55,6 +55,8 @@ async fn what_could_not_be_counted_is_named() {
         let answer = api.get(&format!("/api/v1/devices/{path}")).await.json();
         assert_eq!(answer["missing_shards"], json!([3]), "{path}");
     }
+    let unknown = api.get("/api/v1/devices/count?q=site:nowhere").await;
+    unknown.is_problem(503, "no-quorum");
 }
 
 #[tokio::test]

@@ -16,6 +16,9 @@ use crate::output::complain;
 /// What is read in a folder; everything else there is for somebody else.
 const ENDINGS: [&str; 4] = ["yaml", "yml", "json", "toml"];
 
+/// The most warnings that are printed for one file.
+const WARNINGS_MAX: usize = 20;
+
 /// A resource and the file it stands in.
 pub(in crate::commands) struct Found {
     pub(in crate::commands) document: Document,
@@ -113,6 +116,16 @@ fn one(path: &Path, found: &mut Vec<Found>) -> Result<(), Failure> {
     let (file, bytes) = bytes(path)?;
     let format = Format::of(&path.to_string_lossy(), &bytes);
     let documents = document::read(&bytes, format).map_err(|error| wrong(&file, &error))?;
+    let warnings = document::respelled_numbers(&bytes, format);
+    for warning in warnings.iter().take(WARNINGS_MAX) {
+        complain(format!("warning: {file}, {warning}"));
+    }
+    if warnings.len() > WARNINGS_MAX {
+        complain(format!(
+            "warning: {file} has {} more such numbers",
+            warnings.len() - WARNINGS_MAX
+        ));
+    }
     found.extend(documents.into_iter().map(|document| Found {
         document,
         file: file.clone(),

@@ -160,10 +160,11 @@ fn too_large() -> Problem {
 }
 
 fn read(files: &[(String, Bytes)]) -> Result<Import, Problem> {
-    let mut import = Import::default();
-    for (name, bytes) in files {
-        import.add_file(name, bytes);
-    }
+    let import = Import::of_files(
+        files
+            .iter()
+            .map(|(name, bytes)| (name.as_str(), bytes.as_ref())),
+    );
     if !import.faults.is_empty() {
         return Err(invalid(&import.faults));
     }

@@ -5,6 +5,7 @@ use axum::{
     extract::State,
     response::{IntoResponse, Response},
 };
+use umbel_actors::Counted;
 
 use super::{
     super::{Context, docs::Always, input::Parameters},
@@ -13,7 +14,7 @@ use super::{
 use crate::{
     guard::Scope,
     model::{DeviceCount, DeviceCounts},
-    problem::Problem,
+    problem::{Kind, Problem},
 };
 
 /// Which devices are counted.
@@ -67,7 +68,7 @@ pub(in crate::api) async fn count(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let filter = scope.narrow(filter(&parameters, &[], context.backend.catalog())?);
-    let counted = context.backend.tally(filter, None).await?;
+    let counted = known(context.backend.tally(filter, None).await?)?;
     Ok(Json(DeviceCount::from(counted)).into_response())
 }
 
@@ -92,6 +93,17 @@ pub(in crate::api) async fn counts(
         .countable(by)
         .map_err(|cause| Problem::invalid("query:by", "malformed", cause))?;
     let limit = parameters.limit()?;
-    let counted = context.backend.tally(filter, Some(by.to_owned())).await?;
+    let counted = known(context.backend.tally(filter, Some(by.to_owned())).await?)?;
     Ok(Json(DeviceCounts::new(by, counted, limit)).into_response())
+}
+
+/// Rejects a count of zero while shards are unavailable: a script would take it for "no such devices".
+fn known(counted: Counted) -> Result<Counted, Problem> {
+    if counted.tally.count > 0 || counted.missing.is_empty() {
+        return Ok(counted);
+    }
+    Err(Problem::new(Kind::NoQuorum).with_detail(format!(
+        "the number of devices is unknown: {} shards have no leader. Retry, or run `umbel ctl shards`",
+        counted.missing.len()
+    )))
 }

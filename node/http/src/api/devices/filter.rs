@@ -124,7 +124,7 @@ pub(in crate::api) fn filter_beside(
 
 fn query(text: &str, catalog: &dyn Definitions) -> Result<Query, Problem> {
     let wrong = |error: &QueryError| Problem::invalid("query:q", "malformed", error.to_string());
-    let query = Query::parse(text).map_err(|error| wrong(&error))?;
+    let query = Query::parse_at(text, catalog.now()).map_err(|error| wrong(&error))?;
     query.answerable().map_err(wrong)?;
     let query = catalog.asked(&query).map_err(|error| wrong(&error))?;
     // The query of a group may ask for what no device has yet.

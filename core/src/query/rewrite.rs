@@ -1,0 +1,476 @@
+//! Checks the values of a typed query against the types of their fields, and rewrites its shorthands.
+//!
+//! Lists, dates and comparisons without a colon become the basic syntax, which every release reads. A relative time becomes a
+//! number, so that all nodes compare with the same instant.
+
+use super::{
+    Field, QueryError,
+    token::{Token, characters, plain, tokens},
+    value::number,
+};
+use crate::{
+    configuration::Version,
+    json::shown,
+    time::{Timestamp, parse_span},
+};
+
+/// The most values in all lists of a query.
+const LISTED_MAX: usize = 100;
+const SEPARATORS: [char; 3] = [',', '|', ';'];
+const COMPARISONS: [&str; 4] = ["<", "<=", ">", ">="];
+
+/// A query in the basic syntax.
+pub(super) struct Rewritten {
+    pub(super) text: String,
+    /// The original column of each character of the text, and of its end.
+    pub(super) columns: Vec<usize>,
+    /// The terms that lists added.
+    pub(super) added_terms: usize,
+}
+
+/// What the values of a field are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Type {
+    Text,
+    Choice,
+    Number,
+    Time,
+    Area,
+}
+
+impl Type {
+    const fn of(field: &Field) -> Self {
+        match field {
+            Field::ConnectionChanged | Field::LastSeen => Self::Time,
+            Field::Metric(_) | Field::Revision | Field::ConfigVersion => Self::Number,
+            Field::Position => Self::Area,
+            Field::State
+            | Field::Reason
+            | Field::Flapping
+            | Field::Listed
+            | Field::Maintenance
+            | Field::Connected
+            | Field::DisconnectReason => Self::Choice,
+            Field::Any
+            | Field::Id
+            | Field::Type
+            | Field::Site
+            | Field::Region
+            | Field::Group
+            | Field::Tag(_)
+            | Field::Attribute(_)
+            | Field::Fact(_)
+            | Field::NotKept(_) => Self::Text,
+        }
+    }
+}
+
+/// Rewrites a query. Without `now`, a relative time is an error. Syntax errors are left to the parser.
+pub(super) fn rewrite(text: &str, now: Option<Timestamp>) -> Result<Rewritten, QueryError> {
+    let mut writer = Writer {
+        source: text.chars().collect(),
+        tokens: tokens(text)?,
+        at: 0,
+        copied: 1,
+        now,
+        out: Rewritten {
+            text: String::new(),
+            columns: Vec::new(),
+            added_terms: 0,
+        },
+    };
+    while let Some(token) = writer.token(0) {
+        match (token, writer.token(1)) {
+            (Token::Word(name), Some(Token::Sign(sign)))
+                if is_value(token) && (sign == ":" || COMPARISONS.contains(&sign)) =>
+            {
+                writer.term(name, sign)?;
+            },
+            _ if is_value(token) => writer.values(&Field::Any)?,
+            _ => writer.at += 1,
+        }
+    }
+    let end = writer.source.len() + 1;
+    writer.replace((end, end), "");
+    writer.out.columns.push(end);
+    Ok(writer.out)
+}
+
+fn is_value(token: Token<'_>) -> bool {
+    !matches!(
+        token,
+        Token::Sign(_) | Token::Word("AND" | "OR" | "NOT" | "TO")
+    )
+}
+
+struct Writer<'a> {
+    source: Vec<char>,
+    tokens: Vec<(usize, Token<'a>)>,
+    /// The index of the next token.
+    at: usize,
+    /// The first column that is not in the output yet.
+    copied: usize,
+    now: Option<Timestamp>,
+    out: Rewritten,
+}
+
+impl<'a> Writer<'a> {
+    fn token(&self, ahead: usize) -> Option<Token<'a>> {
+        self.tokens.get(self.at + ahead).map(|(_, token)| *token)
+    }
+
+    /// The first column of a token, and the column after it.
+    fn span(&self, index: usize) -> (usize, usize) {
+        let end = self.source.len() + 1;
+        self.tokens
+            .get(index)
+            .map_or((end, end), |(column, token)| {
+                let length = match token {
+                    Token::Sign(text) | Token::Word(text) => text.chars().count(),
+                    Token::Phrase(text) => text.chars().count() + 2,
+                };
+                (*column, column + length)
+            })
+    }
+
+    fn replace(&mut self, (from, to): (usize, usize), text: &str) {
+        let kept = self
+            .source
+            .get(self.copied - 1..from - 1)
+            .unwrap_or_default();
+        self.out.text.extend(kept);
+        self.out.columns.extend(self.copied..from);
+        self.out.text.push_str(text);
+        self.out.columns.extend(text.chars().map(|_| from));
+        self.copied = to;
+    }
+
+    /// A field and its value, comparison, range or parentheses.
+    fn term(&mut self, name: &str, sign: &str) -> Result<(), QueryError> {
+        let (column, end) = self.span(self.at);
+        let field = Field::parse(&plain(name)).map_err(|cause| QueryError { column, cause })?;
+        self.at += 1;
+        if sign == ":" {
+            self.at += 1;
+        } else {
+            self.replace((end, end), ":");
+        }
+        let Some(Token::Sign(sign)) = self.token(0) else {
+            return self.values(&field);
+        };
+        self.at += 1;
+        match sign {
+            "(" => self.parentheses(&field),
+            "[" | "{" => {
+                self.bound(&field)?;
+                if self.token(0) == Some(Token::Word("TO")) {
+                    self.at += 1;
+                    self.bound(&field)?;
+                }
+                Ok(())
+            },
+            _ => self.bound(&field),
+        }
+    }
+
+    /// The values of a field, up to the closing parenthesis.
+    fn parentheses(&mut self, field: &Field) -> Result<(), QueryError> {
+        let mut depth = 1;
+        while let Some(token) = self.token(0).filter(|_| depth > 0) {
+            if is_value(token) || self.is_negative_number() {
+                self.values(field)?;
+                self.check_neighbour(field, token)?;
+                continue;
+            }
+            depth += i32::from(token == Token::Sign("(")) - i32::from(token == Token::Sign(")"));
+            self.at += 1;
+        }
+        Ok(())
+    }
+
+    /// Rejects `site:(hq plant)`: it asks for both values, and a device has one.
+    fn check_neighbour(&self, field: &Field, previous: Token<'_>) -> Result<(), QueryError> {
+        let is_exact = |token: Token<'_>| match token {
+            Token::Word(word) => {
+                let is_operator = ["and", "or", "not"]
+                    .iter()
+                    .any(|one| word.eq_ignore_ascii_case(one));
+                !is_operator && !word.contains(['*', '?', '|', '&', '!'])
+            },
+            Token::Phrase(_) => true,
+            Token::Sign(_) => false,
+        };
+        let has_many = matches!(field, Field::Group | Field::Fact(_))
+            || matches!(field, Field::Tag(name) | Field::Attribute(name) if name.is_empty());
+        if has_many || !is_exact(previous) || !self.token(0).is_some_and(is_exact) {
+            return Ok(());
+        }
+        let cause =
+            "a device has only one value in this field: put `OR` or a comma between the values"
+                .to_owned();
+        Err(QueryError {
+            column: self.span(self.at).0,
+            cause,
+        })
+    }
+
+    fn is_negative_number(&self) -> bool {
+        let is_number = |word: &str| word.split(SEPARATORS).next().and_then(number).is_some();
+        self.token(0) == Some(Token::Sign("-"))
+            && matches!(self.token(1), Some(Token::Word(word)) if is_number(word))
+            && self.span(self.at).1 == self.span(self.at + 1).0
+    }
+
+    /// One value, or a list of them.
+    fn values(&mut self, field: &Field) -> Result<(), QueryError> {
+        let (first, (column, _)) = (self.at, self.span(self.at));
+        let wrong = |cause| QueryError { column, cause };
+        let only = match self.token(0) {
+            // The parser reports a missing value, and the operators of other languages.
+            None | Some(Token::Word("AND" | "OR" | "NOT" | "TO")) => return Ok(()),
+            Some(Token::Word(word)) => Some(word),
+            Some(Token::Sign(_) | Token::Phrase(_)) => None,
+        };
+        let is_operator = only.is_some_and(|word| word.chars().all(|c| ",|!=".contains(c)));
+        let is_decimal = only.is_some_and(has_decimal_comma);
+        let is_version = field.holds_versions() || *field == Field::ConfigVersion;
+        if Type::of(field) == Type::Area
+            || is_operator && *field == Field::Any
+            || is_decimal && is_version
+        {
+            self.at += 1;
+            return Ok(());
+        }
+        if is_decimal && Type::of(field) == Type::Number {
+            return Err(wrong(
+                "write a decimal number with a point, or a list with `OR`".to_owned(),
+            ));
+        }
+        let is_negative = self.is_negative_number();
+        let mut items = self.items()?;
+        items
+            .iter()
+            .try_for_each(|item| check_value(field, item))
+            .map_err(wrong)?;
+        if items.len() == 1 && !is_negative {
+            return Ok(());
+        }
+        // Text can contain the separator itself.
+        let whole = only.filter(|_| self.at == first + 1 && Type::of(field) == Type::Text);
+        items.extend(whole.map(escape_separators));
+        self.out.added_terms += items.len() - 1;
+        if self.out.added_terms > LISTED_MAX {
+            return Err(wrong(format!(
+                "the lists of a query have at most {LISTED_MAX} values: use a group"
+            )));
+        }
+        let items: Vec<_> = items.iter().map(|item| literal(item)).collect();
+        self.replace(
+            (column, self.span(self.at - 1).1),
+            &format!("({})", items.join(" OR ")),
+        );
+        Ok(())
+    }
+
+    /// Reads the items of a list as they are written. A value without a separator is a list of one.
+    fn items(&mut self) -> Result<Vec<String>, QueryError> {
+        let mut items = Vec::new();
+        loop {
+            let sign = if self.is_negative_number() { "-" } else { "" };
+            self.at += sign.len();
+            let is_field = !items.is_empty()
+                && matches!(
+                    self.token(1),
+                    Some(Token::Sign(":" | "<" | ">" | "<=" | ">="))
+                );
+            let mut is_open = false;
+            match self.token(0).filter(|token| is_value(*token) && !is_field) {
+                Some(Token::Phrase(text)) => items.push(format!("\"{text}\"")),
+                Some(Token::Word(word)) => {
+                    let parts = split(&format!("{sign}{word}"));
+                    is_open = parts.last().is_some_and(String::is_empty);
+                    items.extend(parts.into_iter().filter(|part| !part.is_empty()));
+                },
+                Some(Token::Sign(_)) | None => {
+                    let cause =
+                        "a value is missing after the separator: join terms with `AND` or `OR`"
+                            .to_owned();
+                    return Err(QueryError {
+                        column: self.span(self.at).0,
+                        cause,
+                    });
+                },
+            }
+            self.at += 1;
+            if !is_open
+                && !matches!(self.token(0), Some(Token::Word(next)) if next.starts_with(','))
+            {
+                return Ok(items);
+            }
+        }
+    }
+
+    /// The value of a comparison, or one end of a range.
+    fn bound(&mut self, field: &Field) -> Result<(), QueryError> {
+        let (mut text, is_quoted) = match self.token(0) {
+            Some(token @ Token::Word(word)) if is_value(token) => (plain(word), false),
+            Some(Token::Phrase(text)) => (plain(text), true),
+            Some(Token::Word(_) | Token::Sign(_)) | None => return Ok(()),
+        };
+        let column = self.span(self.at).0;
+        self.at += 1;
+        let wrong = |cause| QueryError { column, cause };
+        if Type::of(field) != Type::Time {
+            return check_bound(field, &text, is_quoted).map_err(wrong);
+        }
+        // The colons of a time of day are tokens.
+        while let (Some(Token::Sign(":")), Some(Token::Word(rest))) = (self.token(0), self.token(1))
+        {
+            text = format!("{text}:{rest}");
+            self.at += 2;
+        }
+        if let Some(at) = instant(&text, self.now).map_err(wrong)? {
+            self.replace((column, self.span(self.at - 1).1), &at.millis().to_string());
+        }
+        Ok(())
+    }
+}
+
+/// Splits a word at the separators that are not escaped.
+fn split(word: &str) -> Vec<String> {
+    let (mut parts, mut part) = (Vec::new(), String::new());
+    for (c, is_escaped) in characters(word) {
+        if !is_escaped && SEPARATORS.contains(&c) {
+            parts.push(std::mem::take(&mut part));
+        } else {
+            part.extend(is_escaped.then_some('\\').into_iter().chain([c]));
+        }
+    }
+    parts.push(part);
+    parts
+}
+
+fn escape_separators(word: &str) -> String {
+    let escaped = characters(word).flat_map(|(c, is_escaped)| {
+        [
+            (is_escaped || SEPARATORS.contains(&c)).then_some('\\'),
+            Some(c),
+        ]
+    });
+    escaped.flatten().collect()
+}
+
+/// Escapes an item that would be an operator inside parentheses.
+fn literal(item: &str) -> String {
+    let is_operator = ["and", "or", "not", "to"]
+        .iter()
+        .any(|one| item.eq_ignore_ascii_case(one));
+    let escape = if is_operator || item.starts_with('-') {
+        "\\"
+    } else {
+        ""
+    };
+    format!("{escape}{item}")
+}
+
+fn has_decimal_comma(word: &str) -> bool {
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    let parts = word.trim_start_matches(['v', 'V', '-']).split_once(',');
+    parts.is_some_and(|(whole, fraction)| is_digits(whole) && is_digits(fraction))
+}
+
+fn check_value(field: &Field, item: &str) -> Result<(), String> {
+    let value = shown(item);
+    if item.starts_with(['!', '=']) {
+        return Err(format!(
+            "`{value}` starts with an operator: write `field:value` or `NOT field:value`, or put the value in quotes"
+        ));
+    }
+    let text = plain(item.trim_matches('"'));
+    match Type::of(field) {
+        _ if item.contains(['*', '?']) => Ok(()),
+        Type::Number => check_number(field, &text),
+        Type::Time if number(&text).is_none() => Err(format!(
+            "a time is never exactly `{value}`: compare it with `<` or `>`, or use a range"
+        )),
+        Type::Text | Type::Choice | Type::Time | Type::Area => Ok(()),
+    }
+}
+
+fn check_number(field: &Field, text: &str) -> Result<(), String> {
+    let is_version = *field == Field::ConfigVersion;
+    // The parser suggests the right spelling for a decimal comma.
+    if number(text).is_some()
+        || is_version && (has_decimal_comma(text) || text.to_lowercase().parse::<Version>().is_ok())
+    {
+        return Ok(());
+    }
+    let wanted = if is_version {
+        "a version like `v2.10`"
+    } else {
+        "a number without a unit"
+    };
+    Err(format!(
+        "this field cannot be compared with `{}`: write {wanted}",
+        shown(text)
+    ))
+}
+
+fn check_bound(field: &Field, text: &str, is_quoted: bool) -> Result<(), String> {
+    let value = shown(text);
+    let digits = text.trim_end_matches(|c: char| c.is_alphabetic() || "%°/".contains(c));
+    let has_unit = number(text).is_none() && number(digits).is_some() || has_decimal_comma(digits);
+    let is_relative = text == "now" || text.starts_with("now-") || text.starts_with("now+");
+    match Type::of(field) {
+        _ if text == "*" => Ok(()),
+        Type::Number => check_number(field, text),
+        Type::Choice => {
+            Err("the values of this field have no order: name them with `OR`".to_owned())
+        },
+        _ if is_quoted || *field == Field::Id || field.holds_versions() => Ok(()),
+        _ if is_relative => Err(format!(
+            "only `last_seen` and `connectivity.timestamp` can be compared with `{value}`"
+        )),
+        _ if has_unit => Err(format!(
+            "`{value}` is not a number: remove the unit and use a decimal point, or put it in quotes to compare text"
+        )),
+        Type::Text | Type::Time | Type::Area => Ok(()),
+    }
+}
+
+/// The instant that a date or a relative time stands for. `None` if the text needs no conversion.
+fn instant(text: &str, now: Option<Timestamp>) -> Result<Option<Timestamp>, String> {
+    let wrong = || {
+        format!(
+            "`{}` is not a time: write `2027-01-31`, `2027-01-31T12:00Z`, `now-2h`, or milliseconds since 1970",
+            shown(text)
+        )
+    };
+    if let Some(millis) = number(text) {
+        // A year, a date without dashes, or seconds: as milliseconds, all of them are in the 1970s.
+        let is_other_unit = (1970.0..1e11).contains(&millis);
+        return if is_other_unit {
+            Err(wrong())
+        } else {
+            Ok(None)
+        };
+    }
+    let Some(offset) = text.strip_prefix("now") else {
+        return if text == "*" {
+            Ok(None)
+        } else {
+            Timestamp::parse_lenient(text).map(Some).ok_or_else(wrong)
+        };
+    };
+    let now = now.ok_or("a relative time works only in lists and counts: write a date")?;
+    let span = |span| parse_span(span).ok_or_else(wrong);
+    Ok(Some(match offset.split_at_checked(1) {
+        None if offset.is_empty() => now,
+        Some(("+", ahead)) => now + span(ahead)?,
+        Some(("-", ago)) => {
+            let ago = u64::try_from(span(ago)?.as_millis()).unwrap_or(u64::MAX);
+            Timestamp::from_millis(now.millis().saturating_sub(ago))
+        },
+        Some(_) | None => return Err(wrong()),
+    }))
+}

@@ -1,0 +1,222 @@
+//! Reads a list of devices: CSV with or without a header, or one JSON object per line.
+
+use anyhow::{Result, anyhow, bail};
+use serde::Deserialize;
+use umbel_core::{
+    spreadsheet::{Record, Sheet},
+    text,
+};
+
+/// Headers of the ID column, in lower case and without separators. An earlier one wins.
+const ID_HEADERS: [&str; 14] = [
+    "id",
+    "deviceid",
+    "thingname",
+    "clientid",
+    "commonname",
+    "cn",
+    "device",
+    "devices",
+    "thing",
+    "devicename",
+    "name",
+    "hostname",
+    "serialnumber",
+    "serial",
+];
+/// Below a title, only this many of the ID headers count: the others could be names of devices.
+const CERTAIN_ID_HEADERS: usize = 4;
+const CSR_HEADERS: [&str; 5] = [
+    "csr",
+    "certificatesigningrequest",
+    "signingrequest",
+    "request",
+    "pem",
+];
+/// The most rows above the header.
+const TITLE_ROWS_MAX: usize = 10;
+
+/// What a list says about one device.
+#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Row {
+    /// Default: the common name in the CSR.
+    #[serde(default, alias = "device_id")]
+    pub(super) id: Option<String>,
+    /// PKCS #10, as PEM or as base64 in one line.
+    #[serde(default)]
+    pub(super) csr: Option<String>,
+}
+
+/// The rows of a list with their line numbers.
+pub(super) fn read(bytes: &[u8]) -> Result<Vec<(usize, Result<Row>)>> {
+    // IDs and CSRs are ASCII, so a wrong guess at the code page can only affect ignored columns.
+    let text =
+        text::decode(bytes).or_else(|why| text::windows_1252(bytes).map(Into::into).ok_or(why))?;
+    if text.trim_start().starts_with('[') {
+        bail!("the list is a JSON array: write one JSON object per line, or CSV");
+    }
+    let (mut rows, mut table) = (Vec::new(), String::new());
+    for (number, line) in (1..).zip(text.lines()) {
+        if line.trim_start().starts_with('{') {
+            rows.push((number, serde_json::from_str(line).map_err(Into::into)));
+        } else {
+            table.push_str(line);
+        }
+        table.push('\n');
+    }
+    rows.extend(of_csv(&table)?);
+    rows.sort_by_key(|(line, _)| *line);
+    if rows.is_empty() {
+        bail!("the list has no devices");
+    }
+    Ok(rows)
+}
+
+/// The positions of the columns that matter.
+#[derive(Clone, Copy)]
+struct Columns {
+    id: Option<usize>,
+    csr: Option<usize>,
+}
+
+impl Columns {
+    /// The columns that a row names, if it is a header.
+    fn of_header(record: &Record, is_first: bool) -> Option<Self> {
+        let letters = |name: &&str| {
+            name.to_lowercase()
+                .replace(|c: char| !c.is_alphanumeric(), "")
+        };
+        let names: Vec<_> = record.fields().iter().map(letters).collect();
+        let find = |known: &[&str]| {
+            known
+                .iter()
+                .find_map(|one| names.iter().position(|name| name == one))
+        };
+        let (id, csr) = (find(&ID_HEADERS), find(&CSR_HEADERS));
+        let is_certain = find(&ID_HEADERS[..CERTAIN_ID_HEADERS]).is_some() || id.and(csr).is_some();
+        (is_certain || is_first && id.or(csr).is_some()).then_some(Self { id, csr })
+    }
+
+    fn row(self, record: &Record) -> Row {
+        let fields = record.fields();
+        let text = |at: Option<usize>| {
+            let text = fields.get(at?)?.trim().trim_matches('"');
+            (!text.is_empty()).then(|| text.to_owned())
+        };
+        Row {
+            id: text(self.id),
+            csr: text(self.csr),
+        }
+    }
+}
+
+fn of_csv(text: &str) -> Result<Vec<(usize, Result<Row>)>> {
+    let sheet = Sheet::new(text).map_err(|why| anyhow!(why))?;
+    let records: Vec<_> = sheet
+        .records()
+        .collect::<Result<_, _>>()
+        .map_err(|why| anyhow!(why))?;
+    let is_cut = |field: &&str| field.contains("-----BEGIN") && !field.contains("-----END");
+    if let Some(cut) = records
+        .iter()
+        .find(|record| record.fields().iter().any(is_cut))
+    {
+        bail!(
+            "line {}: a CSR that spans several lines must be in double quotes",
+            cut.line
+        );
+    }
+    let mut top = records.iter().take(TITLE_ROWS_MAX + 1).enumerate();
+    let header = top.find_map(|(at, record)| Some((at, Columns::of_header(record, at == 0)?)));
+    if let Some((at, columns)) = header {
+        let titles = records.iter().take(at).map(|title| title.line.to_string());
+        let titles: Vec<_> = titles.collect();
+        if !titles.is_empty() {
+            crate::output::complain(format!(
+                "ignoring the lines above the header: {}",
+                titles.join(", ")
+            ));
+        }
+        let rows = records.iter().skip(at + 1);
+        return Ok(rows
+            .map(|record| (record.line, Ok(columns.row(record))))
+            .collect());
+    }
+    let rows = records.iter().map(|record| {
+        Columns {
+            id: Some(0),
+            csr: Some(1),
+        }
+        .row(record)
+    });
+    let rows: Vec<_> = rows.collect();
+    if let [first, others @ ..] = rows.as_slice()
+        && let Some(word) = first.id.as_ref().filter(|id| is_like_header(id, others))
+    {
+        bail!(
+            "`{word}` looks like a header: name the column of the device IDs `id`, or add that header above it"
+        );
+    }
+    Ok(records
+        .iter()
+        .map(|record| record.line)
+        .zip(rows.into_iter().map(Ok))
+        .collect())
+}
+
+/// Whether the first ID is a capitalized word, while all other IDs are numbered.
+fn is_like_header(first: &str, others: &[Row]) -> bool {
+    let is_numbered = |id: &str| id.contains(|c: char| c.is_ascii_digit());
+    first.starts_with(char::is_uppercase)
+        && !is_numbered(first)
+        && !others.is_empty()
+        && others
+            .iter()
+            .all(|row| row.id.as_deref().is_some_and(is_numbered))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_is_read_however_a_spreadsheet_saved_it() {
+        for list in [
+            b"cam-1".as_slice(),
+            b"ID\r\ncam-1\r\n",
+            b"\xef\xbb\xbf\"Device ID\"\n\"cam-1\"\n",
+            b"id,\ncam-1,\n,\n",
+            b"sep=;\nremarks;thingName;csr\nT\xfcr;cam-1;\n",
+            b"name\tdevice_id\nGate\tcam-1\n",
+            b"Cameras,\n\nid,site\ncam-1,hq\n",
+        ] {
+            let rows = read(list).unwrap().into_iter().map(|(_, row)| row.unwrap());
+            let wanted = Row {
+                id: Some("cam-1".to_owned()),
+                csr: None,
+            };
+            assert_eq!(
+                rows.collect::<Vec<_>>(),
+                [wanted],
+                "{}",
+                list.escape_ascii()
+            );
+        }
+        let pem = read(b"csr,id\n\"-----BEGIN X\nMIIB\n-----END X\",cam-1\n").unwrap();
+        assert_eq!(pem.len(), 1);
+    }
+
+    #[test]
+    fn a_list_that_could_issue_wrong_certificates_is_rejected() {
+        for (list, cause) in [
+            ("", "no devices"),
+            ("id\n", "no devices"),
+            ("Kamera\ncam-1\ncam-2\n", "looks like a header"),
+            ("cam-1,-----BEGIN X\nMIIB\n-----END X\n", "double quotes"),
+        ] {
+            let why = read(list.as_bytes()).unwrap_err().to_string();
+            assert!(why.contains(cause), "{list}: {why}");
+        }
+    }
+}
