@@ -26,6 +26,8 @@ pub struct Config {
     pub node_in_flight_max: usize,
     /// Shadows an awake actor keeps in memory; the others of the device are read again when asked for.
     pub hot_shadows_max: usize,
+    /// Most named shadows of one device.
+    pub named_shadows_max: usize,
     /// What a failing device actor is granted.
     pub restart: RestartPolicy,
     /// How long a gateway whose link is down has to say which connections it holds, once somebody new owns a shard: time to
@@ -61,6 +63,7 @@ impl Default for Config {
             shard_in_flight_max: 2_048,
             node_in_flight_max: 16_384,
             hot_shadows_max: 16,
+            named_shadows_max: 1_000,
             restart: RestartPolicy::default(),
             resync_within: Duration::from_secs(5),
             connect_within: Duration::from_millis(1_500),

@@ -7,6 +7,7 @@
 //! | `a` device, number · `c` revision | order of arrival · its number, in the order of changes |
 //! | `t` · `d` device · `i` id · `p` person · `k` kind, each with a position | lists, the latest first |
 //! | `l` · `s` · `o` device · `h` device, hour | the last number given · events of the shard · of a device · in an hour |
+//! | `u` device | the bytes that count towards its quotas; since release 0.3 |
 //! | `x` device | it was deleted, and its events have to follow |
 //! | `z` hour, device, id | when in that hour an event about a person was deleted |
 //! | media: `h` file · `g` place, file | the number of the event that holds it · garbage, until whoever has it deleted it |
@@ -16,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Serialize, de::DeserializeOwned};
 use umbel_core::{
     device::RecordWrite,
-    event::{Event, EventId, FileId, MediaFile, Place, Position},
+    event::{Event, EventId, FileId, MediaFile, Place, Position, Usage},
     ids::{ClientId, DeviceId, NodeId},
     time::Timestamp,
 };
@@ -43,6 +44,7 @@ pub(crate) const LAST: u8 = b'l';
 pub(crate) const OF_SHARD: u8 = b's';
 pub(crate) const OF_DEVICE: u8 = b'o';
 pub(crate) const OF_HOUR: u8 = b'h';
+const USAGE: u8 = b'u';
 pub(crate) const PURGE: u8 = b'x';
 pub(crate) const DELETED: u8 = b'z';
 pub(crate) const HELD: u8 = b'h';
@@ -241,8 +243,36 @@ impl<'a> Batch<'a> {
         Ok(())
     }
 
+    /// The usage of a device; `None` before its first event under release 0.3.
+    pub(crate) fn usage(&self, device: &DeviceId) -> Result<Option<Usage>, Refused> {
+        self.get(key(USAGE, device, &[]))
+    }
+
+    pub(crate) fn put_usage(&mut self, device: &DeviceId, usage: Usage) -> Result<(), Refused> {
+        self.put(Table::Event, key(USAGE, device, &[]), &usage)
+    }
+
     /// Puts an event in the place of what it was, or takes one away, with all rows that lead to it or count it.
     pub(crate) fn replace(
+        &mut self,
+        before: Option<&Event>,
+        after: Option<&Event>,
+    ) -> Result<(), Refused> {
+        self.replace_rows(before, after)?;
+        let Some(Event { device, .. }) = before.or(after) else {
+            return Ok(());
+        };
+        let Some(usage) = self.usage(device)? else {
+            return Ok(());
+        };
+        if self.count(key(OF_DEVICE, device, &[]))? > 0 {
+            return self.put_usage(device, usage.replacing(before, after));
+        }
+        self.delete(Table::Event, key(USAGE, device, &[]));
+        Ok(())
+    }
+
+    fn replace_rows(
         &mut self,
         before: Option<&Event>,
         after: Option<&Event>,

@@ -6,6 +6,7 @@ use metrics::{
     Counter, Gauge, Histogram, Unit, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
+use umbel_core::quota::Quota;
 use umbel_core::shadow::{Reply, Verb};
 
 use crate::{model::Refused, remote::Answer};
@@ -134,6 +135,7 @@ fn describe_sites() {
 
 /// Gives every metric of this crate its text and unit.
 pub fn describe() {
+    describe_quotas();
     describe_streams();
     describe_sites();
     describe_gauge!(AWAKE, "Device actors awake");
@@ -394,4 +396,22 @@ pub(crate) fn count_shadow(verb: Verb, reply: &Reply) {
         },
     };
     counter!(SHADOW_REQUESTS, "verb" => verb, "result" => result).increment(1);
+}
+
+/// Requests and messages that a quota rejected, by `quota`.
+pub const QUOTA_EXCEEDED: &str = "umbel_quota_exceeded_total";
+
+fn describe_quotas() {
+    describe_counter!(
+        QUOTA_EXCEEDED,
+        "Requests and messages rejected by a per-device or per-caller quota"
+    );
+    for quota in Quota::ALL {
+        metrics::counter!(QUOTA_EXCEEDED, "quota" => quota.key()).increment(0);
+    }
+}
+
+/// Counts a rejection by a quota.
+pub fn quota_exceeded(quota: Quota) {
+    metrics::counter!(QUOTA_EXCEEDED, "quota" => quota.key()).increment(1);
 }

@@ -29,6 +29,7 @@ pub mod policy;
 pub mod profile;
 pub mod provisioning;
 pub mod query;
+pub mod quota;
 pub mod rollout;
 pub mod shadow;
 pub mod share;

@@ -12,6 +12,7 @@
 mod cluster;
 mod deploy;
 mod events;
+mod https;
 mod line;
 mod member;
 mod mqtt;
@@ -28,6 +29,7 @@ use std::{fmt::Display, time::Duration};
 pub use cluster::{Cluster, Plan};
 pub use deploy::{compare, deploy};
 pub use events::Events;
+pub use https::{Exchange, Https};
 pub use line::Line;
 pub use member::Member;
 pub use mqtt::{Wire, connect_packet, framed};

@@ -111,18 +111,26 @@ impl Wire {
 }
 
 /// TLS of a client that trusts an authority and shows a certificate.
-#[expect(deprecated, reason = "devices offer no post-quantum key exchange")]
 pub(crate) fn tls_config(ca: &Path, certificate: &Path, key: &Path) -> Arc<ClientConfig> {
+    tls_config_with(ca, Some((certificate, key)))
+}
+
+/// The same with an optional certificate and key.
+#[expect(deprecated, reason = "devices offer no post-quantum key exchange")]
+pub(crate) fn tls_config_with(ca: &Path, identity: Option<(&Path, &Path)>) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots
         .add(CertificateDer::from_pem_file(ca).unwrap())
         .unwrap();
-    let chain = vec![CertificateDer::from_pem_file(certificate).unwrap()];
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
-        .with_root_certificates(roots)
-        .with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(key).unwrap());
+        .with_root_certificates(roots);
+    let Some((certificate, key)) = identity else {
+        return Arc::new(config.with_no_client_auth());
+    };
+    let chain = vec![CertificateDer::from_pem_file(certificate).unwrap()];
+    let config = config.with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(key).unwrap());
     Arc::new(config.unwrap())
 }
 

@@ -166,13 +166,22 @@ impl Session {
 
     /// Publishes with QoS 1 and waits for the PUBACK; its reason code, 0 also where nobody listens.
     pub fn publish(&mut self, topic: &str, payload: &str) -> u8 {
+        self.publish_with(0x32, topic, payload)
+    }
+
+    /// Like [`Self::publish`], with the retain flag.
+    pub fn retain(&mut self, topic: &str, payload: &str) -> u8 {
+        self.publish_with(0x33, topic, payload)
+    }
+
+    fn publish_with(&mut self, first: u8, topic: &str, payload: &str) -> u8 {
         let id = self.id();
         let mut body = Vec::new();
         text(&mut body, topic);
         body.extend(id.to_be_bytes());
         body.push(0);
         body.extend(payload.as_bytes());
-        self.wire().send(&framed(0x32, &body));
+        self.wire().send(&framed(first, &body));
         let answer = self.answer(0x40, id);
         let code = answer.get(4).copied().unwrap_or(0);
         if code == NO_SUBSCRIBERS { 0 } else { code }

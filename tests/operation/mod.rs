@@ -34,6 +34,7 @@ mod private;
 mod provisioning;
 mod provisioning_log;
 mod proxy;
+mod quotas;
 mod registry;
 mod reload;
 mod rollouts;

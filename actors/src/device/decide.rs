@@ -133,6 +133,9 @@ impl Turn<'_> {
             },
             Work::Shadow(request) => {
                 let current = hot.load_shadow(self.shard, self.slot, &request.shadow)?;
+                if let Some(rejected) = self.check_shadow_quota(&request, &current, hot).await? {
+                    return Ok(Some(rejected));
+                }
                 if let Some(memo) = &mut memo {
                     memo.shadow = Some((request.verb, current.version()));
                 }
@@ -409,6 +412,9 @@ impl Turn<'_> {
         }
         if let Some((kind, shadow)) = shadow {
             adopt::shadow(self.shard, self.slot, &kind, &shadow, now);
+            if let Some(named) = &mut hot.named {
+                named.update(&kind, &shadow);
+            }
             if shadow.version() > 0 {
                 hot.keep_shadow(kind, shadow, self.shard.common.config.hot_shadows_max);
             } else {

@@ -8,6 +8,7 @@ use umbel_core::{
     shadow::{Shadow, ShadowKind},
 };
 
+use super::shadow_quota::NamedShadows;
 use crate::{
     model::Refused,
     shard::{Shard, slot::Slot},
@@ -19,6 +20,8 @@ pub(crate) struct Hot {
     term: Option<Term>,
     pub(super) record: Loaded,
     pub(super) shadows: BTreeMap<ShadowKind, Shadow>,
+    /// `None` until a request creates a named shadow.
+    pub(super) named: Option<NamedShadows>,
 }
 
 #[derive(Default)]
@@ -32,7 +35,7 @@ pub(super) enum Loaded {
 impl Hot {
     /// Whether sleeping would cost reading a document again.
     pub(crate) fn is_hot(&self) -> bool {
-        !self.shadows.is_empty()
+        !self.shadows.is_empty() || self.named.is_some()
     }
 
     /// What was known under another term may be old.

@@ -11,6 +11,7 @@ pub(crate) mod adopt;
 mod commit;
 mod decide;
 mod hot;
+mod shadow_quota;
 mod silence;
 mod stale_connection;
 pub(crate) mod sync;

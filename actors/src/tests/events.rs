@@ -224,6 +224,7 @@ async fn an_event_outlives_its_files_and_then_leaves_no_row() {
         events: Limits {
             per_device: 1,
             per_shard: 9,
+            ..Limits::default()
         },
         ..quick()
     };

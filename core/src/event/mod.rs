@@ -10,6 +10,7 @@ mod media;
 mod part;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 use std::collections::BTreeSet;
 
@@ -19,6 +20,7 @@ pub use self::{
     filter::{Filter, Position},
     media::{Attachment, FileId, MediaFile, Place},
     part::{ATTACHMENTS_MAX, Confidence, DATA_BYTES_MAX, Data, Invalid, NAME_BYTES_MAX, Part},
+    usage::Usage,
 };
 pub use crate::ids::{EventId, PersonId};
 use crate::{ids::DeviceId, time::Timestamp};
@@ -96,6 +98,10 @@ pub struct Limits {
     pub per_device: u64,
     /// Of the devices of one shard together.
     pub per_shard: u64,
+    /// Size of the events of one device, by [`Part::variable_bytes`].
+    pub bytes_per_device: u64,
+    /// Size of the attachments of one device.
+    pub media_bytes_per_device: u64,
 }
 
 impl Default for Limits {
@@ -104,6 +110,8 @@ impl Default for Limits {
             // One a minute for 90 days is 130,000.
             per_device: 200_000,
             per_shard: 1_000_000,
+            bytes_per_device: 256 << 20,
+            media_bytes_per_device: 64 << 30,
         }
     }
 }

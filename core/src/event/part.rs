@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use thiserror::Error;
 
 use super::{Attachment, EventId, MediaFile, PersonId};
-use crate::time::Timestamp;
+use crate::{quota::Quota, time::Timestamp};
 
 /// Most bytes of a kind, of the name of an attachment, and of its content type.
 pub const NAME_BYTES_MAX: usize = 128;
@@ -42,12 +42,33 @@ pub enum Invalid {
     /// Clients fold them out of a path, so nobody could ask for it.
     #[error("neither an event nor an attachment can be called `.` or `..`")]
     Dots,
+    /// The events of the device exceed this quota. Since release 0.3.
+    #[error("{}", Quota::EventBytes.message("the device", *.0))]
+    EventQuota(u64),
+    /// The attachments of the device exceed this quota. Since release 0.3.
+    #[error("{}", Quota::MediaBytes.message("the device", *.0))]
+    MediaQuota(u64),
 }
 
 impl Invalid {
     /// Whether the same part will be taken once there is room.
     pub const fn is_full(self) -> bool {
-        matches!(self, Self::DeviceFull(_) | Self::ShardFull(_))
+        matches!(self, Self::DeviceFull(_) | Self::ShardFull(_)) || self.quota().is_some()
+    }
+
+    /// The quota that rejected the part, if one did.
+    pub const fn quota(self) -> Option<Quota> {
+        match self {
+            Self::EventQuota(_) => Some(Quota::EventBytes),
+            Self::MediaQuota(_) => Some(Quota::MediaBytes),
+            Self::Kind
+            | Self::Data
+            | Self::AttachmentName
+            | Self::Attachments
+            | Self::DeviceFull(_)
+            | Self::ShardFull(_)
+            | Self::Dots => None,
+        }
     }
 }
 
@@ -172,9 +193,14 @@ impl Part {
 
     /// What it takes in a message, at most.
     pub fn weight(&self) -> usize {
+        5 * NAME_BYTES_MAX + self.variable_bytes()
+    }
+
+    /// The size of the data and of the list of attachments. The other fields are small.
+    pub fn variable_bytes(&self) -> usize {
         let attachments = self.attachments.iter();
         let attachments = attachments.map(|(name, one)| name.len() + one.content_type.len() + 64);
-        5 * NAME_BYTES_MAX + self.data.0.len() + attachments.sum::<usize>()
+        self.data.0.len() + attachments.sum::<usize>()
     }
 
     /// Whether a later part is about somebody else, and only has the same id: nobody's face may come under another's name.

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::json::JsonError;
+use crate::{json::JsonError, quota::Quota};
 
 /// A refusal of the shadow service: a code as in HTTP, and the text clients are shown. The shadow is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
@@ -76,6 +76,11 @@ impl ShadowError {
     /// The caller may not do this.
     pub fn forbidden() -> Self {
         Self::new(403, "Forbidden")
+    }
+
+    /// The device has `limit` named shadows. The code is not 429, because a retry does not help.
+    pub fn too_many_shadows(limit: usize) -> Self {
+        Self::new(403, Quota::NamedShadows.message("The device", limit as u64))
     }
 
     /// There is no such shadow. `name` is the shadow's, or the thing's for a classic shadow.

@@ -375,6 +375,13 @@ impl Backend for Api {
         self.broker.retained_get(topic).boxed()
     }
 
+    fn clear_retained<'a>(
+        &'a self,
+        client: &'a ClientId,
+    ) -> BoxFuture<'a, Result<(), RetainedUnavailable>> {
+        self.broker.retained_clear(client).boxed()
+    }
+
     fn retained_list(
         &self,
         after: Option<String>,

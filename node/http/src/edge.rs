@@ -26,10 +26,8 @@ use axum::{
 use bytes::Bytes;
 use futures_util::FutureExt;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use tokio::{
-    sync::{Semaphore, SemaphorePermit},
-    time::{Instant, timeout},
-};
+use tokio::time::{Instant, timeout};
+use umbel_core::quota::Quota;
 
 use crate::{
     api::Dialect,
@@ -37,7 +35,8 @@ use crate::{
     limits::{DISCARDED_BYTES_MAX, Limits, REQUEST_ID_BYTES_MAX},
     metrics as names,
     problem::{self, Kind, Problem},
-    serve::Role,
+    quota::{Permit, Pool, Requester, Shares},
+    serve::{Role, Seat},
 };
 
 const REQUEST_ID: &str = "x-request-id";
@@ -55,7 +54,7 @@ pub(crate) struct RequestId(pub(crate) Arc<str>);
 struct Edge {
     role: Role,
     limits: Limits,
-    slots: Semaphore,
+    slots: Arc<Pool>,
     seed: RandomState,
     count: AtomicU64,
 }
@@ -65,7 +64,11 @@ pub(crate) fn around(router: Router, role: Role, limits: &Limits) -> Router {
     let edge = Arc::new(Edge {
         role,
         limits: limits.clone(),
-        slots: Semaphore::new(limits.requests_max),
+        slots: Arc::new(Pool::new(
+            Shares::new(Quota::Requests, limits.quotas.requests),
+            (limits.requests_max, limits.quotas.reserved_requests),
+            "too many requests at once",
+        )),
         seed: RandomState::new(),
         count: AtomicU64::new(0),
     });
@@ -128,7 +131,7 @@ impl Edge {
     }
 
     async fn answer(&self, request: Request, next: Next, id: &str) -> Result<Response, Problem> {
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
         if header_bytes(&parts) > self.limits.header_bytes_max {
             return Err(Problem::new(Kind::HeadersTooLarge));
         }
@@ -138,7 +141,7 @@ impl Edge {
                 "this API answers to an address or to localhost only; see `open_to_network` in [http]",
             ));
         }
-        let _slot = self.slot(parts.uri.path())?;
+        let _slot = self.slot(&mut parts).await?;
         if bodies::is_streamed(&parts) {
             return self
                 .stream(Request::from_parts(parts, body), next, id)
@@ -189,14 +192,21 @@ impl Edge {
     }
 
     /// A place among the requests being answered. Probes need none: a busy node is not a dead one.
-    fn slot(&self, path: &str) -> Result<Option<SemaphorePermit<'_>>, Problem> {
-        if PROBES.contains(&path) {
+    async fn slot(&self, parts: &mut Parts) -> Result<Option<Permit>, Problem> {
+        if PROBES.contains(&parts.uri.path()) {
             return Ok(None);
         }
-        let slot = self.slots.try_acquire();
-        slot.map(Some).map_err(|_full| {
-            Problem::new(Kind::Overloaded).with_detail("too many requests at once")
-        })
+        let is_tls = matches!(self.role, Role::SecureApi | Role::Aws);
+        let caller = parts.extensions.remove::<Requester>();
+        let caller = caller.unwrap_or_else(|| Requester::of_connection(parts, is_tls));
+        if let (Some(seat), Some(name)) = (parts.extensions.get::<Seat>(), &caller.name) {
+            seat.assign(name);
+        }
+        let share = self.slots.shares.wait(&caller).await?;
+        // A change that outlives its connection keeps the share.
+        parts.extensions.insert(share.clone());
+        parts.extensions.insert(Arc::clone(&self.slots));
+        self.slots.take_with(share, &caller, 1).map(Some)
     }
 
     async fn read(&self, parts: &Parts, mut body: Body) -> Result<Bytes, Problem> {

@@ -30,6 +30,7 @@ pub mod operator;
 pub mod policies;
 pub mod port;
 mod problem;
+mod quota;
 pub mod serve;
 pub mod sinks;
 pub mod sites;

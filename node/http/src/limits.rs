@@ -46,6 +46,8 @@ pub struct Limits {
     pub requests_max: usize,
     /// Event streams at once. One more is 503: a stream lives for hours and holds a connection.
     pub streams_max: usize,
+    /// The share of one caller, and the reserves.
+    pub quotas: Quotas,
     /// How long a client may take for TLS, and then for the header section of a request.
     pub header_timeout: Duration,
     /// How long a client may take for a request body.
@@ -67,12 +69,49 @@ impl Default for Limits {
             header_bytes_max: 16 * 1024,
             connections_max: 1024,
             requests_max: 256,
-            streams_max: 64,
+            streams_max: 128,
+            quotas: Quotas::default(),
             header_timeout: Duration::from_secs(20),
             body_timeout: Duration::from_secs(10),
             answer_timeout: Duration::from_secs(30),
             write_timeout: Duration::from_secs(30),
             heartbeat: Duration::from_secs(15),
+        }
+    }
+}
+
+/// The part of the `[quotas]` section that each HTTP listener enforces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Quotas {
+    /// Concurrent requests of one caller.
+    pub requests: usize,
+    /// Event streams and exports of one caller.
+    pub streams: usize,
+    /// Connections that one caller keeps while the listener is full.
+    pub connections: usize,
+    /// Bytes of event batches that one caller has in memory.
+    pub upload_buffer: usize,
+    /// Bytes that one caller adds to the audit log in an hour.
+    pub audit_bytes_per_hour: u32,
+    /// Bytes of event data of one device in a minute.
+    pub event_bytes_per_minute: u32,
+    /// Request slots beyond [`Limits::requests_max`] for administrators. Logins have as many again.
+    pub reserved_requests: usize,
+    /// Streams beyond [`Limits::streams_max`] for administrators.
+    pub reserved_streams: usize,
+}
+
+impl Default for Quotas {
+    fn default() -> Self {
+        Self {
+            requests: 64,
+            streams: 32,
+            connections: 256,
+            upload_buffer: 48 << 20,
+            audit_bytes_per_hour: 128 << 20,
+            event_bytes_per_minute: 32 << 20,
+            reserved_requests: 32,
+            reserved_streams: 16,
         }
     }
 }

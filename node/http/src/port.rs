@@ -232,6 +232,13 @@ pub trait Backend: Send + Sync + 'static {
         &'a self,
         topic: &'a str,
     ) -> BoxFuture<'a, Result<Option<Message>, RetainedUnavailable>>;
+    /// Deletes the retained messages that use the quota of a client.
+    fn clear_retained<'a>(
+        &'a self,
+        _client: &'a ClientId,
+    ) -> BoxFuture<'a, Result<(), RetainedUnavailable>> {
+        Box::pin(std::future::ready(Err(RetainedUnavailable)))
+    }
     /// Retained messages in topic order.
     fn retained_list(
         &self,

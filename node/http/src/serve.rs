@@ -30,18 +30,24 @@ use tokio::{
 };
 use tokio_rustls::LazyConfigAcceptor;
 use tower::ServiceExt;
+use umbel_core::quota::Quota;
 use umbel_pki::ServerTls;
 
-use crate::{limits::Limits, metrics as names};
+use crate::{guard::of_address, limits::Limits, metrics as names};
 
 mod patience;
+mod seats;
 
 use patience::Patience;
+pub(crate) use seats::Seat;
+use seats::Seats;
 
 /// What AWS clients ask for on a port that also speaks MQTT, and plain HTTP.
 const ALPN: [&[u8]; 2] = [b"x-amzn-http-ca", b"http/1.1"];
 /// A fresh accept after one that failed, for example for want of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long a new connection waits for the slot of an evicted one.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// hyper cannot do with a smaller buffer.
 const BUFFER_BYTES_MIN: usize = 8192;
 
@@ -243,7 +249,8 @@ struct Door {
 }
 
 async fn accept(listener: TcpListener, door: Arc<Door>, slots: Arc<Semaphore>) {
-    loop {
+    let seats = Seats::default();
+    for number in 0_u64.. {
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -252,27 +259,36 @@ async fn accept(listener: TcpListener, door: Arc<Door>, slots: Arc<Semaphore>) {
                 continue;
             },
         };
-        match Arc::clone(&slots).try_acquire_owned() {
-            Ok(slot) => {
-                // Detached: the slot tells when it is over.
-                drop(tokio::spawn(connection(
-                    Arc::clone(&door),
-                    stream,
-                    address,
-                    slot,
-                )));
-            },
-            Err(_full) => refused(door.role, names::REASON_FULL),
-        }
+        let Some(slot) = slot(&slots, &seats, door.limits.quotas.connections).await else {
+            refused(door.role, names::REASON_FULL);
+            continue;
+        };
+        let seat = seats.add(number, &of_address(address.ip()));
+        let door = Arc::clone(&door);
+        // Detached: the slot tells when it is over.
+        drop(tokio::spawn(async move {
+            let _slot = slot;
+            tokio::select! {
+                () = connection(&door, stream, address, &seat) => {},
+                () = seat.evicted() => {},
+            }
+            seat.leave();
+        }));
     }
 }
 
-async fn connection(
-    door: Arc<Door>,
-    stream: TcpStream,
-    address: SocketAddr,
-    _slot: OwnedSemaphorePermit,
-) {
+/// A slot for a new connection. A full listener takes it from a caller that is above its quota.
+async fn slot(slots: &Arc<Semaphore>, seats: &Seats, quota: usize) -> Option<OwnedSemaphorePermit> {
+    let free = Arc::clone(slots).try_acquire_owned().ok();
+    if free.is_some() || !seats.evict(quota) {
+        return free;
+    }
+    umbel_actors::metrics::quota_exceeded(Quota::Connections);
+    let freed = timeout(EVICTION_TIMEOUT, Arc::clone(slots).acquire_owned());
+    freed.await.ok()?.ok()
+}
+
+async fn connection(door: &Door, stream: TcpStream, address: SocketAddr, seat: &Seat) {
     let _open = names::Open::new(names::CONNECTIONS, door.role.label());
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "no TCP_NODELAY");
@@ -280,7 +296,7 @@ async fn connection(
     let Some(tls) = &door.tls else {
         let certificates = Arc::from([]);
         let peer = Peer { certificates };
-        return exchange(&door, stream, peer, Origin(address.ip())).await;
+        return exchange(door, stream, peer, (Origin(address.ip()), seat)).await;
     };
     let handshake = async {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
@@ -291,7 +307,13 @@ async fn connection(
         Ok(Ok(stream)) => {
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let certificates = certificates.iter().cloned().collect();
-            exchange(&door, stream, Peer { certificates }, Origin(address.ip())).await;
+            exchange(
+                door,
+                stream,
+                Peer { certificates },
+                (Origin(address.ip()), seat),
+            )
+            .await;
         },
         Ok(Err(error)) => {
             tracing::debug!(%error, %address, "TLS failed");
@@ -302,14 +324,15 @@ async fn connection(
 }
 
 /// Requests and answers over one connection, until either side or the server has enough.
-async fn exchange<S>(door: &Door, stream: S, peer: Peer, origin: Origin)
+async fn exchange<S>(door: &Door, stream: S, peer: Peer, (origin, seat): (Origin, &Seat))
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let router = door.router.clone();
+    let (router, seat) = (door.router.clone(), seat.clone());
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());
         request.extensions_mut().insert(origin);
+        request.extensions_mut().insert(seat.clone());
         let router = router.clone();
         async move { Ok::<_, Infallible>(answer(router, request).await) }
     });

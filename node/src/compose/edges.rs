@@ -80,6 +80,7 @@ impl Edges {
         let connections = open_files::raise_limit(wanted, servers);
         let limits = umbel_http::Limits {
             connections_max: connections.http,
+            quotas: config.quotas.http,
             faces_prefix: config.events.path_prefix.clone(),
             ..limits
         };

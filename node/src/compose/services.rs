@@ -139,6 +139,7 @@ fn fleet_config(config: &Config) -> umbel_actors::Config {
         sleep_after: config.actors.sleep_after.unwrap_or_default(),
         awake_max: config.actors.awake_max,
         events: config.events.limits,
+        named_shadows_max: config.quotas.named_shadows,
         audit_kept: config.audit.keep,
         rules,
         ..Default::default()
@@ -165,6 +166,8 @@ fn broker_config(config: &Config) -> broker::Config {
         stored_bytes_max: mqtt.queue_bytes_max as u64,
         retained_messages_max: mqtt.retained_messages_max,
         retained_bytes_max: mqtt.retained_bytes_max as u64,
+        retained_messages_per_client: config.quotas.retained_messages,
+        retained_bytes_per_client: config.quotas.retained_bytes,
         ..Default::default()
     }
 }

@@ -99,6 +99,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<CameraPort>, ConfigError> {
             admits_all: raw.devices.admission == Admission::Open,
             upload_bytes_max: positive("cameras.max_upload_size", cameras.max_upload_size.0)?,
             uploads_max: positive("cameras.uploads_max", cameras.uploads_max)?,
+            requests_per_address: raw.quotas.requests_per_caller,
             upload_timeout: positive("cameras.upload_timeout", cameras.upload_timeout.0)?,
         },
     }))

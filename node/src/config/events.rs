@@ -105,10 +105,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<DeviceEvents, ConfigError> {
     let reserve = raw.storage.reserve.0;
     Ok(DeviceEvents {
         keep: events.keep.0,
-        limits: Limits {
-            per_device: events.max_per_device,
-            per_shard: events.max_per_shard,
-        },
+        limits: super::quotas::event_limits(raw)?,
         media: umbel_media::Config {
             folder: raw.node.data_dir.join("media"),
             keep: media.keep.0,

@@ -16,6 +16,7 @@ mod mqtt;
 mod oidc;
 mod policies;
 mod provisioning;
+mod quotas;
 mod raw;
 mod reference;
 mod resolve;
@@ -36,6 +37,7 @@ pub use events::DeviceEvents;
 pub use f2_certificates::CertificateService;
 pub use load::{Loaded, Origin, load};
 pub use mqtt::Mqtt;
+pub use quotas::ResolvedQuotas;
 pub use raw::{Admission, Identity, ListenerKind, LogFormat, NodeRole};
 pub use reference::reference;
 pub use resolved::{

@@ -32,6 +32,7 @@ file! {
     devices: Devices,
     configurations: Configurations,
     audit: Audit,
+    quotas: super::quotas::Quotas,
     storage: Storage,
     history: super::history::History,
     events: super::events::Events,

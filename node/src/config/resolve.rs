@@ -50,6 +50,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
         audit: Audit {
             keep: raw.audit.keep.0,
         },
+        quotas: super::quotas::resolve(raw)?,
         storage: Storage {
             cache: cache(raw.storage.cache.0)?,
             reserve: raw.storage.reserve.0,

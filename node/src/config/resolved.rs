@@ -42,6 +42,8 @@ pub struct Config {
     pub configurations: Configurations,
     /// The log of who changed what.
     pub audit: Audit,
+    /// Quotas for each device and caller.
+    pub quotas: super::ResolvedQuotas,
     /// Disk.
     pub storage: Storage,
     /// What is kept of what devices send, if this node keeps any.

@@ -3,8 +3,9 @@
 use metrics::counter;
 use tokio::sync::MutexGuard;
 use umbel_core::{
+    cluster::Release,
     device::Kind,
-    event::{self, Event, FileId, MediaFile, Outcome, Part},
+    event::{self, Event, FileId, MediaFile, Outcome, Part, Usage},
     ids::{DeviceId, Term},
     time::Timestamp,
 };
@@ -16,7 +17,7 @@ use umbel_storage::{
 use crate::{
     event_rows::{self, ARRIVAL, Batch, LAST, OF_DEVICE, OF_SHARD, PURGE, key, number_in},
     feed::FleetEventKind,
-    metrics::DEVICE_EVENTS,
+    metrics::{DEVICE_EVENTS, quota_exceeded},
     model::Refused,
     remote::events::Written,
     shard::Shard,
@@ -147,6 +148,14 @@ impl<'a> Writer<'a> {
             Ok(None) => return Ok(Outcome::Unchanged),
             Err(why) => return Ok(Outcome::Rejected(why)),
         };
+        if common.oldest_release() >= Release::V0_3 {
+            let usage = batch.usage(device)?.unwrap_or(Usage::since(number));
+            if let Err(full) = usage.admit(before.as_ref(), &after, common.config.events) {
+                full.quota().into_iter().for_each(quota_exceeded);
+                return Ok(Outcome::Rejected(full));
+            }
+            batch.put_usage(device, usage)?;
+        }
         batch.replace(before.as_ref(), Some(&after))?;
         let outcome = before
             .as_ref()

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::{
+    Extension,
     body::Body,
     extract::State,
     http::{HeaderMap, HeaderValue, header},
@@ -11,7 +12,6 @@ use axum::{
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use serde_json::json;
-use tokio::sync::OwnedSemaphorePermit;
 use umbel_actors::{AuditPage, Refused};
 use umbel_core::{
     audit::{Filter, Stamp},
@@ -26,10 +26,12 @@ use super::{
 };
 use crate::{
     audit::singular,
+    guard::Principal,
     limits::PAGE_MAX,
     model::{AuditEntries, AuditEntry},
     port::Backend,
-    problem::{Kind, Problem},
+    problem::Problem,
+    quota::Permit,
     time::Moment,
 };
 
@@ -80,6 +82,7 @@ pub(super) struct Which {
 )]
 pub(super) async fn list(
     State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -89,7 +92,7 @@ pub(super) async fn list(
     let accept = headers.get(header::ACCEPT);
     if accept.is_some_and(|accept| accept.as_bytes().starts_with(NDJSON.as_bytes())) {
         let wanted = parameters.one("limit").map(|_| limit);
-        return export(&context, filter, before, wanted);
+        return export(&context, &principal, filter, before, wanted);
     }
     let page = page(&context, &filter, before, limit).await?;
     let next = page.next.map(Stamp::text);
@@ -158,14 +161,11 @@ pub(super) fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
 /// Everything that fits, page by page: no more than one page is in memory.
 fn export(
     context: &Context,
+    principal: &Principal,
     filter: Filter,
     before: Option<Stamp>,
     limit: Option<usize>,
 ) -> Result<Response, Problem> {
-    let permit = Arc::clone(&context.streams).try_acquire_owned();
-    let permit = permit.map_err(|_full| {
-        Problem::new(Kind::Overloaded).with_detail("too many event streams and exports")
-    })?;
     let export = Export {
         backend: Arc::clone(&context.backend),
         filter,
@@ -173,7 +173,7 @@ fn export(
         is_at_end: false,
         left: limit.unwrap_or(usize::MAX),
         missing: Vec::new(),
-        _permit: permit,
+        _permit: context.stream_slot(principal)?,
     };
     let kind = HeaderValue::from_static(NDJSON);
     let body = Body::from_stream(export.lines());
@@ -188,7 +188,7 @@ struct Export {
     is_at_end: bool,
     left: usize,
     missing: Vec<ShardId>,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 impl Export {

@@ -55,6 +55,9 @@ struct Leftovers {
     /// Whether the shadows are deleted with the device.
     #[param(required = false, default = false)]
     shadows: bool,
+    /// Whether the retained messages that use the quota of the device are deleted with it.
+    #[param(required = false, default = false)]
+    retained: bool,
 }
 
 /// Devices in id order. A page may hold fewer than `limit` and still have a `next`.
@@ -275,7 +278,7 @@ pub(super) async fn patch(
 
 /// Forgets a device: its record, session and attributes; a connection is ended. It may come back, unless only listed
 /// devices are admitted. Its shadows stay, as with AWS, and wait for it; with `shadows=true` they are deleted, too, also
-/// those that a device left which was deleted before.
+/// those that a device left which was deleted before. `retained=true` does the same for its retained messages.
 #[utoipa::path(
     delete,
     path = "/api/v1/devices/{id}",
@@ -295,32 +298,35 @@ pub(super) async fn delete(
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    parameters.only(&["shadows"], &[])?;
-    let with_shadows = parameters.flag("shadows")?;
+    parameters.only(&["shadows", "retained"], &[])?;
+    let (with_shadows, with_retained) = (parameters.flag("shadows")?, parameters.flag("retained")?);
     let grantor = Grantor::new(context.backend.as_ref(), &caller.rights);
     if with_shadows && !grantor.reaches(&id, Area::Shadows, Verb::Delete).await? {
         let detail = "`shadows=true` needs permission to delete this device's shadows";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
+    if with_retained && !grantor.reaches(&id, Area::Clients, Verb::Write).await? {
+        let detail = "`retained=true` needs permission to publish for this device (write `clients`)";
+        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
+    }
     let conditions = Preconditions::read(&headers)?;
     for _ in 0..ATTEMPTS {
         let (revision, before) = match checked(&context, &id, &conditions).await {
-            // Only the shadows may be left of it.
-            Err(problem) if problem.kind == Kind::NotFound && with_shadows => Default::default(),
+            // Only shadows or retained messages may be left of it.
+            Err(problem) if problem.kind == Kind::NotFound && (with_shadows || with_retained) => {
+                Default::default()
+            },
             checked => checked?,
         };
         match context.backend.delete_device(&id, revision).await {
             Ok(()) => {
-                let gone = if with_shadows {
-                    shadows::delete_all(&context, &id).await.map(|_count| ())
-                } else {
-                    Ok(())
-                };
-                let answer = gone.map(|()| StatusCode::NO_CONTENT).into_response();
+                let gone = delete_leftovers(&context, &id, (with_shadows, with_retained)).await;
+                let answer = gone.map(|_count| StatusCode::NO_CONTENT).into_response();
                 return Ok((Extension(Change::deleted(&before)), answer).into_response());
             },
-            Err(EditError::NotFound) if with_shadows => {
-                return if shadows::delete_all(&context, &id).await? > 0 {
+            Err(EditError::NotFound) if with_shadows || with_retained => {
+                let count = delete_leftovers(&context, &id, (with_shadows, with_retained)).await?;
+                return if count > 0 || with_retained {
                     Ok(StatusCode::NO_CONTENT.into_response())
                 } else {
                     Err(unknown(&id))
@@ -332,6 +338,25 @@ pub(super) async fn delete(
         }
     }
     Err(outrun())
+}
+
+/// Deletes the shadows and the retained messages of a device, as far as requested. Returns the number of shadows.
+async fn delete_leftovers(
+    context: &Context,
+    id: &DeviceId,
+    (with_shadows, with_retained): (bool, bool),
+) -> Result<usize, Problem> {
+    if with_retained {
+        let cleared = context.backend.clear_retained(&id.clone().into()).await;
+        cleared.map_err(|_unavailable| {
+            let detail = "the device is deleted, but some of its retained messages may remain: repeat the request when every shard has a leader and every node runs release 0.3 or later";
+            Problem::new(Kind::OutcomeUnknown).with_detail(detail)
+        })?;
+    }
+    if with_shadows {
+        return shadows::delete_all(context, id).await;
+    }
+    Ok(0)
 }
 
 /// Checks that the caller may give a device these attributes. They are `None` if invalid, which the registry reports.

@@ -3,7 +3,7 @@
 //! A reader that is too slow loses events and is told so; it never slows the fleet down. It goes on where it was
 //! with `Last-Event-ID`, as long as the ring of past events reaches back that far.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use axum::{
     Extension,
@@ -16,7 +16,7 @@ use axum::{
 };
 use futures_util::{Stream, StreamExt, future, stream};
 use serde_json::json;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use umbel_core::access::Area;
 
 use super::{Context, docs::Always, input::Parameters};
@@ -25,7 +25,8 @@ use crate::{
     metrics as names,
     model::{CHANGES, Event},
     port::Feed,
-    problem::{Kind, Problem},
+    problem::Problem,
+    quota::Permit,
 };
 
 pub(super) mod digest;
@@ -81,9 +82,7 @@ pub(super) async fn stream(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let wanted = wanted(&parameters)?;
-    let permit = Arc::clone(&context.streams)
-        .try_acquire_owned()
-        .map_err(|_full| Problem::new(Kind::Overloaded).with_detail("too many event streams"))?;
+    let permit = context.stream_slot(&principal)?;
     let feed = context.backend.events(last_seen(&headers));
     let reader = Reader::new(principal);
     let shut_out = reader
@@ -126,7 +125,7 @@ fn last_seen(headers: &HeaderMap) -> Option<u64> {
 fn frames(
     feed: impl Stream<Item = Feed> + Send,
     wanted: Wanted,
-    permit: OwnedSemaphorePermit,
+    permit: Permit,
 ) -> impl Stream<Item = Result<sse::Event, Infallible>> + Send {
     let open = names::Open::new(names::STREAMS, "api");
     // Something at once: the reader learns that it is connected, and how long to wait when it is not.

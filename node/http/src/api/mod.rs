@@ -2,7 +2,7 @@
 //!
 //! The classic shadow of a device is `$classic` here: `classic` could be the name of a named shadow of yours.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use axum::{
     Router,
@@ -11,14 +11,17 @@ use axum::{
     middleware,
     routing::get,
 };
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
+use umbel_core::quota::Quota;
 
 use crate::{
     audit::Audit,
     edge,
-    guard::{Gatekeeper, Guard, Rates},
+    guard::{Gatekeeper, Guard, Principal, Rates, name_requester},
     limits::Limits,
     port::Backend,
+    problem::Problem,
+    quota::{ByteRate, Permit, Pool, Requester, Shares},
     serve::Role,
 };
 
@@ -97,9 +100,18 @@ struct Context {
     /// The room for bodies that their handlers read.
     large: device_events::large::Budget,
     /// One permit per event stream.
-    streams: Arc<Semaphore>,
+    streams: Arc<Pool>,
+    /// Event data by device.
+    event_rate: Arc<ByteRate>,
     /// Becomes true when the server stops: streams end, for nothing else would end them.
     stop: watch::Receiver<bool>,
+}
+
+impl Context {
+    /// A slot for an event stream or an export.
+    fn stream_slot(&self, principal: &Principal) -> Result<Permit, Problem> {
+        self.streams.take(&Requester::of(principal), 1)
+    }
 }
 
 /// Our API as a router, behind a guard. Event streams end once `stop` holds true.
@@ -116,9 +128,18 @@ pub fn router(
         is_secure: guard.role() == Role::SecureApi,
         refusals: Arc::new(Rates::new(enrolment::visit::REFUSALS_PER_MINUTE)),
         summaries: Arc::default(),
-        large: device_events::large::Budget::default(),
+        large: device_events::large::Budget::new(limits.quotas.upload_buffer),
         rollouts: Arc::default(),
-        streams: Arc::new(Semaphore::new(limits.streams_max)),
+        streams: Arc::new(Pool::new(
+            Shares::new(Quota::Streams, limits.quotas.streams),
+            (limits.streams_max, limits.quotas.reserved_streams),
+            "too many event streams and exports",
+        )),
+        event_rate: Arc::new(ByteRate::new(
+            Quota::EventRate,
+            limits.quotas.event_bytes_per_minute,
+            Duration::from_mins(1),
+        )),
         limits: Arc::new(limits.clone()),
         stop,
     };
@@ -137,6 +158,7 @@ pub fn router(
             Router::new()
         },
     };
+    let requesters = middleware::map_request_with_state(guard.clone(), name_requester);
     let router = guard
         .before(router.merge(faces::undescribed()), audit, backend)
         .route("/api/openapi.json", get(document::get))
@@ -149,6 +171,7 @@ pub fn router(
     // Before the routes are looked at.
     Router::new()
         .fallback_service(router)
+        .layer(requesters)
         .layer(middleware::map_request_with_state(prefix, rewrite))
 }
 

@@ -14,6 +14,7 @@ mod stream;
 use std::{
     panic::{AssertUnwindSafe, resume_unwind},
     sync::Arc,
+    time::Duration,
 };
 
 use axum::{
@@ -24,7 +25,10 @@ use axum::{
 };
 use futures_util::FutureExt;
 use tokio::sync::{Semaphore, watch};
-use umbel_core::audit::{Entry, Proof};
+use umbel_core::{
+    audit::{Entry, Proof},
+    quota::Quota,
+};
 
 pub(crate) use act::singular;
 pub(crate) use change::{About, Change};
@@ -37,6 +41,7 @@ use crate::{
     limits::Limits,
     port::Backend,
     problem::{Kind, Problem},
+    quota::{ByteRate, Requester, Share},
     serve::Origin,
 };
 
@@ -45,6 +50,8 @@ pub(crate) struct Audit {
     journal: Arc<Journal>,
     /// One permit for each change that is being made: they go on when their client is gone.
     changes: Arc<Semaphore>,
+    /// Bytes of entries by caller.
+    rate: ByteRate,
 }
 
 impl Audit {
@@ -54,10 +61,34 @@ impl Audit {
         limits: &Limits,
         stop: watch::Receiver<bool>,
     ) -> Arc<Self> {
+        let reserves = limits.quotas.reserved_requests.saturating_mul(2);
+        let slots = limits.requests_max.saturating_add(reserves);
         Arc::new(Self {
             journal: Journal::start(backend, stop),
-            changes: Arc::new(Semaphore::new(limits.requests_max)),
+            changes: Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS))),
+            rate: ByteRate::new(
+                Quota::AuditBytes,
+                limits.quotas.audit_bytes_per_hour,
+                Duration::from_hours(1),
+            ),
         })
+    }
+
+    /// Returns the caller that an entry is charged to; administrators have no quota. A caller above the quota cannot make changes:
+    /// dropping its entries instead would let it hide them.
+    fn admit(&self, request: &Request) -> Result<Option<Arc<str>>, Problem> {
+        let caller = request.extensions().get::<Principal>().map(Requester::of);
+        let caller = caller.filter(|caller| !caller.is_administrator());
+        let name = caller.and_then(|caller| caller.name);
+        name.iter().try_for_each(|name| self.rate.check(name))?;
+        Ok(name)
+    }
+
+    async fn write(&self, entry: Entry, payer: Option<&str>) {
+        if let Some(payer) = payer {
+            self.rate.charge(payer, entry.weight());
+        }
+        self.journal.write(entry).await;
     }
 }
 
@@ -76,6 +107,8 @@ pub(crate) async fn record(
     let Some(act) = act else {
         return Ok(next.run(request).await);
     };
+    let payer = audit.admit(&request)?;
+    let share = request.extensions().get::<Share>().cloned();
     let permit = Arc::clone(&audit.changes).try_acquire_owned();
     let permit = permit
         .map_err(|_full| Problem::new(Kind::Overloaded).with_detail("too many changes at once"))?;
@@ -85,7 +118,7 @@ pub(crate) async fn record(
         .and_then(|(kind, name)| resource::look(audit.journal.backend(), kind, name));
     // A task of its own: whoever hangs up after the request must not leave a change without an entry.
     let answered = tokio::spawn(async move {
-        let _permit = permit;
+        let _held = (permit, share);
         let mut answer = AssertUnwindSafe(next.run(request)).catch_unwind().await;
         if let Ok(response) = &mut answer
             && response.status().is_success()
@@ -125,9 +158,9 @@ pub(crate) async fn record(
             return answer;
         }
         match verdict(&act, status, told) {
-            Verdict::Changed => audit.journal.write(entry).await,
+            Verdict::Changed if !is_report(&entry) => audit.write(entry, payer.as_deref()).await,
             Verdict::Refused => audit.journal.refused(entry),
-            Verdict::Nothing => {},
+            Verdict::Changed | Verdict::Nothing => {},
         }
         answer
     });
@@ -137,6 +170,11 @@ pub(crate) async fn record(
         Ok(Err(panic)) => resume_unwind(panic),
         Err(_stopped) => Err(Problem::new(Kind::Stopping)),
     }
+}
+
+/// Whether a device wrote its own shadow. That is telemetry, which is not audited over MQTT either.
+fn is_report(entry: &Entry) -> bool {
+    matches!(entry.proof, Proof::Certificate(_)) && entry.kind == "shadow"
 }
 
 /// What a request was, for the log.

@@ -24,13 +24,14 @@ use ring::hmac;
 use serde_json::json;
 use tokio::{sync::Semaphore, time::timeout};
 use umbel_actors::{KvStore, Refused};
-use umbel_core::{camera, device::Presence, ids::DeviceId};
+use umbel_core::{camera, device::Presence, ids::DeviceId, quota::Quota};
 
 pub(crate) use self::ingest::{RECORDING_FILE, UPLOADED_AS};
 use crate::{
     edge,
     port::{Backend, BoxFuture},
     problem::{Kind, Problem},
+    quota::{Requester, Shares},
     serve::Role,
 };
 
@@ -54,6 +55,8 @@ pub struct Settings {
     pub upload_bytes_max: u64,
     /// Uploads at once.
     pub uploads_max: usize,
+    /// Concurrent requests from one address. Cameras have no credential that could identify them.
+    pub requests_per_address: usize,
     /// How long one may take.
     pub upload_timeout: Duration,
 }
@@ -93,6 +96,7 @@ struct Port {
     secrets: Arc<dyn Secrets>,
     settings: Settings,
     uploads: Semaphore,
+    shares: Shares,
     unpacking: Arc<Semaphore>,
     /// Tickets whose uploads are under way here.
     in_use: Mutex<BTreeSet<String>>,
@@ -104,6 +108,7 @@ pub fn router(backend: Arc<dyn Backend>, secrets: Arc<dyn Secrets>, settings: Se
         backend,
         secrets,
         uploads: Semaphore::new(settings.uploads_max.min(Semaphore::MAX_PERMITS)),
+        shares: Shares::new(Quota::Requests, settings.requests_per_address),
         unpacking: Arc::new(Semaphore::new(UNPACKING_MAX)),
         in_use: Mutex::default(),
         settings,
@@ -125,7 +130,15 @@ pub fn router(backend: Arc<dyn Backend>, secrets: Arc<dyn Secrets>, settings: Se
 /// Bounds a request in time, counts it, and puts a failure into words.
 async fn pass(State(port): State<Arc<Port>>, request: Request, next: Next) -> Response {
     let method = request.method().clone();
-    let answer = timeout(port.settings.upload_timeout, next.run(request)).await;
+    let (parts, body) = request.into_parts();
+    let caller = Requester::of_connection(&parts, true);
+    let run = async {
+        match port.shares.wait(&caller).await {
+            Ok(_share) => next.run(Request::from_parts(parts, body)).await,
+            Err(problem) => problem.into_response(),
+        }
+    };
+    let answer = timeout(port.settings.upload_timeout, run).await;
     let mut response = answer.unwrap_or_else(|_elapsed| {
         let detail = "it took longer than `cameras.upload_timeout`";
         let late = Problem::new(Kind::RequestTimeout).with_detail(detail);

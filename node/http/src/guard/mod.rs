@@ -31,7 +31,7 @@ pub use stranger::Strangers;
 
 pub(crate) use cookie::{Cookie, LoginCookie, is_own};
 pub(crate) use follow::Reader;
-pub(crate) use recognise::Asker;
+pub(crate) use recognise::{Asker, name_requester};
 pub(crate) use scope::Scope;
 
 use crate::{

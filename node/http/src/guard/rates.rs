@@ -22,6 +22,7 @@ const LEFT: HeaderName = HeaderName::from_static("ratelimit");
 
 /// Quotas of all callers of one listener.
 pub(crate) struct Rates {
+    window: Duration,
     quota: u32,
     /// By caller, when the whole quota is there again.
     full_at: Mutex<HashMap<Box<str>, Instant>>,
@@ -38,7 +39,13 @@ pub(crate) struct Left {
 
 impl Rates {
     pub(crate) fn new(quota: u32) -> Self {
+        Self::per(WINDOW, quota)
+    }
+
+    /// A quota for another period than a minute.
+    pub(crate) fn per(window: Duration, quota: u32) -> Self {
         Self {
+            window,
             quota: quota.max(1),
             full_at: Mutex::default(),
         }
@@ -46,7 +53,7 @@ impl Rates {
 
     /// Counts a request; an error tells how long to wait for the next one.
     pub(crate) fn take(&self, caller: &str, now: Instant) -> Result<Left, (Left, Duration)> {
-        let each = WINDOW / self.quota;
+        let each = self.window / self.quota;
         let mut all = self.full_at.lock();
         if all.len() >= CALLERS_MAX && !all.contains_key(caller) {
             all.retain(|_, full_at| *full_at > now);
@@ -58,7 +65,7 @@ impl Rates {
         };
         let before = all.get(caller).map_or(now, |full_at| (*full_at).max(now));
         let after = before + each;
-        let wait = (after - now).saturating_sub(WINDOW);
+        let wait = (after - now).saturating_sub(self.window);
         if wait.is_zero() {
             all.insert(caller.into(), after);
             return Ok(self.left(after - now));
@@ -68,13 +75,28 @@ impl Rates {
 
     /// How long a caller has to wait whose quota is used up. Nothing is counted.
     pub(crate) fn wait(&self, caller: &str, now: Instant) -> Option<Duration> {
-        let after = *self.full_at.lock().get(caller)? + WINDOW / self.quota;
-        after.saturating_duration_since(now).checked_sub(WINDOW)
+        let after = *self.full_at.lock().get(caller)? + self.window / self.quota;
+        after
+            .saturating_duration_since(now)
+            .checked_sub(self.window)
+    }
+
+    /// Counts an amount, also beyond the quota. Callers beyond the size of the table are not counted.
+    pub(crate) fn charge(&self, caller: &str, amount: u32, now: Instant) {
+        let cost = self.window.saturating_mul(amount) / self.quota;
+        let mut all = self.full_at.lock();
+        if all.len() >= CALLERS_MAX && !all.contains_key(caller) {
+            all.retain(|_, full_at| *full_at > now);
+        }
+        if all.len() < CALLERS_MAX || all.contains_key(caller) {
+            let full_at = all.entry(caller.into()).or_insert(now);
+            *full_at = (*full_at).max(now) + cost;
+        }
     }
 
     fn left(&self, full_in: Duration) -> Left {
-        let free = WINDOW.saturating_sub(full_in);
-        let requests = free.as_nanos() / (WINDOW / self.quota).as_nanos().max(1);
+        let free = self.window.saturating_sub(full_in);
+        let requests = free.as_nanos() / (self.window / self.quota).as_nanos().max(1);
         Left {
             quota: self.quota,
             requests: u32::try_from(requests).unwrap_or(u32::MAX).min(self.quota),

@@ -20,6 +20,7 @@ use crate::{
     edge::is_local,
     port::Backend,
     problem::{Kind, Problem},
+    quota::{Pool, Requester, Share},
     serve::{Origin, Peer},
 };
 
@@ -99,6 +100,10 @@ pub(super) async fn recognise(
             Err(why) => Asker::nobody(Some(why)),
         };
     }
+    let _share = match share_of_device(&asker, &parts) {
+        Ok(share) => share,
+        Err(problem) => return problem.into_response(),
+    };
     let due = asker.due.take();
     parts.extensions.insert(asker.principal.clone());
     parts.extensions.insert(asker);
@@ -128,6 +133,24 @@ pub(super) async fn recognise(
         }
     }
     response
+}
+
+/// Tells the edge whose quota a request with a valid token or session uses, before the edge reads its body.
+pub(crate) async fn name_requester(State(guard): State<Guard>, mut request: Request) -> Request {
+    let asker = guard.proven(request.headers());
+    if let Some(asker) = asker.filter(|asker| asker.why_not.is_none()) {
+        let requester = Requester::of(&asker.principal);
+        request.extensions_mut().insert(requester);
+    }
+    request
+}
+
+/// The edge counts requests by certificate. This counts them again by device, which may have many certificates.
+fn share_of_device(asker: &Asker, request: &Parts) -> Result<Share, Problem> {
+    match request.extensions.get::<Arc<Pool>>() {
+        Some(slots) if asker.is_device() => slots.shares.take(&Requester::of(&asker.principal), 1),
+        Some(_) | None => Ok(Share::default()),
+    }
 }
 
 impl Guard {

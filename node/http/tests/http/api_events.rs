@@ -152,6 +152,10 @@ async fn a_silent_stream_shows_that_it_lives() {
 async fn streams_are_bounded_and_give_their_place_back() {
     let limits = Limits {
         streams_max: 1,
+        quotas: umbel_http::limits::Quotas {
+            reserved_streams: 0,
+            ..Default::default()
+        },
         ..Limits::default()
     };
     let api = Api::with(&limits);

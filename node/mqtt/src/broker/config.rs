@@ -43,6 +43,10 @@ pub struct Config {
     pub retained_messages_max: usize,
     /// Most bytes of retained messages.
     pub retained_bytes_max: u64,
+    /// Most retained messages of one client.
+    pub retained_messages_per_client: usize,
+    /// Most bytes of retained messages of one client.
+    pub retained_bytes_per_client: u64,
     /// First levels of the response information: the client id follows. `None`: none is given.
     pub response_prefix: Option<String>,
     /// Whether `$aws/events/subscriptions/…` are published.
@@ -74,6 +78,8 @@ impl Default for Config {
             stored_bytes_max: 16 * 1024 * 1024,
             retained_messages_max: 100_000,
             retained_bytes_max: 256 * 1024 * 1024,
+            retained_messages_per_client: 250_000,
+            retained_bytes_per_client: 64 * 1024 * 1024,
             response_prefix: Some("umbel/responses".to_owned()),
             subscription_events: true,
             delete_delay: Duration::from_millis(20),

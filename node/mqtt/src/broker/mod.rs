@@ -224,6 +224,14 @@ impl Broker {
         self.routing.publish_status(topic, value);
     }
 
+    /// Deletes the retained messages that use the quota of a client, on all nodes.
+    pub async fn retained_clear(
+        &self,
+        client: &umbel_core::ids::ClientId,
+    ) -> Result<(), RetainedUnavailable> {
+        self.routing.retained_clear(client).await
+    }
+
     /// The retained message of a topic, as it is committed.
     pub async fn retained_get(&self, topic: &str) -> Result<Option<Message>, RetainedUnavailable> {
         self.routing.retained_get(topic).await

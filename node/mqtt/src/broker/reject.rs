@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use umbel_core::{ids::ClientId, message::Message};
+use umbel_core::{ids::ClientId, message::Message, quota::Quota};
 
 use super::{
     common::Common,
@@ -62,6 +62,18 @@ impl Common {
         };
         metrics::rejected(rejection.request, rejection.reason);
         self.tell(message.publisher.as_ref(), rejection);
+    }
+
+    /// Counts a publish that a quota rejected, and names the quota in the log and in `last_error`.
+    pub(crate) fn quota_exceeded(&self, client: &ClientId, topic: &str, quota: Quota, limit: u64) {
+        umbel_actors::metrics::quota_exceeded(quota);
+        let rejection = Rejection {
+            request: "publish",
+            reason: ReasonCode::QuotaExceeded,
+            topic,
+            detail: &quota.message("the client", limit),
+        };
+        self.tell(Some(client), rejection);
     }
 
     /// Counts messages that a client does not get because too many wait for it, and tells operators.

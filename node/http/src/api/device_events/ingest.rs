@@ -15,7 +15,7 @@ use umbel_core::{
 use umbel_media::{Media, MediaError, Stored};
 
 use crate::{
-    events::Events,
+    api::Context,
     history::when,
     problem::{Kind, Problem},
 };
@@ -104,10 +104,19 @@ async fn store(
 /// Stores what could be read, and says of each whether it is new, or why it will never be taken. What may be taken later is a
 /// problem of the whole request, which can be sent again.
 pub(in crate::api) async fn ingest(
-    events: &Events,
+    context: &Context,
     device: &DeviceId,
     all: Vec<Incoming>,
 ) -> Result<Vec<Result<bool, String>>, Problem> {
+    let events = &super::events(context)?;
+    context.event_rate.check(device.as_str())?;
+    let sizes = all.iter().flatten().map(|(part, files)| {
+        let names = files
+            .iter()
+            .map(|one| one.name.len() + one.content_type.len());
+        part.variable_bytes() + names.sum::<usize>()
+    });
+    context.event_rate.charge(device.as_str(), sizes.sum());
     let prepare = |incoming: Incoming| async move {
         let (part, files) = incoming?;
         part.check().map_err(|why| why.to_string())?;

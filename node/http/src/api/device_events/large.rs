@@ -8,32 +8,30 @@ use axum::{
 };
 use futures_util::StreamExt as _;
 use serde_json::Value;
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    task::spawn_blocking,
-};
+use tokio::task::spawn_blocking;
 use umbel_core::{
     json::{self, JsonLimits},
+    quota::Quota,
     text,
 };
 use umbel_media::MediaError;
 
-use crate::problem::{Kind, Problem};
+use crate::{
+    guard::Principal,
+    problem::{Kind, Problem},
+    quota::{Permit, Pool, Requester, Shares},
+};
 
 /// Bytes of such bodies that one listener holds at once. Reading one takes about as much again.
 const HELD_BYTES_MAX: usize = 96 << 20;
+/// The budget is taken in steps of this size, so that a body in tiny chunks does not need a permit for each.
+const STEP_BYTES: u32 = 64 << 10;
 /// Values in one of them: each takes far more memory than text.
 const VALUES_MAX: usize = 100_000;
 
 /// The room for large bodies.
 #[derive(Clone)]
-pub(in crate::api) struct Budget(Arc<Semaphore>);
-
-impl Default for Budget {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(HELD_BYTES_MAX)))
-    }
-}
+pub(in crate::api) struct Budget(Arc<Pool>);
 
 /// Refuses a body that says of itself that it has more bytes.
 pub(in crate::api) fn check_length(headers: &HeaderMap, max: u64) -> Result<(), Problem> {
@@ -49,28 +47,31 @@ fn too_large(max: u64) -> Problem {
 }
 
 impl Budget {
-    fn take(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Problem> {
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let room = Arc::clone(&self.0).try_acquire_many_owned(bytes);
-        room.map_err(|_full| Problem::new(Kind::Overloaded).with_detail("too many uploads at once"))
+    /// A budget of which one caller can hold `per_caller` bytes.
+    pub(in crate::api) fn new(per_caller: usize) -> Self {
+        let shares = Shares::new(Quota::UploadBuffer, per_caller);
+        let pool = Pool::new(shares, (HELD_BYTES_MAX, 0), "too many uploads at once");
+        Self(Arc::new(pool))
     }
 
     /// Reads JSON of at most so many bytes. Its room is taken as long as the second is kept.
     pub(in crate::api) async fn read(
         &self,
-        headers: &HeaderMap,
-        body: Body,
+        principal: &Principal,
+        (headers, body): (&HeaderMap, Body),
         max: usize,
-    ) -> Result<(Value, OwnedSemaphorePermit), Problem> {
+    ) -> Result<(Value, Vec<Permit>), Problem> {
         check_length(headers, max as u64)?;
-        let (mut chunks, mut whole, mut room) =
-            (body.into_data_stream(), Vec::new(), self.take(0)?);
+        let caller = Requester::of(principal);
+        let (mut chunks, mut whole, mut room) = (body.into_data_stream(), Vec::new(), Vec::new());
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk.map_err(|_broken| MediaError::Incomplete)?;
             if whole.len() + chunk.len() > max {
                 return Err(too_large(max as u64));
             }
-            room.merge(self.take(chunk.len())?);
+            while room.len() * (STEP_BYTES as usize) < whole.len() + chunk.len() {
+                room.push(self.0.take(&caller, STEP_BYTES)?);
+            }
             whole.extend_from_slice(&chunk);
         }
         let value = spawn_blocking(move || parse(&whole)).await;

@@ -12,10 +12,7 @@ use serde_json::{Map, Value};
 use umbel_core::event::{Data, EventId, Part, PersonId};
 use utoipa::ToSchema;
 
-use super::{
-    events,
-    ingest::{self, BATCH_BYTES_MAX, EVENTS_MAX, Incoming, Inline, ingest},
-};
+use super::ingest::{self, BATCH_BYTES_MAX, EVENTS_MAX, Incoming, Inline, ingest};
 use crate::{
     api::{
         Context, body,
@@ -23,6 +20,7 @@ use crate::{
         input::{DevicePath, Segments},
     },
     audit::Change,
+    guard::Principal,
     problem::Problem,
 };
 
@@ -141,12 +139,18 @@ fn read(event: Value) -> Incoming {
 )]
 pub(super) async fn post(
     State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
     Segments(DevicePath { id }): Segments<DevicePath>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
     body::check_type(&headers, body::JSON)?;
-    let (value, _room) = context.large.read(&headers, body, BATCH_BYTES_MAX).await?;
+    // `ingest` checks this too, but only after the body was parsed.
+    context.event_rate.check(id.as_str())?;
+    let reading = context
+        .large
+        .read(&principal, (&headers, body), BATCH_BYTES_MAX);
+    let (value, _room) = reading.await?;
     if !value.is_object() {
         return Err(Problem::invalid(
             "#",
@@ -162,7 +166,7 @@ pub(super) async fn post(
     let id_of = |event: &Value| Some(event.get("id")?.as_str()?.to_owned());
     let ids: Vec<_> = all.iter().map(id_of).collect();
     let all = all.into_iter().map(read).collect();
-    let results = ingest(&events(&context)?, &id, all).await?;
+    let results = ingest(&context, &id, all).await?;
     let mut taken = EventsTaken::default();
     for (index, (id, result)) in ids.into_iter().zip(results).enumerate() {
         match result {

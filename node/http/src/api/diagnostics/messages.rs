@@ -289,9 +289,7 @@ pub(super) async fn watch(
         ));
     }
     check_rights(context.backend.as_ref(), &principal, &text, Verb::Read).await?;
-    let permit = Arc::clone(&context.streams)
-        .try_acquire_owned()
-        .map_err(|_full| Problem::new(Kind::Overloaded).with_detail("too many event streams"))?;
+    let permit = context.stream_slot(&principal)?;
     let watch = context.backend.watch(&text, &principal.name).await;
     let watch = watch.map_err(|reason| {
         Problem::new(Kind::Overloaded).with_detail(format!(

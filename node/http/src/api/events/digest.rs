@@ -15,7 +15,6 @@ use axum::{
 };
 use futures_util::{FutureExt, StreamExt, stream};
 use tokio::{
-    sync::OwnedSemaphorePermit,
     task::unconstrained,
     time::{sleep, timeout},
 };
@@ -31,7 +30,8 @@ use crate::{
     metrics as names,
     model::{CHANGES, Digest, Event},
     port::{EventStream, Feed},
-    problem::{Kind, Problem},
+    problem::Problem,
+    quota::Permit,
 };
 
 const EVERY: Duration = Duration::from_secs(1);
@@ -74,9 +74,7 @@ pub(in crate::api) async fn stream(
 ) -> Result<Response, Problem> {
     parameters.only(&["client"], &[])?;
     let client = parameters.text("client")?;
-    let permit = Arc::clone(&context.streams)
-        .try_acquire_owned()
-        .map_err(|_full| Problem::new(Kind::Overloaded).with_detail("too many event streams"))?;
+    let permit = context.stream_slot(&principal)?;
     let reader = Reader::new(principal);
     let gatekeeper = Arc::clone(&context.gatekeeper);
     let shut_out = reader.clone().until_shut_out(gatekeeper, Area::Devices);
@@ -111,7 +109,7 @@ struct Watcher {
     followed: Option<(String, EventStream)>,
     catalog: u64,
     states: Option<Arc<Counted>>,
-    _held: (OwnedSemaphorePermit, names::Open),
+    _held: (Permit, names::Open),
 }
 
 impl Watcher {

@@ -17,7 +17,7 @@ use umbel_core::{
 use super::Context;
 use super::routes::{Route, routes};
 use crate::{
-    guard::{Asker, Scope},
+    guard::{Asker, Principal, Scope},
     problem::{Kind, Problem},
 };
 
@@ -34,6 +34,7 @@ pub(super) fn undescribed() -> Router<Context> {
 
 /// Somebody who may speak for some devices: one with its certificate, or whoever has a right.
 struct Speaker<'a> {
+    principal: &'a Principal,
     own: Option<&'a DeviceId>,
     scope: Scope,
     header: Option<&'a str>,
@@ -51,6 +52,7 @@ impl<'a> Speaker<'a> {
             .map(|value| value.to_str())
             .transpose();
         Ok(Self {
+            principal: &asker.principal,
             own,
             scope: Scope(reach),
             header: header.map_err(|_no_text| Problem::header("X-Device-ID"))?,

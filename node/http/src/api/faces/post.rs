@@ -192,7 +192,10 @@ async fn take(
     } else {
         BATCH_BYTES_MAX
     };
-    let (body, _room) = context.large.read(headers, body, bytes_max).await?;
+    let reading = context
+        .large
+        .read(speaker.principal, (headers, body), bytes_max);
+    let (body, _room) = reading.await?;
     let (id, device) = speaker.device(context, wire::sender(&body)).await?;
     let messages = wire::messages(body).map_err(|why| Problem::invalid("#", "shape", why))?;
     if messages.len() > EVENTS_MAX {
@@ -206,7 +209,7 @@ async fn take(
         is_media,
     };
     let all = messages.into_iter().map(|one| reader.read(one)).collect();
-    let results = ingest(&events(context)?, &id, all).await?;
+    let results = ingest(context, &id, all).await?;
     let only = ids.first().filter(|_| ids.len() == 1).cloned().flatten();
     let (count, both) = (ids.len(), ids.into_iter().zip(results));
     let rejected = |(event_id, result): (_, Result<bool, String>)| {

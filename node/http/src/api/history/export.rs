@@ -15,7 +15,6 @@ use axum::{
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
-use tokio::sync::OwnedSemaphorePermit;
 use umbel_actors::Filter;
 use umbel_core::{
     access::{Area, Verb},
@@ -39,7 +38,8 @@ use crate::{
     guard::{Principal, Proof, Scope},
     history::{Inquiry, too_large, when::DAY},
     model::history::Gaps,
-    problem::{Kind, Problem},
+    problem::Problem,
+    quota::Permit,
 };
 
 /// Names the nodes whose part is not in the file, or not all of it.
@@ -96,11 +96,8 @@ pub(super) async fn download(
         Some(id) => Some(Subject::new(backend.as_ref(), id, &scope, false).await?),
         None => None,
     };
-    let permit = Arc::clone(&context.streams).try_acquire_owned();
     let mut export = Export {
-        _permit: permit.map_err(|_full| {
-            Problem::new(Kind::Overloaded).with_detail("too many event streams and exports")
-        })?,
+        _permit: context.stream_slot(&principal)?,
         context,
         principal,
         scope,
@@ -200,7 +197,7 @@ struct Export {
     /// The next one last.
     parts: Vec<Part>,
     gaps: Gaps,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 impl Export {

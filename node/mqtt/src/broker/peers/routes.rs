@@ -186,6 +186,13 @@ pub enum Ask {
         /// The connection.
         epoch: SessionEpoch,
     },
+    /// Delete the retained messages that use the quota of a client. Since release 0.3.
+    ClearRetained {
+        /// The client.
+        client: ClientId,
+        /// The shards that the asked node must own.
+        shards: Vec<ShardId>,
+    },
 }
 
 /// How a delivery ended.

@@ -7,6 +7,8 @@
 mod join;
 mod publish;
 mod retained;
+mod retained_clear;
+mod retained_quota;
 mod retained_view;
 mod router;
 mod routes;
@@ -53,8 +55,14 @@ impl Routing {
         queues: Weak<dyn Queues>,
     ) -> Arc<Self> {
         let quota = retained::Quota {
-            messages: common.config.retained_messages_max,
-            bytes: common.config.retained_bytes_max,
+            node: retained_quota::Amount {
+                messages: common.config.retained_messages_max,
+                bytes: common.config.retained_bytes_max,
+            },
+            client: retained_quota::Amount {
+                messages: common.config.retained_messages_per_client,
+                bytes: common.config.retained_bytes_per_client,
+            },
         };
         Arc::new_cyclic(|this| Self {
             retained: retained::Retained::new(
@@ -102,6 +110,10 @@ impl Routing {
             Ask::RetainedPage(asked) => {
                 let page = self.retained_page(&asked);
                 Box::pin(std::future::ready(Ok(Reply::RetainedPage(page))))
+            },
+            Ask::ClearRetained { client, shards } => {
+                let cleared = Arc::clone(self).clear_here(client, shards);
+                Box::pin(async move { Ok(Reply::Kept(cleared.await.into())) })
             },
             Ask::Returned(names) => {
                 self.lent.forget(from, &names);

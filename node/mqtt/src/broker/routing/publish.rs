@@ -11,7 +11,7 @@ use umbel_storage::Refusal;
 
 use super::{
     Routing,
-    retained::Full,
+    retained_quota::{Full, holder},
     router::{Receiver, Scope},
 };
 use crate::broker::{
@@ -40,11 +40,11 @@ impl Routing {
         let retained = if message.retain && keeps_retained(&message.topic) {
             match self.retain(&message, patience) {
                 Ok(pending) => self.or_elsewhere(pending, &message, patience),
-                Err(Full) if is_said_once(&message, patience) => {
+                Err(_full) if is_said_once(&message, patience) => {
                     self.common.cannot_keep(&message);
                     Pending::Ready(Outcome::QuotaExceeded)
                 },
-                Err(Full) => return Pending::Ready(Outcome::QuotaExceeded),
+                Err(_full) => return Pending::Ready(Outcome::QuotaExceeded),
             }
         } else {
             Pending::Ready(Outcome::NoMatch)
@@ -153,7 +153,12 @@ impl Routing {
         message: &Message,
         patience: Patience,
     ) -> Result<Pending, Full> {
-        let mut change = self.retained.change(message)?;
+        let mut change = self.retained.change(message).inspect_err(|full| {
+            if let (Full::Client(quota, limit), Some(client)) = (*full, holder(message)) {
+                self.common
+                    .quota_exceeded(&client, &message.topic, quota, limit);
+            }
+        })?;
         let again = (patience == Patience::WhileBusy).then(|| message.clone());
         let routing = Arc::clone(self);
         Ok(start(Box::pin(async move {
@@ -179,7 +184,7 @@ impl Routing {
                 }
                 change = match routing.retained.change(message) {
                     Ok(change) => change,
-                    Err(Full) => return Outcome::QuotaExceeded,
+                    Err(_full) => return Outcome::QuotaExceeded,
                 };
             }
         })))

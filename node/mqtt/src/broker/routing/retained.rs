@@ -9,14 +9,17 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use tokio::time::Instant;
 use umbel_core::{
-    ids::ShardId,
+    ids::{ClientId, ShardId},
     message::Message,
     time::Timestamp,
     topic::{Filter, RetainedIndex, ScanLimit},
 };
 use umbel_storage::{Ledger, Receipt, Refusal, Table, Write};
 
-use super::writers::Writers;
+use super::{
+    retained_quota::{Amount, Full, Usage, holder},
+    writers::Writers,
+};
 use crate::broker::{delivery::cost, lifetime::Moment, rows};
 
 /// Topics looked at in one step of a scan, matching or not: a wildcard may look at many and find none.
@@ -36,6 +39,21 @@ struct Entry {
     expires_at: Option<Timestamp>,
     /// The message, while storage does not have it. Bounded by what storage lets wait.
     on_its_way: Option<Arc<Message>>,
+    /// The client whose quota the message uses.
+    holder: Option<ClientId>,
+}
+
+impl Entry {
+    /// The entry of a committed message.
+    fn of(message: &Message, version: u64) -> Self {
+        Self {
+            version,
+            bytes: cost(message) as u64,
+            expires_at: message.expires_at,
+            on_its_way: None,
+            holder: holder(message),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -46,13 +64,14 @@ struct Inner {
     /// Expired messages are looked for at most this often when a bound is hit.
     purged_at: Timestamp,
     writers: Writers,
+    usage: Usage,
 }
 
-/// Bounds on all retained messages of this node.
+/// Bounds on the retained messages of this node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Quota {
-    pub(crate) messages: usize,
-    pub(crate) bytes: u64,
+    pub(crate) node: Amount,
+    pub(crate) client: Amount,
 }
 
 /// See the module.
@@ -71,10 +90,6 @@ pub(crate) struct Change {
     version: u64,
 }
 
-/// There is no room for another retained message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Full;
-
 impl Retained {
     pub(crate) fn new(ledger: Arc<dyn Ledger>, quota: Quota, names_writers: bool) -> Self {
         let inner = Inner {
@@ -83,6 +98,7 @@ impl Retained {
             version: 0,
             purged_at: Timestamp::default(),
             writers: Writers::new(),
+            usage: Usage::default(),
         };
         Self {
             ledger,
@@ -115,10 +131,8 @@ impl Retained {
         } else {
             self.make_room(&mut inner, message)?;
             let entry = Entry {
-                version: inner.version + 1,
-                bytes: cost(message) as u64,
-                expires_at: message.expires_at,
                 on_its_way: Some(Arc::new(message.clone())),
+                ..Entry::of(message, inner.version + 1)
             };
             inner.insert(&message.topic, entry);
         }
@@ -145,16 +159,7 @@ impl Retained {
         }
         inner.remove(topic);
         if let Some(message) = self.read(topic) {
-            let bytes = cost(&message) as u64;
-            inner.insert(
-                topic,
-                Entry {
-                    version,
-                    bytes,
-                    expires_at: message.expires_at,
-                    on_its_way: None,
-                },
-            );
+            inner.insert(topic, Entry::of(&message, version));
         }
     }
 
@@ -192,14 +197,7 @@ impl Retained {
         if message.payload.is_empty() {
             return false;
         }
-        let bytes = cost(message) as u64;
-        let entry = Entry {
-            version: 0,
-            bytes,
-            expires_at: message.expires_at,
-            on_its_way: None,
-        };
-        inner.insert(&message.topic, entry);
+        inner.insert(&message.topic, Entry::of(message, 0));
         true
     }
 
@@ -211,7 +209,7 @@ impl Retained {
             .index
             .remove_if(|topic, _| ShardId::of(topic, shards) == shard);
         for entry in gone {
-            inner.bytes -= entry.bytes;
+            inner.release(&entry);
         }
     }
 
@@ -252,6 +250,29 @@ impl Retained {
             }
         });
         (topics, resume.map(str::to_owned))
+    }
+
+    /// A page of the topics that use the quota of a client, and the start of the next page.
+    pub(crate) fn held_by(
+        &self,
+        client: &ClientId,
+        after: Option<&str>,
+    ) -> (Vec<String>, Option<String>) {
+        let (inner, mut topics) = (self.inner.read(), Vec::new());
+        let all = Filter::parse("#", &umbel_core::topic::Limits::default());
+        let Some(all) = all.ok().filter(|_| inner.usage.has(client)) else {
+            return (topics, None);
+        };
+        let limit = ScanLimit {
+            matches: usize::MAX,
+            steps: SCAN_STEPS,
+        };
+        let next = inner.index.scan(&all, after, limit, |topic, entry| {
+            if entry.holder.as_ref() == Some(client) {
+                topics.push(topic.to_owned());
+            }
+        });
+        (topics, next.map(str::to_owned))
     }
 
     /// Removes expired messages behind a topic. Says where to go on, if that was not all, and how many had to stay for now.
@@ -306,7 +327,7 @@ impl Retained {
     }
 
     fn make_room(&self, inner: &mut Inner, message: &Message) -> Result<(), Full> {
-        if self.fits(inner, message) {
+        if self.fits(inner, message).is_ok() {
             return Ok(());
         }
         let now = message.received_at;
@@ -314,20 +335,22 @@ impl Retained {
             inner.purged_at = now;
             self.purge(inner, now);
         }
-        if self.fits(inner, message) {
-            Ok(())
-        } else {
-            Err(Full)
-        }
+        self.fits(inner, message)
     }
 
-    fn fits(&self, inner: &Inner, message: &Message) -> bool {
-        let (count, before) = match inner.index.get(&message.topic) {
-            Some(entry) => (inner.index.len(), entry.bytes),
-            None => (inner.index.len() + 1, 0),
+    fn fits(&self, inner: &Inner, message: &Message) -> Result<(), Full> {
+        let (before, bytes) = (inner.index.get(&message.topic), cost(message) as u64);
+        let count = inner.index.len() + usize::from(before.is_none());
+        let total = inner.bytes - before.map_or(0, |entry| entry.bytes) + bytes;
+        if count > self.quota.node.messages || total > self.quota.node.bytes {
+            return Err(Full::Node);
+        }
+        let Some(holder) = holder(message) else {
+            return Ok(());
         };
-        count <= self.quota.messages
-            && inner.bytes - before + cost(message) as u64 <= self.quota.bytes
+        let own = before.filter(|entry| entry.holder.as_ref() == Some(&holder));
+        let sizes = (bytes, own.map(|entry| entry.bytes));
+        inner.usage.admit(&holder, sizes, self.quota.client)
     }
 
     /// Removes what expired, as far as it goes at once.
@@ -398,15 +421,23 @@ impl Inner {
         entry.is_some_and(|entry| entry.version > version)
     }
 
-    fn insert(&mut self, topic: &str, entry: Entry) {
+    fn insert(&mut self, topic: &str, mut entry: Entry) {
         self.remove(topic);
+        entry.holder = entry.holder.map(|id| self.usage.add(id, entry.bytes));
         self.bytes += entry.bytes;
         self.index.insert(topic, entry);
     }
 
     fn remove(&mut self, topic: &str) {
         if let Some(gone) = self.index.remove(topic) {
-            self.bytes -= gone.bytes;
+            self.release(&gone);
+        }
+    }
+
+    fn release(&mut self, entry: &Entry) {
+        self.bytes -= entry.bytes;
+        if let Some(holder) = &entry.holder {
+            self.usage.remove(holder, entry.bytes);
         }
     }
 }

@@ -105,7 +105,7 @@ impl Routing {
         }
     }
 
-    fn by_owner(&self, shards: &BTreeSet<ShardId>) -> BTreeMap<NodeId, Vec<ShardId>> {
+    pub(super) fn by_owner(&self, shards: &BTreeSet<ShardId>) -> BTreeMap<NodeId, Vec<ShardId>> {
         let mut by_owner: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for shard in shards {
             if let Some(owner) = self.common.nodes.owner(*shard) {

@@ -168,6 +168,12 @@ impl Routing {
         self.keeper(topic) == Some(self.routes.me) && self.is_served(&self.routes.homes(), shard)
     }
 
+    /// Whether this node has loaded the retained messages of all these shards.
+    pub(in crate::broker) fn serves_all(&self, shards: &[ShardId]) -> bool {
+        let is_served = |shard: &ShardId| self.is_served(&self.routes.homes(), *shard);
+        self.common.is_alone() || shards.iter().all(is_served)
+    }
+
     /// The owner of a topic's shard.
     fn keeper(&self, topic: &str) -> Option<NodeId> {
         let shard = ShardId::of(topic, self.common.ledger.shards());

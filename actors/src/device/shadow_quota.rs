@@ -1,0 +1,97 @@
+//! The quota on the named shadows of one device.
+
+use std::collections::BTreeMap;
+
+use umbel_core::{
+    device::Reply,
+    quota::Quota,
+    shadow::{self, Request, Shadow, ShadowError, ShadowKind, Verb},
+};
+use umbel_storage::table::Table;
+
+use super::{decide::Turn, hot::Hot, telling::Telling};
+use crate::{metrics::quota_exceeded, model::Refused, records};
+
+/// A deleted shadow keeps a row for 48 hours. A device may have this many rows for each shadow of its quota, so that creating
+/// and deleting shadows cannot fill the disk either.
+const ROWS_PER_SHADOW: usize = 10;
+/// Rows that are read at once. Each holds a document.
+const PAGE: usize = 128;
+
+/// The rows of the named shadows of a device, and whether each holds a document. Cached, because counting reads every document.
+#[derive(Default)]
+pub(super) struct NamedShadows(BTreeMap<ShadowKind, bool>);
+
+impl NamedShadows {
+    /// Follows a committed change.
+    pub(super) fn update(&mut self, kind: &ShadowKind, shadow: &Shadow) {
+        if shadow.version() > 0 && kind.name().is_some() {
+            self.0.insert(kind.clone(), shadow.exists());
+        } else {
+            self.0.remove(kind);
+        }
+    }
+
+    fn has_room_for(&self, kind: &ShadowKind, max: usize) -> bool {
+        let existing = self.0.values().filter(|exists| **exists).count();
+        let has_row = self.0.contains_key(kind);
+        existing < max && (has_row || self.0.len() < max.saturating_mul(ROWS_PER_SHADOW))
+    }
+}
+
+impl Turn<'_> {
+    /// Rejects a request that would create a named shadow beyond the quota, and returns the rejection. The configuration shadow
+    /// is exempt, so that an operator can still reconfigure the device.
+    pub(super) async fn check_shadow_quota(
+        &self,
+        request: &Request,
+        current: &Shadow,
+        hot: &mut Hot,
+    ) -> Result<Option<Reply>, Refused> {
+        let (common, kind) = (&self.shard.common, &request.shadow);
+        let creates = request.verb == Verb::Update && kind.name().is_some() && !current.exists();
+        if !creates || common.config.rules.configuration.is_carrier(kind) {
+            return Ok(None);
+        }
+        let max = common.config.named_shadows_max;
+        let named = match &mut hot.named {
+            Some(named) => named,
+            unread @ None => unread.insert(self.read_named(max)?),
+        };
+        let has_room = named.has_room_for(kind, max);
+        let Some(device) = self.slot.id().as_device().filter(|_| !has_room) else {
+            return Ok(None);
+        };
+        self.shard.still(self.term)?;
+        quota_exceeded(Quota::NamedShadows);
+        let error = ShadowError::too_many_shadows(max);
+        let (reply, message) = shadow::reject(&device, request, error, common.clock.wall());
+        let mut telling = Telling::default();
+        if let Some(message) = message {
+            telling.publish(common, message);
+        }
+        telling.arrived(self.shard, self.slot.id()).await;
+        Ok(Some(Reply::Shadow(reply)))
+    }
+
+    fn read_named(&self, max: usize) -> Result<NamedShadows, Refused> {
+        let (rows, prefix) = (self.shard.rows(), records::prefix(self.slot.id()));
+        // The key of the classic shadow is the prefix itself.
+        let (mut named, mut after) = (NamedShadows::default(), prefix.clone());
+        while named.0.len() < max.saturating_mul(ROWS_PER_SHADOW) {
+            let page = rows.scan(Table::Shadow, &prefix, Some(&after), PAGE)?;
+            let is_last = page.len() < PAGE;
+            for (key, value) in page {
+                if let Some((_, kind)) = records::shadow_of(&key) {
+                    let exists = rows.decode_shadow(&value)?.document.is_some();
+                    named.0.insert(kind, exists);
+                }
+                after = key;
+            }
+            if is_last {
+                break;
+            }
+        }
+        Ok(named)
+    }
+}

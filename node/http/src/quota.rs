@@ -1,0 +1,294 @@
+//! Per-caller quotas on what the callers of one listener share: request slots, streams, buffers and write rates.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use axum::http::request::Parts;
+use parking_lot::Mutex;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, timeout},
+};
+use umbel_actors::metrics::quota_exceeded;
+use umbel_core::{
+    access::{Area, Reach, Verb},
+    catalog,
+    quota::Quota,
+};
+
+use crate::{
+    guard::{Principal, Proof, Rates, of_address},
+    problem::{Kind, Problem},
+    serve::{Origin, Peer},
+};
+
+/// How long a request waits for one of its caller's own slots. A burst above the quota is slowed down instead of rejected.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of entries at which a pool drops the callers that hold nothing. Well above the connections of a listener.
+const PRUNE_AT: usize = 4096;
+const LOGIN: &str = "/api/v1/login";
+
+/// The reserve that a caller may use when a pool is exhausted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reserve {
+    None,
+    Administrators,
+    /// Separate from that of administrators, because it needs no credential.
+    Logins,
+}
+
+/// The caller whose quota a request uses.
+#[derive(Clone, Debug)]
+pub(crate) struct Requester {
+    /// `None` for the node's own machine, which has no quota.
+    pub(crate) name: Option<Arc<str>>,
+    reserve: Reserve,
+}
+
+impl Requester {
+    /// An authenticated caller. An administrator is a caller who may change all users.
+    pub(crate) fn of(principal: &Principal) -> Self {
+        let users = Area::Catalog(catalog::Kind::User);
+        let is_named = !matches!(principal.by, Proof::Local | Proof::Nothing);
+        let is_administrator = principal.by != Proof::Nothing
+            && principal.rights.reach(users, Verb::Write) == Reach::Everything;
+        Self {
+            name: is_named.then(|| Arc::clone(&principal.name)),
+            reserve: if is_administrator {
+                Reserve::Administrators
+            } else {
+                Reserve::None
+            },
+        }
+    }
+
+    /// A caller without a valid token or session: its client certificate if it has one, and otherwise its address.
+    pub(crate) fn of_connection(request: &Parts, is_tls: bool) -> Self {
+        let peer = request.extensions.get::<Peer>();
+        if let Some(leaf) = peer.and_then(|peer| peer.certificates.first()) {
+            let hash = ring::digest::digest(&ring::digest::SHA256, leaf);
+            let start = hash.as_ref().first_chunk().copied().unwrap_or_default();
+            let name = format!("certificate {:016x}", u64::from_be_bytes(start));
+            return Self {
+                name: Some(name.into()),
+                reserve: Reserve::None,
+            };
+        }
+        // The login page needs the console's files, which are outside of `/api`.
+        let path = request.uri.path();
+        let is_console = request.method == "GET" && !path.starts_with("/api/");
+        let (what, reserve) = if is_console || path.starts_with(LOGIN) {
+            ("login", Reserve::Logins)
+        } else {
+            ("client", Reserve::None)
+        };
+        let origin = request.extensions.get::<Origin>();
+        let origin = origin.filter(|Origin(ip)| is_tls || !ip.to_canonical().is_loopback());
+        Self {
+            name: origin.map(|Origin(ip)| format!("{what} {}", of_address(*ip)).into()),
+            reserve,
+        }
+    }
+
+    pub(crate) fn is_administrator(&self) -> bool {
+        self.reserve == Reserve::Administrators
+    }
+}
+
+/// Counts a rejection, and returns its error.
+fn exceeded(quota: Quota, holder: &str, limit: u64) -> Problem {
+    quota_exceeded(quota);
+    Problem::new(Kind::TooManyRequests).with_detail(quota.message(holder, limit))
+}
+
+/// One semaphore for each caller.
+#[derive(Debug)]
+pub(crate) struct Shares {
+    quota: Quota,
+    limit: usize,
+    /// Permits keep a semaphore alive.
+    callers: Mutex<HashMap<Arc<str>, Weak<Semaphore>>>,
+}
+
+/// A part of one caller's quota. It returns when the last clone is dropped.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Share {
+    _permit: Option<Arc<OwnedSemaphorePermit>>,
+}
+
+impl Shares {
+    pub(crate) fn new(quota: Quota, limit: usize) -> Self {
+        Self {
+            quota,
+            limit: limit.min(Semaphore::MAX_PERMITS),
+            callers: Mutex::default(),
+        }
+    }
+
+    /// Takes `amount` of a caller's quota, or fails at once.
+    pub(crate) fn take(&self, caller: &Requester, amount: u32) -> Result<Share, Problem> {
+        let Some(name) = &caller.name else {
+            return Ok(Share::default());
+        };
+        let permit = self.semaphore(name).try_acquire_many_owned(amount);
+        self.granted(name, permit.ok())
+    }
+
+    /// Takes one unit, and waits for it for a few seconds.
+    pub(crate) async fn wait(&self, caller: &Requester) -> Result<Share, Problem> {
+        let Some(name) = &caller.name else {
+            return Ok(Share::default());
+        };
+        let permit = timeout(QUEUE_TIMEOUT, self.semaphore(name).acquire_owned()).await;
+        self.granted(name, permit.ok().and_then(Result::ok))
+    }
+
+    fn granted(&self, name: &str, permit: Option<OwnedSemaphorePermit>) -> Result<Share, Problem> {
+        let permit = permit.ok_or_else(|| exceeded(self.quota, name, self.limit as u64))?;
+        Ok(Share {
+            _permit: Some(Arc::new(permit)),
+        })
+    }
+
+    fn semaphore(&self, name: &Arc<str>) -> Arc<Semaphore> {
+        let mut callers = self.callers.lock();
+        if let Some(semaphore) = callers.get(name).and_then(Weak::upgrade) {
+            return semaphore;
+        }
+        if callers.len() >= PRUNE_AT {
+            callers.retain(|_, semaphore| semaphore.strong_count() > 0);
+        }
+        let semaphore = Arc::new(Semaphore::new(self.limit));
+        callers.insert(Arc::clone(name), Arc::downgrade(&semaphore));
+        semaphore
+    }
+}
+
+/// A shared resource with a quota for each caller, and with reserves.
+#[derive(Debug)]
+pub(crate) struct Pool {
+    pub(crate) shares: Shares,
+    shared: Arc<Semaphore>,
+    administrators: Arc<Semaphore>,
+    logins: Arc<Semaphore>,
+    /// The error message when the whole pool is in use.
+    exhausted: &'static str,
+}
+
+/// A part of a pool. It returns when it is dropped.
+#[derive(Debug)]
+pub(crate) struct Permit {
+    _share: Share,
+    _pool: OwnedSemaphorePermit,
+}
+
+impl Pool {
+    /// Each reserve has `reserved` units in addition to `size`.
+    pub(crate) fn new(
+        shares: Shares,
+        (size, reserved): (usize, usize),
+        exhausted: &'static str,
+    ) -> Self {
+        let semaphore = |size: usize| Arc::new(Semaphore::new(size.min(Semaphore::MAX_PERMITS)));
+        Self {
+            shares,
+            shared: semaphore(size),
+            administrators: semaphore(reserved),
+            logins: semaphore(reserved),
+            exhausted,
+        }
+    }
+
+    /// Takes `amount`, or fails at once: with 429 for the caller's quota, and with 503 for the pool.
+    pub(crate) fn take(&self, caller: &Requester, amount: u32) -> Result<Permit, Problem> {
+        self.take_with(self.shares.take(caller, amount)?, caller, amount)
+    }
+
+    /// Like [`Self::take`], for a caller that has its share already.
+    pub(crate) fn take_with(
+        &self,
+        share: Share,
+        caller: &Requester,
+        amount: u32,
+    ) -> Result<Permit, Problem> {
+        let reserve = match caller.reserve {
+            Reserve::None => None,
+            Reserve::Administrators => Some(&self.administrators),
+            Reserve::Logins => Some(&self.logins),
+        };
+        let mut parts = std::iter::once(&self.shared).chain(reserve);
+        let permit = parts.find_map(|part| Arc::clone(part).try_acquire_many_owned(amount).ok());
+        let full = || Problem::new(Kind::Overloaded).with_detail(self.exhausted);
+        Ok(Permit {
+            _share: share,
+            _pool: permit.ok_or_else(full)?,
+        })
+    }
+}
+
+/// A number of bytes for each holder and period. The size of a write is charged afterwards, so the last one may overdraw.
+pub(crate) struct ByteRate {
+    quota: Quota,
+    limit: u32,
+    rates: Rates,
+}
+
+impl ByteRate {
+    pub(crate) fn new(quota: Quota, limit: u32, period: Duration) -> Self {
+        let rates = Rates::per(period, limit);
+        Self {
+            quota,
+            limit,
+            rates,
+        }
+    }
+
+    /// Fails with 429 while the holder is overdrawn.
+    pub(crate) fn check(&self, holder: &str) -> Result<(), Problem> {
+        match self.rates.wait(holder, Instant::now()) {
+            Some(wait) => Err(exceeded(self.quota, holder, self.limit.into()).retry_after(wait)),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn charge(&self, holder: &str, bytes: usize) {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        self.rates.charge(holder, bytes, Instant::now());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn caller(name: &str, reserve: Reserve) -> Requester {
+        let name = Some(name.into());
+        Requester { name, reserve }
+    }
+
+    #[test]
+    fn administrators_and_logins_keep_their_reserves_when_the_pool_is_exhausted() {
+        let pool = Pool::new(Shares::new(Quota::Requests, 2), (3, 1), "full");
+        let take = |name, reserve| pool.take(&caller(name, reserve), 1).map_err(|e| e.kind);
+        let held = ["a", "a", "b"].map(|name| take(name, Reserve::None).unwrap());
+        assert_eq!(take("a", Reserve::None).err(), Some(Kind::TooManyRequests));
+        assert_eq!(take("b", Reserve::None).err(), Some(Kind::Overloaded));
+        let _login = take("login", Reserve::Logins).unwrap();
+        assert_eq!(take("login", Reserve::Logins).err(), Some(Kind::Overloaded));
+        let _administrator = take("admin", Reserve::Administrators).unwrap();
+        drop(held);
+        assert!(take("a", Reserve::None).is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_overdrawn_byte_rate_recovers_with_time() {
+        let rate = ByteRate::new(Quota::EventRate, 600, Duration::from_mins(1));
+        rate.charge("a", 700);
+        assert!(rate.check("a").is_err() && rate.check("b").is_ok());
+        tokio::time::advance(Duration::from_secs(11)).await;
+        assert!(rate.check("a").is_ok());
+    }
+}

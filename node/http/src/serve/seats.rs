@@ -1,0 +1,107 @@
+//! The connections of a listener by caller, so that a full listener can close one of the caller that has too many.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::{sync::Notify, time::Instant};
+
+/// A younger connection is never closed. Otherwise, in a storm of connects from one address, no handshake would finish.
+const AGE_MIN: Duration = Duration::from_secs(1);
+
+struct Entry {
+    caller: Arc<str>,
+    since: Instant,
+    evicted: Arc<Notify>,
+}
+
+/// Open connections, the oldest first.
+#[derive(Clone, Default)]
+pub(super) struct Seats(Arc<Mutex<BTreeMap<u64, Entry>>>);
+
+/// One connection. It is in the extensions of each of its requests.
+#[derive(Clone)]
+pub(crate) struct Seat(Arc<Registration>);
+
+struct Registration {
+    seats: Seats,
+    number: u64,
+    evicted: Arc<Notify>,
+}
+
+impl Seats {
+    /// Registers a connection. It counts for `address` until its first request names a caller.
+    pub(super) fn add(&self, number: u64, address: &str) -> Seat {
+        let evicted = Arc::new(Notify::new());
+        let entry = Entry {
+            caller: address.into(),
+            since: Instant::now(),
+            evicted: Arc::clone(&evicted),
+        };
+        self.0.lock().insert(number, entry);
+        Seat(Arc::new(Registration {
+            seats: self.clone(),
+            number,
+            evicted,
+        }))
+    }
+
+    /// Closes the oldest connection of a caller that has more than `quota`. Returns whether there was one.
+    pub(super) fn evict(&self, quota: usize) -> bool {
+        let mut all = self.0.lock();
+        let mut counts = HashMap::<&str, usize>::new();
+        for entry in all.values() {
+            *counts.entry(&entry.caller).or_default() += 1;
+        }
+        let is_over = |entry: &Entry| counts.get(&*entry.caller).is_some_and(|n| *n > quota);
+        let oldest = all.iter().find(|(_, entry)| is_over(entry));
+        let oldest = oldest.filter(|(_, entry)| entry.since.elapsed() >= AGE_MIN);
+        let number = oldest.map(|(number, _)| *number);
+        let entry = number.and_then(|number| all.remove(&number));
+        entry.is_some_and(|entry| {
+            entry.evicted.notify_one();
+            true
+        })
+    }
+}
+
+impl Seat {
+    /// Counts the connection for this caller from now on.
+    pub(crate) fn assign(&self, caller: &Arc<str>) {
+        if let Some(entry) = self.0.seats.0.lock().get_mut(&self.0.number) {
+            entry.caller = Arc::clone(caller);
+        }
+    }
+
+    /// Resolves when the connection has to close.
+    pub(super) async fn evicted(&self) {
+        self.0.evicted.notified().await;
+    }
+
+    /// Ends the registration. A request that outlives its connection may still hold a clone.
+    pub(super) fn leave(&self) {
+        self.0.seats.0.lock().remove(&self.0.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_caller_above_the_quota_loses_a_connection() {
+        let seats = Seats::default();
+        let all = [0, 1, 2, 3].map(|number| seats.add(number, "address"));
+        all[0].assign(&"anna".into());
+        assert!(!seats.evict(2), "new connections get time for a handshake");
+        tokio::time::advance(AGE_MIN).await;
+        assert!(seats.evict(2) && !seats.evict(2));
+        let evicted = all.map(|seat| seat.evicted().now_or_never().is_some());
+        assert_eq!(evicted, [false, true, false, false]);
+    }
+}

@@ -1,0 +1,78 @@
+//! Deletes the retained messages of one client on all nodes.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use umbel_core::{
+    cluster::Release,
+    ids::{ClientId, ShardId},
+    message::{Message, Qos},
+};
+
+use super::{RetainedUnavailable, Routing};
+use crate::broker::{
+    patience::Patience,
+    peers::{self, routes},
+    ticket::Outcome,
+};
+
+/// Timeout for one node. A repeated request continues with the messages that remain.
+const TIMEOUT: Duration = Duration::from_secs(25);
+
+impl Routing {
+    /// Succeeds when the owner of every shard has committed the deletions. Subscribers are not notified.
+    pub(crate) async fn retained_clear(
+        self: &Arc<Self>,
+        client: &ClientId,
+    ) -> Result<(), RetainedUnavailable> {
+        let common = &self.common;
+        let mut left = (0..common.ledger.shards()).map(ShardId).collect();
+        for (node, shards) in self.by_owner(&left) {
+            left.retain(|shard| !shards.contains(shard));
+            let client = client.clone();
+            let outcome = if node == common.nodes.me() {
+                Arc::clone(self).clear_here(client, shards).await
+            } else if common.nodes.oldest_release() >= Release::V0_3 {
+                let ask = peers::Ask::Routes(routes::Ask::ClearRetained { client, shards });
+                match common.peers.ask(node, ask, TIMEOUT).await {
+                    Ok(peers::Reply::Routes(routes::Reply::Kept(kept))) => kept.into(),
+                    Ok(_) | Err(_) => Outcome::Unavailable,
+                }
+            } else {
+                Outcome::Unavailable
+            };
+            if !outcome.is_done() {
+                return Err(RetainedUnavailable);
+            }
+        }
+        left.is_empty().then_some(()).ok_or(RetainedUnavailable)
+    }
+
+    pub(super) async fn clear_here(
+        self: Arc<Self>,
+        client: ClientId,
+        shards: Vec<ShardId>,
+    ) -> Outcome {
+        let mut after = None;
+        // The index lacks the topics of a shard that this node does not serve.
+        while self.serves_all(&shards) {
+            let (topics, next) = self.retained.held_by(&client, after.as_deref());
+            let now = self.common.now();
+            let deletions = topics.into_iter().filter_map(|topic| {
+                let empty = Message::from_cluster(topic, Bytes::new(), Qos::AtLeastOnce, now);
+                self.retain(&empty, Patience::WhileBusy).ok()
+            });
+            for deletion in deletions.collect::<Vec<_>>() {
+                if !deletion.outcome().await.is_done() {
+                    return Outcome::Unavailable;
+                }
+            }
+            if next.is_none() {
+                return Outcome::Done;
+            }
+            after = next;
+            tokio::task::yield_now().await;
+        }
+        Outcome::Unavailable
+    }
+}

@@ -1,0 +1,80 @@
+//! The share of the retained store that each client uses on this node.
+
+use std::collections::HashMap;
+
+use umbel_core::{ids::ClientId, message::Message, quota::Quota, topic::device_scope};
+
+/// The reason why a retained message was not stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Full {
+    /// The store of the node is full.
+    Node,
+    /// The message's holder has reached this quota, which has this value.
+    Client(Quota, u64),
+}
+
+/// A number of retained messages and their size.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Amount {
+    pub(crate) messages: usize,
+    pub(crate) bytes: u64,
+}
+
+/// The client whose quota a retained message uses: its publisher. All HTTP callers publish under one reserved ID, so their
+/// messages count for the device that owns the topic, if there is one.
+pub(super) fn holder(message: &Message) -> Option<ClientId> {
+    match &message.publisher {
+        Some(client) if !client.as_str().starts_with('$') => Some(client.clone()),
+        server => device_scope(&message.topic)
+            .map(ClientId::from)
+            .or_else(|| server.clone()),
+    }
+}
+
+/// Usage by holder. Holders without messages have no entry.
+#[derive(Debug, Default)]
+pub(super) struct Usage(HashMap<ClientId, Amount>);
+
+impl Usage {
+    /// Counts a message. Returns the stored ID, so that all messages of a client share one allocation.
+    pub(super) fn add(&mut self, holder: ClientId, bytes: u64) -> ClientId {
+        let entry = self.0.entry(holder);
+        let holder = entry.key().clone();
+        let used = entry.or_default();
+        used.messages += 1;
+        used.bytes += bytes;
+        holder
+    }
+
+    pub(super) fn remove(&mut self, holder: &ClientId, bytes: u64) {
+        if let Some(used) = self.0.get_mut(holder) {
+            used.messages -= 1;
+            used.bytes -= bytes;
+            if used.messages == 0 {
+                self.0.remove(holder);
+            }
+        }
+    }
+
+    pub(super) fn has(&self, holder: &ClientId) -> bool {
+        self.0.contains_key(holder)
+    }
+
+    /// Checks a message of `bytes` that replaces one of the same holder with the size `replaced`, or none. A holder above its
+    /// quota can still replace a message with one that is not larger.
+    pub(super) fn admit(
+        &self,
+        holder: &ClientId,
+        (bytes, replaced): (u64, Option<u64>),
+        max: Amount,
+    ) -> Result<(), Full> {
+        let used = self.0.get(holder).copied().unwrap_or_default();
+        if replaced.is_none() && used.messages >= max.messages {
+            return Err(Full::Client(Quota::RetainedMessages, max.messages as u64));
+        }
+        if used.bytes - replaced.unwrap_or(0) + bytes > max.bytes.max(used.bytes) {
+            return Err(Full::Client(Quota::RetainedBytes, max.bytes));
+        }
+        Ok(())
+    }
+}

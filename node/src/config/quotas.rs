@@ -1,0 +1,112 @@
+//! `[quotas]`: the share of each shared resource that one device or caller can use.
+
+use serde::{Deserialize, Serialize};
+use umbel_core::{event, quota::Quota};
+use umbel_http::limits;
+
+use super::{
+    ConfigError,
+    raw::Raw,
+    resolve::{positive, wrong},
+    schema::{self, section},
+    units::Size,
+};
+
+/// By default, one client can fill this fraction of a store that has a configured size.
+const DEFAULT_DIVISOR: u64 = 4;
+
+fn http() -> limits::Quotas {
+    limits::Quotas::default()
+}
+
+section!(
+    /// [Quotas](quotas.md) for each device and caller. Give all nodes the same values.
+    Quotas {
+        /// Concurrent HTTP requests of one user, token, device or unauthenticated address, on each listener.
+        requests_per_caller: usize = http().requests,
+        /// Open event streams and exports of one user or token, on each listener.
+        streams_per_caller: usize = http().streams,
+        /// HTTP connections that one caller keeps when a listener is full.
+        connections_per_caller: usize = http().connections,
+        /// Memory for the event batches that one caller is uploading.
+        upload_buffer_per_caller: Size = Size(http().upload_buffer as u64),
+        /// Size of the audit entries that one caller causes in an hour. Administrators are exempt.
+        audit_bytes_per_caller_per_hour: Size = Size(http().audit_bytes_per_hour.into()),
+        /// Retained messages of one client on one node. Default: a quarter of `mqtt.retained_messages_max`.
+        retained_messages_per_client: Option<u64> = None,
+        /// Size of the retained messages of one client on one node. Default: a quarter of `mqtt.retained_bytes_max`.
+        retained_bytes_per_client: Option<Size> = None,
+        /// Named shadows of one device.
+        named_shadows_per_device: usize = umbel_actors::Config::default().named_shadows_max,
+        /// Size of the stored events of one device, without the content of attachments.
+        event_bytes_per_device: Size = Size(event::Limits::default().bytes_per_device),
+        /// Size of the events that one device sends over HTTP in a minute, without the content of attachments.
+        event_bytes_per_device_per_minute: Size = Size(http().event_bytes_per_minute.into()),
+        /// Size of the stored attachments of one device. Default: a quarter of `media.max_size`.
+        media_bytes_per_device: Option<Size> = None,
+        /// Additional request slots of each listener that only administrators can use. Logins have as many again.
+        reserved_requests: usize = http().reserved_requests,
+        /// Additional event streams and exports of each listener that only administrators can use.
+        reserved_streams: usize = http().reserved_streams,
+    }
+);
+
+/// The validated section. The quotas on events and media are part of [`super::DeviceEvents`].
+#[derive(Clone, Copy, Debug)]
+pub struct ResolvedQuotas {
+    /// The quotas of each HTTP listener.
+    pub http: limits::Quotas,
+    /// Retained messages of one client.
+    pub retained_messages: usize,
+    /// Bytes of retained messages of one client.
+    pub retained_bytes: u64,
+    /// Named shadows of one device.
+    pub named_shadows: usize,
+}
+
+pub(super) fn resolve(raw: &Raw) -> Result<ResolvedQuotas, ConfigError> {
+    let Raw { quotas, mqtt, .. } = raw;
+    let messages = quotas.retained_messages_per_client;
+    let bytes = quotas.retained_bytes_per_client.map(|size| size.0);
+    let messages = messages.unwrap_or_else(|| default_share(mqtt.retained_messages_max as u64));
+    let bytes = bytes.unwrap_or_else(|| default_share(mqtt.retained_bytes_max.0));
+    let audit_bytes = quotas.audit_bytes_per_caller_per_hour.0;
+    let event_bytes = quotas.event_bytes_per_device_per_minute.0;
+    Ok(ResolvedQuotas {
+        http: limits::Quotas {
+            requests: checked(Quota::Requests, quotas.requests_per_caller as u64)?,
+            streams: checked(Quota::Streams, quotas.streams_per_caller as u64)?,
+            connections: checked(Quota::Connections, quotas.connections_per_caller as u64)?,
+            upload_buffer: checked(Quota::UploadBuffer, quotas.upload_buffer_per_caller.0)?,
+            audit_bytes_per_hour: checked(Quota::AuditBytes, audit_bytes)?,
+            event_bytes_per_minute: checked(Quota::EventRate, event_bytes)?,
+            reserved_requests: quotas.reserved_requests,
+            reserved_streams: quotas.reserved_streams,
+        },
+        retained_messages: checked(Quota::RetainedMessages, messages)?,
+        retained_bytes: checked(Quota::RetainedBytes, bytes)?,
+        named_shadows: checked(Quota::NamedShadows, quotas.named_shadows_per_device as u64)?,
+    })
+}
+
+/// The limits on stored events, with the quotas of this section.
+pub(super) fn event_limits(raw: &Raw) -> Result<event::Limits, ConfigError> {
+    let media = raw.quotas.media_bytes_per_device;
+    let media = media.map_or_else(|| default_share(raw.media.max_size.0), |size| size.0);
+    Ok(event::Limits {
+        per_device: raw.events.max_per_device,
+        per_shard: raw.events.max_per_shard,
+        bytes_per_device: checked(Quota::EventBytes, raw.quotas.event_bytes_per_device.0)?,
+        media_bytes_per_device: checked(Quota::MediaBytes, media)?,
+    })
+}
+
+fn default_share(total: u64) -> u64 {
+    total.div_ceil(DEFAULT_DIVISOR).max(1)
+}
+
+fn checked<N: TryFrom<u64>>(quota: Quota, value: u64) -> Result<N, ConfigError> {
+    let key = format!("quotas.{}", quota.key());
+    let too_large = format!("{value} is too large: use less than {}", u32::MAX);
+    N::try_from(positive(&key, value)?).map_err(|_overflow| wrong(key, too_large))
+}

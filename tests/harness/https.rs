@@ -1,0 +1,130 @@
+//! An HTTPS client that can leave a request unfinished or a response unread.
+
+use std::{
+    fs,
+    io::{Read as _, Write as _},
+    net::{SocketAddr, TcpStream},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use serde_json::Value;
+
+use crate::{Answer, Node, PATIENCE, mqtt::tls_config_with};
+
+/// A caller of the HTTPS API.
+#[derive(Clone)]
+pub struct Https {
+    server: SocketAddr,
+    tls: Arc<ClientConfig>,
+    header: String,
+}
+
+/// One request on its own connection.
+pub struct Exchange {
+    stream: StreamOwned<ClientConnection, TcpStream>,
+    received: Vec<u8>,
+}
+
+impl Https {
+    /// A caller without a credential, or with a certificate and its key.
+    pub fn new(server: SocketAddr, ca: &Path, identity: Option<&(PathBuf, PathBuf)>) -> Self {
+        let identity = identity.map(|(pem, key)| (pem.as_path(), key.as_path()));
+        Self {
+            server,
+            tls: tls_config_with(ca, identity),
+            header: String::new(),
+        }
+    }
+
+    /// A caller with the key file of the node's machine.
+    pub fn administrator(node: &Node) -> Self {
+        let key = fs::read_to_string(node.folder().join("data/state/local-admin-token")).unwrap();
+        Self::new(node.at.api, &node.at.ca, None).with_token(key.trim())
+    }
+
+    /// The same caller with a token.
+    #[must_use]
+    pub fn with_token(&self, token: &str) -> Self {
+        self.with_header("Authorization", &format!("Bearer {token}"))
+    }
+
+    /// The same caller with this header instead of its token.
+    #[must_use]
+    pub fn with_header(&self, name: &str, value: &str) -> Self {
+        Self {
+            header: format!("{name}: {value}\r\n"),
+            ..self.clone()
+        }
+    }
+
+    /// Sends the head of a request to a path below `/api/v1`. The body of `length` bytes is left to the caller.
+    pub fn begin(&self, method: &str, path: &str, length: usize) -> Exchange {
+        let socket = TcpStream::connect(self.server).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_nodelay(true).unwrap();
+        let name = "localhost".try_into().unwrap();
+        let tls = ClientConnection::new(Arc::clone(&self.tls), name).unwrap();
+        let mut exchange = Exchange {
+            stream: StreamOwned::new(tls, socket),
+            received: Vec::new(),
+        };
+        let patch = if method == "PATCH" {
+            "merge-patch+"
+        } else {
+            ""
+        };
+        let head = format!(
+            "{method} /api/v1/{path} HTTP/1.0\r\nHost: localhost\r\n{}Content-Type: application/{patch}json\r\nContent-Length: {length}\r\n\r\n",
+            self.header
+        );
+        exchange.send(head.as_bytes());
+        exchange
+    }
+
+    /// Sends a request and reads the response. A null body is no body.
+    pub fn call(&self, method: &str, path: &str, body: &Value) -> Answer {
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
+        let mut exchange = self.begin(method, path, body.len());
+        exchange.send(body.as_bytes());
+        exchange.finish()
+    }
+
+    /// Like [`Self::call`], for a request that must succeed.
+    pub fn ok(&self, method: &str, path: &str, body: &Value) -> Answer {
+        let answer = self.call(method, path, body);
+        assert!(answer.status < 300, "{method} {path}: {}", answer.text());
+        answer
+    }
+}
+
+impl Exchange {
+    /// Sends more of the body. The server may have answered and closed the connection already.
+    pub fn send(&mut self, bytes: &[u8]) {
+        drop(self.stream.write_all(bytes));
+    }
+
+    /// Waits for the status of the response.
+    pub fn status(&mut self) -> u16 {
+        let mut start = [0; "HTTP/1.0 200".len()];
+        self.stream.read_exact(&mut start).unwrap();
+        self.received.extend(start);
+        String::from_utf8_lossy(&start[9..]).parse().unwrap()
+    }
+
+    /// Reads the response to its end. Panics if the server keeps it open.
+    pub fn finish(mut self) -> Answer {
+        let (began, mut chunk) = (std::time::Instant::now(), [0; 4096]);
+        while let Ok(count @ 1..) = self.stream.read(&mut chunk) {
+            self.received.extend(&chunk[..count]);
+            assert!(began.elapsed() < PATIENCE, "the response does not end");
+        }
+        assert!(began.elapsed() < PATIENCE, "the response does not end");
+        Answer::parse(&self.received).unwrap()
+    }
+}
