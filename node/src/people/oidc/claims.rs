@@ -33,7 +33,7 @@ impl Claims {
     /// What one claim says; `a.b` is `b` in `a`, unless there is a claim of that name.
     pub(super) fn get(&self, claim: &str) -> Option<&Value> {
         // Anybody may write down an address that nobody checks.
-        if claim == "email" && self.0.get("email_verified") == Some(&Value::Bool(false)) {
+        if claim == "email" && self.is_email_verified() == Some(false) {
             return None;
         }
         let whole = self.0.get(claim);
@@ -43,6 +43,21 @@ impl Claims {
             rest.split('.')
                 .try_fold(inner, |value, member| value.get(member))
         })
+    }
+
+    /// `None` if the provider does not say. Cognito and Apple send a string instead of a boolean.
+    fn is_email_verified(&self) -> Option<bool> {
+        let said = self
+            .0
+            .get("email_verified")
+            .filter(|said| !said.is_null())?;
+        let is_true = |text: &str| text.eq_ignore_ascii_case("true");
+        Some(said.as_bool() == Some(true) || said.as_str().is_some_and(is_true))
+    }
+
+    /// Whether the claim that decides the roles is present. An address counts only if the provider says that it is verified.
+    pub(super) fn has_groups(&self, claim: &str) -> bool {
+        self.get(claim).is_some() && (claim != "email" || self.is_email_verified() == Some(true))
     }
 
     fn text(&self, claim: &str) -> Option<&str> {
@@ -68,6 +83,17 @@ impl Claims {
     pub(super) fn add(&mut self, more: Self) -> Result<(), Failure> {
         if more.text("sub") != self.text("sub") {
             return Err(Failure::Provider("it speaks of two people".to_owned()));
+        }
+        let mut more = more;
+        // The flag is about the address beside it, which need not be the one that is kept.
+        if self
+            .0
+            .get("email")
+            .is_some_and(|own| Some(own) != more.0.get("email"))
+        {
+            more.0.remove("email_verified");
+        } else if !self.0.contains_key("email") {
+            self.0.remove("email_verified");
         }
         for (name, value) in more.0 {
             self.0.entry(name).or_insert(value);
@@ -102,6 +128,10 @@ impl Person {
                 "the identity provider has no name for you that can be one here".to_owned(),
             );
         };
+        if settings.groups_claim == "email" && !claims.has_groups("email") {
+            let why = "the identity provider does not confirm that your email address is verified (`email_verified`): verify it there, and log in again";
+            return refused(why.to_owned());
+        }
         let groups = claims.words(&settings.groups_claim);
         let roles = groups
             .iter()
@@ -142,5 +172,34 @@ impl Person {
                 .map(str::to_owned),
             roles,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn claims(value: Value) -> Claims {
+        Claims(serde_json::from_value(value).unwrap())
+    }
+
+    #[test]
+    fn an_address_decides_roles_only_if_the_provider_verified_that_address() {
+        for (flag, expected) in [
+            (json!(true), true),
+            (json!("True"), true),
+            (json!(false), false),
+            (json!("false"), false),
+            (json!(0), false),
+            (Value::Null, false),
+        ] {
+            let said = claims(json!({ "email": "anna@example.com", "email_verified": flag }));
+            assert_eq!(said.has_groups("email"), expected, "{flag}");
+        }
+        let mut token = claims(json!({ "sub": "1", "email": "anna@example.com" }));
+        let other = json!({ "sub": "1", "email": "eve@example.com", "email_verified": true });
+        assert!(token.add(claims(other)).is_ok() && !token.has_groups("email"));
     }
 }

@@ -69,6 +69,8 @@ struct Tokens {
 /// The provider's keys.
 #[derive(Deserialize)]
 struct Keys {
+    /// Authentik publishes `{}` if it has no signing key.
+    #[serde(default)]
     keys: Vec<Value>,
 }
 
@@ -180,15 +182,21 @@ impl Oidc {
         let mut claims = Claims(said);
         claims.check(&login.nonce(), client)?;
         // Some tell groups, or names, only to those who ask.
-        let wanted = [&self.settings.groups_claim, &self.settings.name_claim];
-        if wanted.iter().any(|claim| claims.get(claim).is_none())
+        let has_groups = claims.has_groups(&self.settings.groups_claim);
+        if (!has_groups || claims.get(&self.settings.name_claim).is_none())
             && let (Some(place), Some(token)) = (&metadata.userinfo_endpoint, &tokens.access_token)
         {
-            let more = self
-                .web
-                .get(place, Some(&format!("Bearer {token}")))
-                .await?;
-            claims.add(Claims(more))?;
+            match self.web.get(place, Some(&format!("Bearer {token}"))).await {
+                Ok(more) => claims.add(Claims(more))?,
+                // Only the name is missing, and the address or the subject can replace it.
+                Err(Failure::Provider(why) | Failure::Word(why)) if has_groups => {
+                    tracing::info!(
+                        why,
+                        "the userinfo request failed; the login uses the ID token only"
+                    );
+                },
+                Err(failure) => return Err(failure),
+            }
         }
         Ok(claims)
     }

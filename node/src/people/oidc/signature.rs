@@ -81,6 +81,15 @@ pub(super) fn verified(
     BY_RING.install_default().unwrap_or_default();
     let odd = |error: Error| Failure::Word(told(&error));
     let header = decode_header(token).map_err(odd)?;
+    if matches!(
+        header.alg,
+        Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512
+    ) {
+        return Err(Failure::Word(format!(
+            "the ID token is signed with the client secret ({:?}), which Umbel does not accept: select an RSA or EC signing key at the provider",
+            header.alg
+        )));
+    }
     let mut validation = Validation::new(header.alg);
     validation.set_audience(&[client]);
     validation.set_issuer(&[issuer]);
@@ -125,4 +134,16 @@ fn told(error: &Error) -> String {
         _ => return error.to_string(),
     };
     why.to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_signed_with_the_client_secret_names_the_setting_to_change() {
+        // The header is {"alg":"HS256"}.
+        let failure = verified("eyJhbGciOiJIUzI1NiJ9.e30.c2ln", &[], "issuer", "client");
+        assert!(matches!(failure, Err(Failure::Word(why)) if why.contains("signing key")));
+    }
 }
