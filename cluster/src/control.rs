@@ -17,6 +17,8 @@ pub enum Kind {
     Meta = 2,
     /// What time it is ([`crate::ClockOffsets`]). Asked from release 0.2.0 on.
     Clock = 3,
+    /// How current the catalog is ([`crate::meta::Freshness`]). Asked from release 0.3.0 on.
+    Freshness = 4,
 }
 
 /// The door of [`Service::Control`] on this node.
@@ -25,6 +27,7 @@ pub struct Control {
     ownership: OnceLock<Arc<dyn Handler>>,
     meta: OnceLock<Arc<dyn Handler>>,
     clock: OnceLock<Arc<dyn Handler>>,
+    freshness: OnceLock<Arc<dyn Handler>>,
 }
 
 impl Control {
@@ -41,6 +44,7 @@ impl Control {
             Kind::Ownership => &self.ownership,
             Kind::Meta => &self.meta,
             Kind::Clock => &self.clock,
+            Kind::Freshness => &self.freshness,
         };
         if slot.set(handler).is_err() {
             tracing::debug!(?kind, "this kind of control message has a handler already");
@@ -60,6 +64,7 @@ impl Control {
             1 => &self.ownership,
             2 => &self.meta,
             3 => &self.clock,
+            4 => &self.freshness,
             _ => return None,
         };
         Some((slot.get()?, body.slice(1..)))

@@ -9,6 +9,8 @@ use metrics::{
 };
 use umbel_storage::Refusal;
 
+/// 1 while this node rejects credentials because it cannot confirm that its catalog is current.
+pub const CATALOG_STALE: &str = "umbel_cluster_catalog_stale";
 /// Groups of this node by `state`: owned, other, quarantined.
 pub const GROUPS: &str = "umbel_shard_groups";
 /// Commands answered, by `outcome`.
@@ -54,6 +56,10 @@ pub const NODES: &str = "umbel_cluster_nodes";
 
 /// Says what each metric means.
 pub fn describe() {
+    describe_gauge!(
+        CATALOG_STALE,
+        "1 while this node cannot confirm that its catalog is current"
+    );
     describe_counter!(
         JOINS,
         "Newcomers that asked to be let in, by outcome (admitted, refused, limited)"

@@ -8,7 +8,7 @@ use std::{
 };
 
 use ring::hmac;
-use tokio::time::timeout;
+use tokio::{sync::watch, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::ports::{BoxFuture, Clock};
 use umbel_cluster::meta::CatalogStore;
@@ -51,6 +51,7 @@ impl Running {
         (catalog, nodes): (&Arc<CatalogStore>, &Arc<dyn Nodes>),
         broker: &Arc<Broker>,
         clock: &Arc<dyn Clock>,
+        adopted: watch::Sender<u64>,
     ) -> Self {
         let data: &Path = &config.node.data_dir;
         let host = ThisNode {
@@ -68,7 +69,7 @@ impl Running {
         };
         let sinks = Arc::new(Sinks::new(&data.join(SPOOLS), Arc::new(host)));
         sinks.adopt(defined(catalog)).await;
-        let follower = tokio::spawn(follow(Arc::clone(catalog), Arc::clone(&sinks)));
+        let follower = tokio::spawn(follow(Arc::clone(catalog), Arc::clone(&sinks), adopted));
         Self {
             sinks,
             follower: AbortOnDropHandle::new(follower),
@@ -88,12 +89,12 @@ impl Running {
     }
 }
 
-async fn follow(catalog: Arc<CatalogStore>, sinks: Arc<Sinks>) {
+async fn follow(catalog: Arc<CatalogStore>, sinks: Arc<Sinks>, adopted: watch::Sender<u64>) {
     let mut heard = catalog.watch();
     // None before the first look.
     let (mut known, mut has_orphans) = (None, false);
     loop {
-        heard.mark_unchanged();
+        let revision = *heard.borrow_and_update();
         let revisions = catalog.read(|catalog| {
             let all = catalog.list(Kind::Sink, None);
             Some(all.map(|(_, one)| one.revision).collect::<Vec<_>>())
@@ -103,6 +104,7 @@ async fn follow(catalog: Arc<CatalogStore>, sinks: Arc<Sinks>) {
             sinks.adopt(defined(&catalog)).await;
             has_orphans = !sinks.orphans().await.is_empty();
         }
+        adopted.send_replace(revision);
         // After a start this node may not have heard yet of a sink whose spool it has.
         if has_orphans && catalog.catch_up().await.is_ok() {
             sinks.adopt(defined(&catalog)).await;

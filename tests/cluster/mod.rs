@@ -22,6 +22,7 @@ mod dev;
 mod diagnostics;
 mod disks;
 mod first_connect;
+mod freshness;
 mod gateway;
 mod gossip;
 mod heartbeats;

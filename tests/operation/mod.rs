@@ -41,3 +41,4 @@ mod rollouts;
 mod start;
 mod stop;
 mod streams;
+mod withdrawal;

@@ -231,6 +231,11 @@ impl Meta {
         Arc::new(Answers(Arc::downgrade(&self.inner)))
     }
 
+    /// Runs a task until [`Self::shutdown`].
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.lock().spawn(task);
+    }
+
     /// Stops following and driving.
     pub async fn shutdown(&self) {
         let mut tasks = std::mem::take(&mut *self.tasks.lock());

@@ -12,7 +12,7 @@ use umbel_cluster::{
     control::Kind,
     gossip::Gossip,
     link::{Transport, tcp::TcpTransport},
-    meta::{CatalogStore, Meta, MetaConfig, MetaError, RevocationStore, ShardGroups},
+    meta::{CatalogStore, Freshness, Meta, MetaConfig, MetaError, RevocationStore, ShardGroups},
 };
 use umbel_core::{
     cluster::{ClusterMap, Command, NodeState, Rejected},
@@ -48,6 +48,8 @@ pub(super) struct Cluster {
     pub(super) catalog: Arc<CatalogStore>,
     /// Who is refused although the certificate is valid.
     pub(super) revocations: Arc<RevocationStore>,
+    /// Whether both are current.
+    pub(super) freshness: Arc<Freshness>,
     started_at: Timestamp,
     /// Where other nodes reach this node's fleet.
     fleet_door: Option<FleetDoor>,
@@ -81,6 +83,7 @@ impl Cluster {
             council: Arc::new(Alone::new(me.node, me.shards, now)),
             catalog: Arc::new(catalog),
             revocations: Arc::new(revocations),
+            freshness: Freshness::alone(),
             started_at: now,
             fleet_door: None,
             linked: None,
@@ -143,6 +146,7 @@ impl Cluster {
             }),
             catalog: Arc::new(meta.catalog()),
             revocations: Arc::new(meta.revocations()),
+            freshness: Freshness::start(&meta, &link.control, config.cluster.leaderless_max),
             started_at: clock.wall(),
             fleet_door: None,
             linked: Some(Linked {

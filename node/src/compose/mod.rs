@@ -131,9 +131,14 @@ impl Node {
         edges.add_cluster_endpoints(cluster.addresses());
         let listeners = edges.tls_listeners().clone();
         let followers = [
-            people::follow(&access, &cluster.catalog, &signers, listeners.clone()),
+            people::follow(
+                &access,
+                (&cluster, &services.broker),
+                &signers,
+                listeners.clone(),
+            ),
             renewal::start(&signers, listeners.clone(), cluster.catalog.watch()),
-            revocations::follow(&access, &cluster.revocations, &services.broker, listeners),
+            revocations::follow(&access, &cluster, &services.broker, listeners),
             revocations::look_after(&access, certificates),
             configurations::follow(&cluster.catalog, services.router.local()),
             rollouts::start(&cluster.catalog, &services.router, system),

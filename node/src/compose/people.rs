@@ -5,8 +5,9 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::ports::Clock;
-use umbel_cluster::meta::CatalogStore;
+use umbel_cluster::meta::{CatalogStore, Source};
 use umbel_http::catalog::Configured;
+use umbel_mqtt::broker::Broker;
 
 use super::{
     cluster::Cluster,
@@ -44,24 +45,30 @@ pub(super) async fn known(cluster: &Cluster, access: &AccessControl) {
         tracing::warn!(%error, "this node does not know people and policies yet");
     }
     cluster.catalog.read(|catalog| access.adopt(catalog));
+    access.require(&cluster.freshness);
 }
 
 /// Has devices and apps follow the policies and authorities of the catalog; open connections are judged again when these
 /// change.
 pub(super) fn follow(
     access: &Arc<AccessControl>,
-    catalog: &Arc<CatalogStore>,
+    (cluster, broker): (&Cluster, &Arc<Broker>),
     signers: &Arc<Signers>,
     listeners: TlsListeners,
 ) -> AbortOnDropHandle<()> {
-    let (access, catalog) = (Arc::clone(access), Arc::clone(catalog));
-    let signers = Arc::clone(signers);
+    let (access, catalog) = (Arc::clone(access), Arc::clone(&cluster.catalog));
+    let (signers, broker) = (Arc::clone(signers), Arc::clone(broker));
+    let adopted = cluster.freshness.cache(Source::Catalog);
     let mut heard = catalog.watch();
     AbortOnDropHandle::new(tokio::spawn(async move {
         loop {
-            heard.mark_unchanged();
+            let revision = *heard.borrow_and_update();
             if catalog.read(|catalog| access.adopt(catalog)) {
                 listeners.judge_again();
+            }
+            let replaced = access.take_replaced_passwords();
+            if !replaced.is_empty() {
+                broker.end_revoked(&|user| replaced.contains(user));
             }
             let (named, trusting) = (Named::of(&signers.authorities()), listeners.clone());
             // It reads files if there are others.
@@ -69,6 +76,7 @@ pub(super) fn follow(
             if let Err(error) = trusted.await {
                 tracing::error!(%error, "the authorities of the catalog are not followed");
             }
+            adopted.send_replace(revision);
             if heard.changed().await.is_err() {
                 return;
             }
@@ -116,6 +124,7 @@ pub(super) fn start(
     let records = Arc::clone(catalog) as Arc<dyn Records>;
     let people = People::start(records, checks, Arc::clone(clock), (&key, key_file));
     let people = people.with_vault(Arc::clone(catalog) as Arc<dyn Vault>);
+    let people = people.with_freshness(&cluster.freshness);
     let people = people.with_provider(config.oidc.clone().map(Oidc::new));
     (Arc::new(people), defined)
 }

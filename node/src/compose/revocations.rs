@@ -6,7 +6,7 @@ use metrics::{counter, describe_counter, describe_gauge, gauge};
 use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::ports::Clock;
-use umbel_cluster::meta::RevocationStore;
+use umbel_cluster::meta::Source;
 use umbel_mqtt::broker::Broker;
 
 use super::{cluster::Cluster, services::Services, tls::TlsListeners};
@@ -69,16 +69,18 @@ pub(super) fn look_after(
 /// Follows the list as long as the handle is there.
 pub(super) fn follow(
     access: &Arc<AccessControl>,
-    revocations: &Arc<RevocationStore>,
+    cluster: &Cluster,
     broker: &Arc<Broker>,
     listeners: TlsListeners,
 ) -> AbortOnDropHandle<()> {
     let (access, broker) = (Arc::clone(access), Arc::clone(broker));
-    let revocations = Arc::clone(revocations);
+    let revocations = Arc::clone(&cluster.revocations);
+    let adopted = cluster.freshness.cache(Source::Revocations);
     let mut heard = revocations.watch();
     AbortOnDropHandle::new(tokio::spawn(async move {
         let mut bans = 0;
         loop {
+            let row = *heard.borrow_and_update();
             let (certificates, devices) =
                 revocations.read(|revoked| (revoked.certificates(), revoked.bans()));
             #[expect(clippy::cast_precision_loss, reason = "a count below a million")]
@@ -95,6 +97,7 @@ pub(super) fn follow(
             if std::mem::replace(&mut bans, devices) != devices {
                 listeners.judge_again();
             }
+            adopted.send_replace(row);
             if heard.changed().await.is_err() {
                 return;
             }

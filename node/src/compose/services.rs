@@ -7,6 +7,7 @@ use umbel_actors::{
     FleetRouter, LocalFleet, Rounds, Running, Timing,
     ports::{Clock, Outbox},
 };
+use umbel_cluster::meta::Source;
 use umbel_core::{device, stream::SinkPort};
 use umbel_mqtt::broker::{self, Broker};
 use umbel_storage::Ledger;
@@ -46,6 +47,7 @@ impl Services {
     ) -> Result<Self, StartError> {
         let ledger = Arc::clone(&disk.shards) as Arc<dyn Ledger>;
         let broker = cluster.broker(broker_config(config), &ledger, clock);
+        broker.require(Arc::clone(access) as Arc<dyn broker::CatalogLease>);
         let judge = Arc::clone(access);
         broker.judge_wills_by(Box::new(move |client, session| {
             judge.policy_of(client, session)
@@ -60,10 +62,11 @@ impl Services {
         let media = LocalMedia::start(config, (&router, shards), &cluster.nodes, clock);
         let (media, media_rounds) = media.map_err(StartError::Media)?;
         let router = Arc::new(router);
-        let streams = streams::follow(&cluster.catalog, &router);
+        let cache = || cluster.freshness.cache(Source::Catalog);
+        let streams = streams::follow(&cluster.catalog, &router, cache());
         broker.attach(Arc::new(Arc::downgrade(&router)));
         let known = (&cluster.catalog, &cluster.nodes);
-        let sinks = sinks::Running::start(config, known, &broker, clock).await;
+        let sinks = sinks::Running::start(config, known, &broker, clock, cache()).await;
         router.deliver_to(Arc::clone(&sinks.sinks) as Arc<dyn SinkPort>);
         if cluster.is_alone() {
             recover_alone(router.local(), &broker).await?;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::FleetRouter;
 use umbel_cluster::meta::CatalogStore;
@@ -11,11 +12,12 @@ use umbel_core::catalog::{Catalog, Kind};
 pub(super) fn follow(
     catalog: &Arc<CatalogStore>,
     router: &Arc<FleetRouter>,
+    adopted: watch::Sender<u64>,
 ) -> AbortOnDropHandle<()> {
     let (catalog, router) = (Arc::clone(catalog), Arc::downgrade(router));
     let mut heard = catalog.watch();
     let mut running = None;
-    let mut adopt = move || {
+    let mut adopt = move |revision| {
         catalog.read(|catalog| {
             // Most changes are about something else, such as somebody who logs in.
             let now = Some(revisions(catalog));
@@ -27,11 +29,14 @@ pub(super) fn follow(
                 router.adopt_profiles(catalog.profiles());
             }
         });
+        adopted.send_replace(revision);
     };
-    adopt();
+    let revision = *heard.borrow_and_update();
+    adopt(revision);
     AbortOnDropHandle::new(tokio::spawn(async move {
         while heard.changed().await.is_ok() {
-            adopt();
+            let revision = *heard.borrow_and_update();
+            adopt(revision);
         }
     }))
 }

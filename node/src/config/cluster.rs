@@ -38,6 +38,8 @@ pub struct Cluster {
     pub snapshot_bytes: u64,
     /// Shards that may move at the same time.
     pub transfers_max: usize,
+    /// See `cluster.leaderless_max`.
+    pub leaderless_max: Duration,
 }
 
 /// How other nodes are spoken to.
@@ -97,6 +99,7 @@ pub(super) fn resolve(raw: &raw::Cluster) -> Result<Cluster, ConfigError> {
         snapshot_entries: positive("cluster.snapshot_entries", raw.snapshot_entries)?,
         snapshot_bytes: positive("cluster.snapshot_bytes", raw.snapshot_bytes.0)?,
         transfers_max: positive("cluster.transfers_max", raw.transfers_max)?,
+        leaderless_max: positive("cluster.leaderless_max", raw.leaderless_max.0)?,
     })
 }
 

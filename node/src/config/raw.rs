@@ -124,6 +124,8 @@ section!(
         snapshot_bytes: Size = kib(32 << 10),
         /// Shards that may move at the same time.
         transfers_max: usize = 4,
+        /// How long a node keeps accepting clients while the meta group has no leader but shards do.
+        leaderless_max: Span = seconds(24 * 3600),
     }
 );
 

@@ -12,6 +12,9 @@ impl AccessControl {
         &self,
         chain: &[CertificateDer<'static>],
     ) -> Result<Option<Caller>, Refused> {
+        if !self.confirm().await {
+            return Err(Refused::Unavailable);
+        }
         let bearer = match self.authorities.judge(chain, self.clock.wall()) {
             Ok(valid) => valid.bearer,
             Err((bearer, why)) => {

@@ -37,6 +37,7 @@ use std::{
 
 use rustls::pki_types::CertificateDer;
 use umbel_actors::ports::{BoxFuture, Clock};
+use umbel_cluster::meta::Freshness;
 use umbel_core::{
     catalog::Catalog,
     certificate::Certificate,
@@ -87,6 +88,8 @@ pub struct AccessControl {
     registry: OnceLock<Arc<dyn Registry>>,
     /// Who is refused although the certificate is valid.
     revoked: OnceLock<Arc<dyn RevocationList>>,
+    /// Whether the catalog and the revocation list are current.
+    freshness: OnceLock<Arc<Freshness>>,
     /// Who receives devices that nobody knows.
     reception: OnceLock<Arc<dyn Reception>>,
     /// Which certificates let somebody in.
@@ -115,6 +118,7 @@ impl AccessControl {
             open: Policy::open(),
             registry: OnceLock::new(),
             revoked: OnceLock::new(),
+            freshness: OnceLock::new(),
             reception: OnceLock::new(),
             uses: Uses::default(),
             attached: Attached::default(),
@@ -158,6 +162,9 @@ impl AccessControl {
             .rules
             .get(shown.listener.as_str())
             .ok_or(AuthError::NotAuthorized)?;
+        if !self.confirm().await {
+            return Err(AuthError::Busy);
+        }
         if is_unproven(rule.identity) && !shown.address.to_canonical().is_loopback() {
             // The listener is reached from this machine only, but a balancer on it speaks for others.
             let why = "clients without proof of identity may come from this machine only";

@@ -1,14 +1,15 @@
 //! Who is refused although the certificate is valid: the list that every node holds, asked at each connect and request.
 
 use rustls::pki_types::CertificateDer;
-use umbel_cluster::meta::RevocationStore;
+use umbel_actors::ports::BoxFuture;
+use umbel_cluster::meta::{Freshness, RevocationStore};
 use umbel_core::{
     certificate::{Refusal, Revocations, Shown},
     device::Kind,
     ids::{ClientId, DeviceId},
     time::Timestamp,
 };
-use umbel_mqtt::authenticate::AuthError;
+use umbel_mqtt::{authenticate::AuthError, broker::CatalogLease};
 use umbel_pki::{Bearer, Period};
 
 use super::{AccessControl, denied};
@@ -25,7 +26,36 @@ impl RevocationList for RevocationStore {
     }
 }
 
+impl CatalogLease for AccessControl {
+    fn is_current(&self) -> bool {
+        self.freshness.get().is_none_or(|lease| lease.is_current())
+    }
+
+    fn confirm(&self) -> BoxFuture<'_, bool> {
+        Box::pin(Self::confirm(self))
+    }
+}
+
 impl AccessControl {
+    /// Authorizes only while the catalog and the revocation list are current. Only the first call counts.
+    pub(crate) fn require(&self, freshness: &std::sync::Arc<Freshness>) {
+        self.freshness
+            .get_or_init(|| std::sync::Arc::clone(freshness));
+    }
+
+    /// Whether this node may authorize. Waits briefly if it has to catch up.
+    pub(super) async fn confirm(&self) -> bool {
+        match self.freshness.get() {
+            Some(freshness) => freshness.confirm().await,
+            None => true,
+        }
+    }
+
+    /// The users whose password was replaced since the last call. Their MQTT connections must end.
+    pub(crate) fn take_replaced_passwords(&self) -> std::collections::BTreeSet<String> {
+        self.policies.take_replaced()
+    }
+
     /// Says who knows the list. Only the first call counts.
     pub fn refuse(&self, list: std::sync::Arc<dyn RevocationList>) {
         if self.revoked.set(list).is_err() {

@@ -33,6 +33,8 @@ pub(super) struct Rulebook {
     app: Option<Policy>,
     users: BTreeMap<String, (Arc<str>, UserPolicy)>,
     catalogued: RwLock<Arc<Catalogued>>,
+    /// Users whose password was replaced, until their connections are closed.
+    replaced: Mutex<BTreeSet<String>>,
 }
 
 /// What the catalog says.
@@ -63,6 +65,7 @@ impl Rulebook {
             app: config.policies.app.clone(),
             users: users.collect(),
             catalogued: RwLock::default(),
+            replaced: Mutex::default(),
         }
     }
 
@@ -181,8 +184,19 @@ impl Rulebook {
             return false;
         }
         let adopted = Arc::new(Catalogued::read(catalog, mark));
-        *self.catalogued.write() = adopted;
+        let before = std::mem::replace(&mut *self.catalogued.write(), Arc::clone(&adopted));
+        let replaced = before.users.iter().filter(|(name, old)| {
+            let new = adopted.users.get(*name);
+            new.is_some_and(|new| new.password != old.password)
+                && !self.users.contains_key(name.as_str())
+        });
+        let replaced = replaced.map(|(name, _)| name.as_str().to_owned());
+        self.replaced.lock().extend(replaced);
         true
+    }
+
+    pub(super) fn take_replaced(&self) -> BTreeSet<String> {
+        std::mem::take(&mut *self.replaced.lock())
     }
 }
 

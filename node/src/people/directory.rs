@@ -307,6 +307,11 @@ impl Directory {
         self.changes.subscribe()
     }
 
+    /// The revision of the catalog that the cache reflects.
+    pub(super) fn revision(&self) -> watch::Receiver<u64> {
+        self.revision.subscribe()
+    }
+
     /// Takes in what the catalog says now, as of this revision or a later one.
     pub(super) fn refresh(&self, revision: u64, read: impl Fn(&mut dyn FnMut(&Catalog))) {
         let before = self.known();

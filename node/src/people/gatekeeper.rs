@@ -110,6 +110,13 @@ impl Gatekeeper for People {
         })
     }
 
+    fn confirm(&self) -> BoxFuture<'_, Result<(), Denied>> {
+        Box::pin(async move {
+            let is_current = self.freshness.confirm().await;
+            is_current.then_some(()).ok_or(Refused::NoQuorum.into())
+        })
+    }
+
     fn login(&self, login: Login) -> BoxFuture<'_, Result<NewSession, Denied>> {
         Box::pin(async move {
             // It will be written down, so the cluster has to be there anyway; and a user may have been made a moment ago.

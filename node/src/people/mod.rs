@@ -25,6 +25,7 @@ use std::{path::PathBuf, sync::Arc};
 use rand::{Rng as _, distr::Alphanumeric};
 use tokio::{sync::watch, task::JoinHandle};
 use umbel_actors::ports::{BoxFuture, Clock};
+use umbel_cluster::meta::{Freshness, Source};
 use umbel_core::{
     access::Rights,
     catalog::{Catalog, Change, Kind, Name, Outcome},
@@ -83,6 +84,7 @@ pub struct People {
     oidc: Option<Oidc>,
     /// What opens secrets that are sealed.
     vault: Option<Arc<dyn Vault>>,
+    freshness: Arc<Freshness>,
     following: [JoinHandle<()>; 2],
 }
 
@@ -130,6 +132,7 @@ impl People {
             used_links: link::UsedLinks::default(),
             oidc: None,
             vault: None,
+            freshness: Freshness::alone(),
             following,
         }
     }
@@ -141,6 +144,13 @@ impl People {
             has_users = catalog.list(Kind::User, None).next().is_some();
         });
         has_users
+    }
+
+    /// Accepts tokens and sessions only while the catalog is current.
+    pub(crate) fn with_freshness(mut self, freshness: &Arc<Freshness>) -> Self {
+        freshness.include(Source::Catalog, self.directory.revision());
+        self.freshness = Arc::clone(freshness);
+        self
     }
 
     /// Lets in whom an identity provider knows, too.

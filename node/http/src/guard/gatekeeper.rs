@@ -43,6 +43,11 @@ pub trait Gatekeeper: Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(())))
     }
 
+    /// Succeeds if this node knows the recent revocations. That needs no round trip, except after a pause or in a partition.
+    fn confirm(&self) -> BoxFuture<'_, Result<(), Denied>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Begins a session. Somebody who does not exist costs the same time as a wrong password, and gets the same answer.
     fn login(&self, login: Login) -> BoxFuture<'_, Result<NewSession, Denied>>;
     /// Begins a session for somebody who has a login link.

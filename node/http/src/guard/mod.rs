@@ -17,6 +17,7 @@ mod recognise;
 mod routes;
 mod scope;
 mod stranger;
+mod withdrawal;
 
 use std::sync::Arc;
 

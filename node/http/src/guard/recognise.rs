@@ -14,6 +14,7 @@ use umbel_core::{ids::DeviceId, time::Timestamp};
 use super::{
     Cookie, Denied, Entry, Guard, Principal, Proof, Secret,
     rates::{self, Left},
+    withdrawal::Credential,
 };
 use crate::{
     aws::{Caller, Identify},
@@ -28,6 +29,17 @@ use crate::{
 const OURS: &str = "umbel_";
 /// What a proxy says of a request that it brings from elsewhere.
 const BROUGHT: [&str; 3] = ["forwarded", "x-forwarded-for", "via"];
+
+/// Reads that a node with a stale catalog still authorizes. Operators need them to diagnose the lost quorum.
+const DIAGNOSTIC: [&str; 7] = [
+    "/livez",
+    "/readyz",
+    "/metrics",
+    "/api/v1/me",
+    "/api/v1/cluster",
+    "/api/v1/cluster/nodes",
+    "/api/v1/cluster/shards",
+];
 
 /// Everything that a request says about who asks. In its extensions, beside the [`Principal`].
 #[derive(Clone)]
@@ -90,6 +102,7 @@ pub(super) async fn recognise(
     next: Next,
 ) -> Response {
     let (mut parts, body) = request.into_parts();
+    let is_diagnostic = parts.method == "GET" && DIAGNOSTIC.contains(&parts.uri.path());
     let mut asker = guard.who(&parts).await;
     let left = guard.count(&asker, &parts);
     // Asking the cluster costs more than a look into memory: never more often than requests may come.
@@ -99,7 +112,13 @@ pub(super) async fn recognise(
             Ok(()) => guard.who(&parts).await,
             Err(why) => Asker::nobody(Some(why)),
         };
+    } else if !is_diagnostic && matches!(asker.principal.by, Proof::Token(_) | Proof::Session(_)) {
+        asker = match guard.gatekeeper.confirm().await {
+            Ok(()) => guard.who(&parts).await,
+            Err(why) => Asker::nobody(Some(why)),
+        };
     }
+    let credential = Credential::of(&guard, &asker, &parts).filter(|_| !is_diagnostic);
     let _share = match share_of_device(&asker, &parts) {
         Ok(share) => share,
         Err(problem) => return problem.into_response(),
@@ -113,7 +132,10 @@ pub(super) async fn recognise(
             .with_detail("too many requests in a minute")
             .retry_after(*wait)
             .into_response(),
-        Some(Ok(_)) | None => next.run(request).await,
+        Some(Ok(_)) | None => match credential {
+            Some(credential) => Box::pin(credential.run(request, next)).await,
+            None => next.run(request).await,
+        },
     };
     if let Some(Ok(left) | Err((left, _))) = left {
         left.tell(response.headers_mut());
@@ -248,12 +270,13 @@ fn shows_secret(headers: &HeaderMap) -> bool {
     token(headers).is_some() || Cookie::read(headers).is_some()
 }
 
-async fn by_certificate(devices: &dyn Identify, peer: &Peer) -> Asker {
+pub(super) async fn by_certificate(devices: &dyn Identify, peer: &Peer) -> Asker {
     let caller = match devices.identify(&peer.certificates).await {
         Ok(caller) => caller,
         Err(refused) => {
-            let why = format!("whose certificate this is cannot be found out now: {refused}");
-            return Asker::nobody(Some(Denied::Unproven(why.into())));
+            // Not 401, which makes a device discard its certificate or register again.
+            tracing::debug!(%refused, "a client certificate cannot be checked now");
+            return Asker::nobody(Some(crate::catalog::Refused::NoQuorum.into()));
         },
     };
     let Some(caller) = caller else {

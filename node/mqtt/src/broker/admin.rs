@@ -194,6 +194,11 @@ impl Broker {
         if message.retain && message.topic.starts_with('$') {
             return Err(PublishRefused::Retain);
         }
+        if let Some(lease) = self.common.expired_lease()
+            && !lease.confirm().await
+        {
+            return Err(PublishRefused::Unavailable);
+        }
         let accepted = self
             .connections
             .accept(message, Attempt::First(author), false);

@@ -14,6 +14,7 @@ use super::{
     delivery::Bounds,
     diagnostics::Tracer,
     fleet::FleetPort,
+    freshness::CatalogLease,
     lifetime::{FurthestClock, Moment},
     peers::Peers,
     provisioning::Provisioning,
@@ -30,6 +31,7 @@ pub(crate) struct Common {
     pub(crate) peers: Arc<dyn Peers>,
     pub(super) rejections: RejectionLimits,
     pub(crate) tracer: Tracer,
+    pub(super) lease: OnceLock<Arc<dyn CatalogLease>>,
     is_alone: bool,
     furthest: FurthestClock,
     fleet: OnceLock<Arc<dyn FleetPort>>,
@@ -55,6 +57,7 @@ impl Common {
             peers,
             furthest: FurthestClock::default(),
             rejections: RejectionLimits::new(),
+            lease: OnceLock::new(),
             fleet: OnceLock::new(),
             provisioning: OnceLock::new(),
         }
@@ -82,6 +85,12 @@ impl Common {
     /// The fleet, once it is attached.
     pub(crate) fn fleet(&self) -> Option<&Arc<dyn FleetPort>> {
         self.fleet.get()
+    }
+
+    /// The catalog lease if it has expired, so that the caller can wait for it.
+    pub(crate) fn expired_lease(&self) -> Option<Arc<dyn CatalogLease>> {
+        let lease = self.lease.get().filter(|lease| !lease.is_current());
+        lease.map(Arc::clone)
     }
 
     /// Whether there will never be another node.

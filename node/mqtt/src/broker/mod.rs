@@ -30,6 +30,7 @@ pub mod diagnostics;
 mod executions;
 mod fleet;
 mod fleet_router;
+mod freshness;
 pub(crate) mod lifetime;
 mod mailbox;
 pub mod metrics;
@@ -63,6 +64,7 @@ use crate::{
     session::Session,
 };
 
+pub use self::freshness::CatalogLease;
 pub use admin::{ClientView, ConnectionView, Kick, PublishRefused, SubscriptionView};
 pub use config::Config;
 pub(crate) use connections::{Connections, Verdicts};
@@ -224,11 +226,13 @@ impl Broker {
         self.routing.publish_status(topic, value);
     }
 
+    /// Accepts messages only while this lease is valid. Only the first call counts.
+    pub fn require(&self, lease: Arc<dyn CatalogLease>) {
+        self.common.lease.get_or_init(|| lease);
+    }
+
     /// Deletes the retained messages that use the quota of a client, on all nodes.
-    pub async fn retained_clear(
-        &self,
-        client: &umbel_core::ids::ClientId,
-    ) -> Result<(), RetainedUnavailable> {
+    pub async fn retained_clear(&self, client: &ClientId) -> Result<(), RetainedUnavailable> {
         self.routing.retained_clear(client).await
     }
 

@@ -32,7 +32,7 @@ use crate::{
 
 /// How long a message is tried. An owner that died has an heir within seconds, on a machine that is overloaded within
 /// some more; a client that waits longer for an acknowledgement had better look for another node.
-const TRIED_FOR: Duration = Duration::from_secs(20);
+pub(super) const TRIED_FOR: Duration = Duration::from_secs(20);
 
 /// Before the second attempt; doubled for each further one, because whoever got the message gets it again.
 const PAUSE: Duration = Duration::from_millis(200);

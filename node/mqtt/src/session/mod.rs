@@ -11,6 +11,7 @@ mod acknowledge;
 mod again;
 mod alias;
 mod deliver;
+mod held;
 mod pace;
 mod publish;
 mod reply;
@@ -33,7 +34,7 @@ use umbel_core::{
     topic::TopicError,
 };
 
-use self::{again::Trouble, alias::Aliases, pace::Pace, reply::Reply};
+use self::{again::Trouble, alias::Aliases, held::Held, pace::Pace, reply::Reply};
 use crate::{
     broker::{
         Connections, End, Eviction, Mailbox, Pulse, Rejection, State,
@@ -65,6 +66,7 @@ pub struct Session {
     pace: Pace,
     /// Messages of an older client cannot be kept for the moment.
     trouble: Option<Box<Trouble>>,
+    held: Option<Box<Held>>,
     aliases: Option<Box<Aliases>>,
     /// Highest alias the client takes.
     alias_max: u16,
@@ -118,6 +120,7 @@ impl Session {
             replies: VecDeque::new(),
             pace: Pace::new(),
             trouble: None,
+            held: None,
             aliases: None,
             alias_max: parts.alias_max,
             expiry: parts.expiry,
@@ -178,7 +181,8 @@ impl Session {
     /// they would be sent away for it each time. And reading does not wait for *their* part of QoS 2, because PUBREL comes
     /// behind what is not read.
     pub fn wants_input(&self) -> bool {
-        self.pace.has_room()
+        self.held.is_none()
+            && self.pace.has_room()
             && self.replies.len() < usize::from(self.broker.config().receive_maximum.max(1)) * 2
     }
 
@@ -191,7 +195,7 @@ impl Session {
             .tracer
             .note_packet(self.client(), &packet);
         match packet {
-            Packet::Publish(publish) => self.on_publish(publish, out),
+            Packet::Publish(publish) => self.publish_or_hold(publish, out),
             Packet::PubAck(ack) => self.on_puback(&ack),
             Packet::PubRec(ack) => self.on_pubrec(&ack, out),
             Packet::PubRel(ack) => self.on_pubrel(&ack, out),
@@ -225,6 +229,7 @@ impl Session {
         let before = out.queued();
         let result = self
             .listen(cx)
+            .and_then(|()| self.release_held(cx, out))
             .and_then(|()| self.send_replies(cx, out))
             .and_then(|()| self.send_messages(out));
         match result {

@@ -93,7 +93,7 @@ impl Session {
     }
 
     /// An alias stands for its topic from here on; what follows never sees one (T9: rights are judged on the topic).
-    fn resolve_alias(&mut self, mut publish: Publish) -> Result<Publish, Close> {
+    pub(super) fn resolve_alias(&mut self, mut publish: Publish) -> Result<Publish, Close> {
         let invalid =
             || Close::because(ReasonCode::TopicAliasInvalid, CloseCause::TopicAliasInvalid);
         let alias = publish
@@ -126,7 +126,7 @@ impl Session {
     }
 
     /// Whether this is a QoS 2 message that came before (MQTT-4.3.3-10).
-    fn is_known(&self, publish: &Publish) -> Result<bool, Close> {
+    pub(super) fn is_known(&self, publish: &Publish) -> Result<bool, Close> {
         let (Qos::ExactlyOnce, Some(id)) = (publish.qos, publish.packet_id) else {
             return Ok(false);
         };
@@ -134,7 +134,11 @@ impl Session {
     }
 
     /// A QoS 2 message that came before is acknowledged again and has no other effect.
-    fn answer_again(&mut self, publish: &Publish, out: &mut Outgoing) -> Result<(), Close> {
+    pub(super) fn answer_again(
+        &mut self,
+        publish: &Publish,
+        out: &mut Outgoing,
+    ) -> Result<(), Close> {
         let Some(id) = publish.packet_id else {
             return Err(Close::protocol_error());
         };
@@ -180,7 +184,7 @@ impl Session {
     }
 
     /// MQTT 5 has a word for it; an older client's connection is closed (MQTT 3.1.1, 3.3.5).
-    fn refuse(
+    pub(super) fn refuse(
         &mut self,
         publish: &Publish,
         (reason, words): Objection,

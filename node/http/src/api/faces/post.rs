@@ -21,7 +21,6 @@ use crate::{
         Context,
         device_events::{
             attachments::{AttachmentPath, attach, content_type},
-            events,
             ingest::{BATCH_BYTES_MAX, EVENTS_MAX, ingest},
         },
         input::Parameters,

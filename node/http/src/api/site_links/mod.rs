@@ -51,6 +51,7 @@ async fn answer(
         .and_then(|value| value.to_str().ok());
     let secret = shown.and_then(|shown| shown.strip_prefix("Bearer "));
     let secret = secret.ok_or(LinkError::Stranger("only a linked site calls here"))?;
+    context.gatekeeper.confirm().await?;
     let mut stop = context.stop.clone();
     tokio::select! {
         answer = site_links(&context)?.answer(&name, secret, &call) => Ok(answer?),

@@ -133,7 +133,8 @@ impl Door {
         signature
             .check(request, self.backend.now())
             .map_err(wrong)?;
-        let proven = match self.proven(&signature, request, body) {
+        let confirmed = self.gatekeeper.confirm().await;
+        let proven = match confirmed.and_then(|()| self.proven(&signature, request, body)) {
             // The token, or its secret, may have been made elsewhere a moment ago. Asking the cluster costs more than a look into memory.
             Err(Denied::Unproven(_)) | Ok(None) => {
                 if let Some(Origin(address)) = request.extensions.get::<Origin>() {

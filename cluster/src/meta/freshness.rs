@@ -1,0 +1,276 @@
+//! A lease on this node's copy of the catalog and the revocation list.
+//!
+//! A node authorizes from memory. After a pause or a partition, that memory may lack a revocation. So the node asks the meta
+//! leader for its revisions several times a second, waits until it has adopted them, and trusts its copy for [`LEASE`] from the
+//! time of the question.
+//!
+//! Without a meta leader nothing can change. The node then compares itself with all nodes that it reaches. That counts only if one
+//! of them leads a shard, which a node in an isolated minority cannot find.
+
+use std::{
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use parking_lot::{Mutex, RwLock};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep_until, timeout, timeout_at},
+};
+use umbel_core::{
+    cluster::Release,
+    ids::{NodeId, ShardId},
+};
+use umbel_storage::Reach;
+
+use super::{
+    CatalogStore, RevocationStore,
+    service::{Inner, Meta},
+};
+use crate::{
+    clock::Moment,
+    control::{Control, Kind},
+    link::{BoxFuture, Handler, Service},
+    metrics::CATALOG_STALE,
+    wire,
+};
+
+/// The longest time for which a node ignores an acknowledged change.
+const LEASE: Duration = Duration::from_secs(1);
+const RENEW_EVERY: Duration = Duration::from_millis(250);
+/// How long the node waits for the presumed leader before it asks all nodes, and for more answers after the first usable one.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(250);
+/// Timeout for asking all nodes, and for adopting what they report.
+const LONG_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long requests wait after the lease has expired. Later requests fail at once.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// The revisions that a node has applied. Part of the wire format.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Progress {
+    catalog: u64,
+    revocations: u64,
+    leads_meta: bool,
+    leads_shard: bool,
+}
+
+impl Progress {
+    fn of(inner: &Arc<Inner>) -> Self {
+        let term = inner.groups.term(ShardId::META);
+        if term.is_some() {
+            // The copies of a new leader may lag behind its rows.
+            inner.refresh();
+        }
+        let (catalog, revocations) = (CatalogStore::of(inner), RevocationStore::of(inner));
+        let (catalog, revocations) = (*catalog.watch().borrow(), *revocations.watch().borrow());
+        let leads = |shard: &ShardId| inner.groups.term(*shard).is_some();
+        Self {
+            catalog,
+            revocations,
+            leads_meta: term.is_some() && inner.groups.term(ShardId::META) == term,
+            leads_shard: inner.groups.hosted().iter().any(leads),
+        }
+    }
+
+    fn merge(self, other: Self) -> Self {
+        Self {
+            catalog: self.catalog.max(other.catalog),
+            revocations: self.revocations.max(other.revocations),
+            leads_meta: self.leads_meta || other.leads_meta,
+            leads_shard: self.leads_shard || other.leads_shard,
+        }
+    }
+}
+
+/// A table of the meta group from which a cache is derived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// See [`CatalogStore::watch`].
+    Catalog,
+    /// See [`RevocationStore::watch`].
+    Revocations,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Freshness {
+    /// False for a node without a cluster, whose copy is always current.
+    is_needed: bool,
+    /// The end of the lease.
+    until: RwLock<Moment>,
+    renewed: Notify,
+    /// Whether a renewal has failed, and none has succeeded since.
+    is_failing: AtomicBool,
+    /// When requests stop waiting for the next renewal. Set by the first that finds the lease expired.
+    deadline: Mutex<Option<Instant>>,
+    /// The revisions that the caches have adopted.
+    caches: Mutex<Vec<(Source, watch::Receiver<u64>)>>,
+}
+
+impl Freshness {
+    /// For a node without a cluster.
+    pub fn alone() -> Arc<Self> {
+        Arc::default()
+    }
+
+    /// Renews the lease until `meta` is dropped. Without a meta leader, renewals stop after `leaderless_max`.
+    pub fn start(meta: &Meta, control: &Control, leaderless_max: Duration) -> Arc<Self> {
+        let this = Arc::new(Self {
+            is_needed: true,
+            ..Self::default()
+        });
+        this.include(Source::Catalog, meta.catalog().watch());
+        this.include(Source::Revocations, meta.revocations().watch());
+        let inner = Arc::downgrade(&meta.inner);
+        control.register(Kind::Freshness, Arc::new(Responder(Weak::clone(&inner))));
+        meta.spawn(Arc::clone(&this).run(Arc::clone(&meta.inner), leaderless_max));
+        this
+    }
+
+    /// Makes renewals wait until a cache has adopted the revision that the cluster reported.
+    pub fn include(&self, source: Source, adopted: watch::Receiver<u64>) {
+        self.caches.lock().push((source, adopted));
+    }
+
+    /// Like [`Self::include`]. The cache sends each revision after it has adopted it.
+    pub fn cache(&self, source: Source) -> watch::Sender<u64> {
+        let (sender, adopted) = watch::channel(0);
+        self.include(source, adopted);
+        sender
+    }
+
+    /// Whether the node may authorize from its copy now.
+    pub fn is_current(&self) -> bool {
+        !self.is_needed || Moment::now() < *self.until.read()
+    }
+
+    /// Waits briefly until the node may authorize from its copy. False if it is still stale.
+    pub async fn confirm(&self) -> bool {
+        if self.is_current() {
+            return true;
+        }
+        let asked = Moment::now();
+        loop {
+            let renewed = self.renewed.notified();
+            if asked < *self.until.read() {
+                return true;
+            }
+            if timeout_at(self.deadline(), renewed).await.is_err() {
+                return false;
+            }
+        }
+    }
+
+    fn deadline(&self) -> Instant {
+        *self.deadline.lock().get_or_insert(Instant::now() + GRACE)
+    }
+
+    async fn run(self: Arc<Self>, inner: Arc<Inner>, leaderless_max: Duration) {
+        let mut led_at = Moment::now();
+        loop {
+            let (next, asked) = (Instant::now() + RENEW_EVERY, Moment::now());
+            let progress = survey(&inner).await.filter(|found| {
+                found.leads_meta || found.leads_shard && asked.since(led_at) < leaderless_max
+            });
+            let mut is_renewed = false;
+            if let Some(progress) = progress {
+                if progress.leads_meta {
+                    led_at = asked;
+                }
+                is_renewed = timeout(LONG_TIMEOUT, self.adopted(progress)).await.is_ok();
+            }
+            if is_renewed {
+                *self.until.write() = asked.plus(LEASE);
+                *self.deadline.lock() = None;
+                self.renewed.notify_waiters();
+            }
+            self.report(!is_renewed && !self.is_current() && self.deadline() <= Instant::now());
+            sleep_until(next).await;
+        }
+    }
+
+    async fn adopted(&self, progress: Progress) {
+        let caches = self.caches.lock().clone();
+        for (source, mut cache) in caches {
+            let wanted = match source {
+                Source::Catalog => progress.catalog,
+                Source::Revocations => progress.revocations,
+            };
+            // An error means that the cache is gone, because the node is stopping.
+            drop(cache.wait_for(|adopted| *adopted >= wanted).await);
+        }
+    }
+
+    fn report(&self, is_stale: bool) {
+        metrics::gauge!(CATALOG_STALE).set(f64::from(u8::from(is_stale)));
+        match (self.is_failing.swap(is_stale, Ordering::Relaxed), is_stale) {
+            (false, true) => tracing::warn!(
+                "this node cannot confirm that its catalog is current: it rejects connects, publishes and API credentials until it reaches the cluster"
+            ),
+            (true, false) => tracing::info!("the catalog of this node is current again"),
+            (true, true) | (false, false) => {},
+        }
+    }
+}
+
+/// The progress of the meta leader, or else of all reachable nodes together. `None` before this node knows the cluster.
+async fn survey(inner: &Arc<Inner>) -> Option<Progress> {
+    let (map, mut all) = (inner.view.map(), Progress::of(inner));
+    if map.nodes.is_empty() {
+        return None;
+    }
+    // Nodes of older releases do not answer, so there is no lease until all are updated.
+    all.leads_meta |= map.oldest_release() < Release::V0_3;
+    let leader = inner.groups.leader(ShardId::META);
+    if let Some(leader) = leader.filter(|leader| !all.leads_meta && *leader != inner.me)
+        && let Some(answer) = ask(inner, leader, SHORT_TIMEOUT).await
+    {
+        all = all.merge(answer);
+    }
+    if all.leads_meta {
+        return Some(all);
+    }
+    let peers = inner.nodes.peers().into_iter();
+    let peers = peers.filter(|peer| peer.reach == Reach::Connected);
+    let mut answers: FuturesUnordered<_> = peers
+        .map(|peer| ask(inner, peer.node, LONG_TIMEOUT))
+        .collect();
+    let mut deadline = Instant::now() + LONG_TIMEOUT;
+    while !all.leads_meta
+        && let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await
+    {
+        all = answer.map_or(all, |answer| all.merge(answer));
+        if answer.is_some() && all.leads_shard {
+            deadline = deadline.min(Instant::now() + SHORT_TIMEOUT);
+        }
+    }
+    Some(all)
+}
+
+async fn ask(inner: &Inner, node: NodeId, within: Duration) -> Option<Progress> {
+    let frame = Control::frame(Kind::Freshness, &[]);
+    let answer = inner
+        .transport
+        .request(node, Service::Control, frame, within);
+    wire::decode(&answer.await.ok()?).ok()
+}
+
+struct Responder(Weak<Inner>);
+
+impl Handler for Responder {
+    fn request(&self, _from: NodeId, _body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+        let inner = self.0.upgrade();
+        Box::pin(async move {
+            let inner = inner.ok_or_else(|| "the node is stopping".to_owned())?;
+            Ok(wire::encode(&Progress::of(&inner)))
+        })
+    }
+
+    fn notice(&self, _from: NodeId, _body: Bytes) {}
+}

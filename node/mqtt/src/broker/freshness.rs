@@ -1,0 +1,12 @@
+//! The check that this node knows the current policies, revocations and sinks.
+
+use umbel_actors::ports::BoxFuture;
+
+/// Tells whether this node's copy of the catalog is current. A stale node must not accept a message: its sender may be revoked,
+/// and a new sink would miss it.
+pub trait CatalogLease: Send + Sync + 'static {
+    /// Called for every message, so it must be cheap.
+    fn is_current(&self) -> bool;
+    /// Waits briefly until the copy is current. False if it is still stale.
+    fn confirm(&self) -> BoxFuture<'_, bool>;
+}

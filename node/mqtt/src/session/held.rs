@@ -1,0 +1,103 @@
+//! A PUBLISH that waits until this node's catalog is current. The session reads nothing meanwhile, which keeps the order.
+
+use std::{
+    fmt,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use tokio::time::{Instant, sleep};
+use umbel_actors::ports::BoxFuture;
+use umbel_core::message::Qos;
+
+use super::{Session, again::TRIED_FOR};
+use crate::{
+    broker::CatalogLease,
+    close::{Close, CloseCause},
+    outgoing::Outgoing,
+    packet::Publish,
+    reason::ReasonCode,
+};
+
+const POLL_EVERY: Duration = Duration::from_millis(250);
+const STALE: &str = "this node cannot confirm that its catalog is current: connect to another node";
+
+pub(super) struct Held {
+    publish: Publish,
+    /// Locked only to make the session `Sync`.
+    is_current: parking_lot::Mutex<BoxFuture<'static, bool>>,
+}
+
+impl fmt::Debug for Held {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Held")
+    }
+}
+
+impl Session {
+    pub(super) fn publish_or_hold(
+        &mut self,
+        publish: Publish,
+        out: &mut Outgoing,
+    ) -> Result<(), Close> {
+        let Some(lease) = self.broker.common.expired_lease() else {
+            return self.on_publish(publish, out);
+        };
+        // MQTT 3.1.1 can reject a message only by closing the connection, so it waits longer.
+        let is_patient = !self.speaks_v5() && publish.qos > Qos::AtMostOnce;
+        self.held = Some(Box::new(Held {
+            publish,
+            is_current: parking_lot::Mutex::new(Box::pin(confirm(lease, is_patient))),
+        }));
+        Ok(())
+    }
+
+    /// Processes or rejects the held message when its wait is over.
+    pub(super) fn release_held(
+        &mut self,
+        cx: &mut Context<'_>,
+        out: &mut Outgoing,
+    ) -> Result<(), Close> {
+        let held = self.held.as_mut().filter(|_| !out.is_full());
+        let polled = held.map(|held| held.is_current.get_mut().as_mut().poll(cx));
+        let Some(Poll::Ready(is_current)) = polled else {
+            return Ok(());
+        };
+        let Some(held) = self.held.take() else {
+            return Ok(());
+        };
+        // The connection has to read again, also if there is nothing to answer.
+        cx.waker().wake_by_ref();
+        if is_current {
+            return self.on_publish(held.publish, out);
+        }
+        let publish = self.resolve_alias(held.publish)?;
+        if self.is_known(&publish)? {
+            return self.answer_again(&publish, out);
+        }
+        let reason = ReasonCode::ImplementationSpecificError;
+        if self.speaks_v5() {
+            return self.refuse(&publish, (reason, STALE), out);
+        }
+        self.rejected("publish", reason, &publish.topic, STALE);
+        match publish.qos {
+            Qos::AtMostOnce => Ok(()),
+            Qos::AtLeastOnce | Qos::ExactlyOnce => Err(Close::because(
+                ReasonCode::ServerBusy,
+                CloseCause::ServerBusy,
+            )),
+        }
+    }
+}
+
+async fn confirm(lease: Arc<dyn CatalogLease>, is_patient: bool) -> bool {
+    let since = Instant::now();
+    while !lease.confirm().await {
+        if !is_patient || since.elapsed() >= TRIED_FOR {
+            return false;
+        }
+        sleep(POLL_EVERY).await;
+    }
+    true
+}

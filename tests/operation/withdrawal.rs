@@ -1,0 +1,96 @@
+//! A withdrawn credential also ends what it has started.
+
+use serde_json::{Value, json};
+use umbel_tests::{Exchange, Https, Node};
+
+const PASSWORD: &str = "a long enough phrase 42";
+const NONE: &Value = &Value::Null;
+
+fn streams(caller: &Https) -> [Exchange; 3] {
+    ["events", "events/digest", "messages?filter=a/b"].map(|path| {
+        let mut stream = caller.begin("GET", path, 0);
+        assert_eq!(stream.status(), 200);
+        stream
+    })
+}
+
+/// Begins an upload, and waits until the node has authorized it and is writing its file.
+fn upload(node: &Node, caller: &Https) -> Exchange {
+    let mut upload = caller.begin("PUT", "devices/cam/events/e/attachments/clip", 2);
+    upload.send(b"x");
+    umbel_tests::eventually("the upload runs", || {
+        let mut files = node
+            .folder()
+            .join("data/state/media/incoming")
+            .read_dir()
+            .ok()?;
+        files.next().map(drop)
+    });
+    upload
+}
+
+fn is_rejected(mut upload: Exchange, admin: &Https) {
+    upload.send(b"x");
+    assert_eq!(upload.finish().status, 401);
+    assert_eq!(admin.call("GET", "devices/cam/events/e", NONE).status, 404);
+}
+
+#[test]
+fn streams_and_uploads_end_with_their_token_session_or_user() {
+    let node = Node::start();
+    let admin = Https::administrator(&node);
+    let user = json!({ "spec": { "password": PASSWORD, "roles": ["operator"] } });
+    admin.ok("PUT", "users/anna", &user);
+    admin.ok("PUT", "devices/cam", &json!({}));
+    let spec = json!({ "spec": { "user": "anna" } });
+    let caller = |made: Value| admin.with_token(made["token"].as_str().unwrap());
+    let ends_with = |caller: &Https, withdraw: &dyn Fn() -> Value| {
+        let (open, running) = (streams(caller), upload(&node, caller));
+        let answer = withdraw();
+        is_rejected(running, &admin);
+        for stream in open {
+            stream.finish();
+        }
+        answer
+    };
+
+    let first = caller(admin.ok("PUT", "tokens/box", &spec).json());
+    let replace = json!({ "spec": { "secret": null } });
+    let second = caller(ends_with(&first, &|| {
+        admin.ok("PATCH", "tokens/box", &replace).json()
+    }));
+    let third = caller(ends_with(&second, &|| {
+        admin.ok("DELETE", "tokens/box", NONE);
+        admin.ok("PUT", "tokens/box", &spec).json()
+    }));
+
+    let login = json!({ "name": "anna", "password": PASSWORD });
+    let login = admin.ok("POST", "login", &login);
+    let cookie = login
+        .header("set-cookie")
+        .unwrap()
+        .split(';')
+        .next()
+        .unwrap();
+    let of_session = streams(&admin.with_header("Cookie", cookie));
+    let disable = json!({ "spec": { "disabled": true } });
+    ends_with(&third, &|| admin.ok("PATCH", "users/anna", &disable).json());
+    for stream in of_session {
+        stream.finish();
+    }
+}
+
+#[test]
+fn an_upload_does_not_complete_after_its_certificate_was_revoked() {
+    let node = Node::start();
+    let (admin, identity) = (Https::administrator(&node), node.issue("cam"));
+    admin.ok("PUT", "devices/cam", &json!({}));
+    let pem = json!({ "pem": std::fs::read_to_string(&identity.0).unwrap() });
+    admin.ok("POST", "certificates", &pem);
+    let running = upload(
+        &node,
+        &Https::new(node.at.api, &node.at.ca, Some(&identity)),
+    );
+    admin.ok("POST", "devices/cam/certificates/revoke", &json!({}));
+    is_rejected(running, &admin);
+}
