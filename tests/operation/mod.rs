@@ -29,6 +29,7 @@ mod list_sync;
 mod notifications;
 mod observe;
 mod package;
+mod pending_delta;
 mod preflight;
 mod private;
 mod provisioning;

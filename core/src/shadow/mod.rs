@@ -8,6 +8,7 @@ mod delta;
 mod document;
 mod error;
 mod merge;
+mod pending;
 mod reply;
 mod request;
 mod service;
@@ -25,6 +26,7 @@ pub use document::{
 };
 pub use error::ShadowError;
 pub use merge::{Patch, merge};
+pub use pending::pending_delta;
 pub use reply::{Rejection, Reply};
 pub use request::{Origin, Request, ShadowKind, TOKEN_BYTES_MAX, Verb};
 pub(crate) use service::adopt;

@@ -170,6 +170,7 @@ fn broker_config(config: &Config) -> broker::Config {
         retained_messages_max: mqtt.retained_messages_max,
         retained_bytes_max: mqtt.retained_bytes_max as u64,
         retained_messages_per_client: config.quotas.retained_messages,
+        delta_on_subscribe: config.shadows.delta_on_subscribe,
         retained_bytes_per_client: config.quotas.retained_bytes,
         ..Default::default()
     }

@@ -184,6 +184,8 @@ section!(
         max_document_size: Size = kib(8),
         /// Deepest nesting below a section.
         max_depth: usize = 8,
+        /// Whether a device gets its current delta when it subscribes to its own delta topic. AWS IoT Core does not send it.
+        delta_on_subscribe: bool = false,
     }
 );
 

@@ -39,6 +39,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
         shadows: Shadows {
             max_document_size: size("shadow.max_document_size", raw.shadow.max_document_size.0)?,
             max_depth: positive("shadow.max_depth", raw.shadow.max_depth)?,
+            delta_on_subscribe: raw.shadow.delta_on_subscribe,
         },
         actors: Actors {
             sleep_after: Some(raw.actors.sleep_after.0).filter(|span| !span.is_zero()),

@@ -112,6 +112,7 @@ pub struct Node {
 pub struct Shadows {
     pub max_document_size: usize,
     pub max_depth: usize,
+    pub delta_on_subscribe: bool,
 }
 
 /// See `[actors]`.

@@ -152,6 +152,7 @@ fn configuration(data: &Path, authority: &Path, ports: Option<u16>, cluster: &st
          [node]\ndata_dir = {data}\nadmin_password_file = {password}\naws_credentials_file = {credentials}\n\n\
          {cluster}\
          [tls]\nca = {ca}\ncertificate = {certificate}\nkey = {key}\n\n\
+         [shadow]\ndelta_on_subscribe = true\n\n\
          [http]\nbind = \"127.0.0.1:{http}\"\n\n\
          [api]\nbind = \"127.0.0.1:{api}\"\n\n\
          [aws]\nbind = \"127.0.0.1:{aws}\"\n\n\

@@ -51,6 +51,8 @@ pub struct Config {
     pub response_prefix: Option<String>,
     /// Whether `$aws/events/subscriptions/…` are published.
     pub subscription_events: bool,
+    /// Whether a device gets its current delta when it subscribes to it.
+    pub delta_on_subscribe: bool,
     /// How long acknowledged rows wait to be deleted together.
     pub delete_delay: Duration,
 }
@@ -82,6 +84,7 @@ impl Default for Config {
             retained_bytes_per_client: 64 * 1024 * 1024,
             response_prefix: Some("umbel/responses".to_owned()),
             subscription_events: true,
+            delta_on_subscribe: false,
             delete_delay: Duration::from_millis(20),
         }
     }

@@ -69,6 +69,9 @@ pub enum Known {
     Unclear,
 }
 
+/// Resolves to the topic and payload of each delta.
+pub type PendingDeltas = BoxFuture<'static, Result<Vec<(String, bytes::Bytes)>, Refused>>;
+
 /// The verbs of the fleet that the broker uses.
 pub trait FleetPort: Send + Sync + 'static {
     /// Opens a session. When it answers, the epoch is committed, and if no session is present, the rows of an older one
@@ -133,6 +136,11 @@ pub trait FleetPort: Send + Sync + 'static {
 
     /// Has a profile note under which name a device listens for its commands.
     fn subscribed(&self, _client: &ClientId, _filters: &[Filter]) -> Option<Committed> {
+        None
+    }
+
+    /// Reads the current deltas of a device's shadows whose topics match these filters.
+    fn pending_deltas(&self, _device: DeviceId, _filters: Vec<Filter>) -> Option<PendingDeltas> {
         None
     }
 
@@ -236,6 +244,10 @@ impl<T: FleetPort> FleetPort for Weak<T> {
 
     fn subscribed(&self, client: &ClientId, filters: &[Filter]) -> Option<Committed> {
         self.upgrade()?.subscribed(client, filters)
+    }
+
+    fn pending_deltas(&self, device: DeviceId, filters: Vec<Filter>) -> Option<PendingDeltas> {
+        self.upgrade()?.pending_deltas(device, filters)
     }
 
     fn executions(&self) -> Option<Executions> {

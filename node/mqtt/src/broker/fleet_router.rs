@@ -10,7 +10,7 @@ use umbel_core::{
     topic::Filter,
 };
 
-use super::fleet::{End, FleetError, FleetPort, Known, Opened, Pulse, answered};
+use super::fleet::{End, FleetError, FleetPort, Known, Opened, PendingDeltas, Pulse, answered};
 
 impl FleetPort for FleetRouter {
     fn connect(
@@ -86,6 +86,14 @@ impl FleetPort for FleetRouter {
 
     fn subscribed(&self, client: &ClientId, filters: &[Filter]) -> Option<Committed> {
         Self::subscribed(self, client, filters)
+    }
+
+    fn pending_deltas(&self, device: DeviceId, filters: Vec<Filter>) -> Option<PendingDeltas> {
+        Some(Box::pin(super::pending_deltas::read(
+            self.clone(),
+            device,
+            filters,
+        )))
     }
 
     fn executions(&self) -> Option<Executions> {

@@ -38,6 +38,7 @@ mod outbound;
 mod outbox;
 mod patience;
 pub mod peers;
+mod pending_deltas;
 mod provisioning;
 mod reject;
 mod routing;

@@ -1,18 +1,79 @@
 //! A message to one client, whatever it subscribed to.
 
-use std::sync::Arc;
+use std::{num::NonZeroU32, sync::Arc};
 
 use umbel_core::{
     ids::ClientId,
     message::{Message, Qos},
+    topic::Filter,
 };
 
 use super::Connections;
-use crate::broker::{Queued, mailbox::Delivered};
+use crate::{
+    broker::{Queued, mailbox::Delivered, reject::Rejection},
+    reason::ReasonCode,
+};
 
 impl Connections {
     /// See [`Broker::send_direct`](crate::broker::Broker::send_direct).
     pub(crate) fn send_direct(&self, client: &ClientId, message: Message) -> bool {
+        self.send_with(client, message, Vec::new())
+    }
+
+    /// Sends a device the current deltas that match its new subscriptions. Other subscribers of these topics get nothing. QoS 0 is
+    /// enough, because a device that loses its connection subscribes again.
+    pub(super) fn send_pending_deltas(
+        self: &Arc<Self>,
+        client: &ClientId,
+        subscriptions: impl Iterator<Item = (Filter, Option<NonZeroU32>)>,
+    ) {
+        let may_match = |filter: &Filter| {
+            let text = filter.as_str();
+            filter.is_own(client)
+                && text.starts_with('$')
+                && (text.ends_with("/delta") || text.ends_with(['+', '#']))
+        };
+        let own: Vec<_> = subscriptions
+            .filter(|(filter, _)| may_match(filter))
+            .collect();
+        let Some(device) = client.as_device().filter(|_| !own.is_empty()) else {
+            return;
+        };
+        let filters = own.iter().map(|(filter, _)| filter.clone()).collect();
+        let fleet = self.common.fleet();
+        let Some(reading) = fleet.and_then(|fleet| fleet.pending_deltas(device, filters)) else {
+            return;
+        };
+        let (this, client) = (Arc::clone(self), client.clone());
+        tokio::spawn(async move {
+            let deltas = reading.await.unwrap_or_else(|why| {
+                let rejection = Rejection {
+                    request: "delta",
+                    reason: ReasonCode::ImplementationSpecificError,
+                    topic: "",
+                    detail: &format!("the pending delta could not be read: {why}"),
+                };
+                this.common.rejected(&client, rejection);
+                Vec::new()
+            });
+            for (topic, payload) in deltas {
+                let matching = own.iter().filter(|(filter, _)| filter.matches(&topic));
+                let ids = matching.filter_map(|(_, id)| *id).collect();
+                let now = this.common.now();
+                let message = Message::from_cluster(topic.clone(), payload, Qos::AtMostOnce, now);
+                if !this.send_with(&client, message, ids) && this.connected.get(&client).is_some() {
+                    this.common.queue_is_full(&client, &topic, 1);
+                }
+            }
+        });
+    }
+
+    fn send_with(
+        &self,
+        client: &ClientId,
+        message: Message,
+        subscription_ids: Vec<NonZeroU32>,
+    ) -> bool {
         let Some(mailbox) = self.connected.get(client) else {
             return false;
         };
@@ -21,7 +82,7 @@ impl Connections {
             message: Arc::new(message),
             qos: Qos::AtMostOnce,
             retain: false,
-            subscription_ids: Vec::new(),
+            subscription_ids,
             released: false,
             share: None,
         };

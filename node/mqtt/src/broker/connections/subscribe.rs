@@ -42,11 +42,21 @@ impl Connections {
             .fleet()
             .and_then(|fleet| fleet.subscribed(mailbox.client(), &filters));
         let granted = Arc::clone(&verdicts);
+        let wants_deltas = self.common.config.delta_on_subscribe;
+        let ids: Vec<_> = asked
+            .iter()
+            .filter(|_| wants_deltas)
+            .map(|one| one.options.id)
+            .collect();
         let kept = kept.then(move |outcome| {
             if outcome.is_done() {
                 let granted = granted.get().map(Vec::as_slice);
                 connections.announce(&mailbox, &filters, granted, LifecycleEvent::Subscribed);
                 connections.listens(mailbox.client(), &filters);
+                let all = filters.into_iter().zip(ids).enumerate();
+                let is_granted = |index| granted.is_none_or(|each| each.get(index) == Some(&true));
+                let new = all.filter_map(|(index, one)| is_granted(index).then_some(one));
+                connections.send_pending_deltas(mailbox.client(), new);
             }
             outcome
         });
