@@ -3,42 +3,35 @@
 //! Whoever is refused is on the list before a row says so, and whoever is let in has a row before the list forgets them: if this
 //! node dies between the two, nobody comes in who should not, and the same request again brings it to its end.
 
+mod first_use;
 mod mirror;
 mod on_record;
+mod port;
 mod retire;
 mod uses;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tokio::time::{Instant, sleep};
-use umbel_actors::{
-    CertificateError, CertificatePage, FleetRouter,
-    ports::{BoxFuture, Clock},
-};
+use umbel_actors::{CertificateError, FleetRouter, ports::Clock};
 use umbel_cluster::meta::{CatalogStore, MetaError, RevocationError, RevocationStore};
 use umbel_core::{
-    catalog::{Kind, Name},
-    certificate::{
-        ByAge, Certificate, CertificateId, Conflict, Expect, Filter, Month, Order, Status,
-    },
+    catalog::Kind,
+    certificate::{Certificate, CertificateId, Conflict, Expect, Order, Status},
     device::{Link, Proof, Proofs},
     ids::{ClientId, DeviceId},
     time::Timestamp,
 };
 use umbel_http::{
     catalog,
-    certificates::{Certificates, Changed, Refused},
+    certificates::{Changed, Refused},
 };
 use umbel_pki::{certificate_id, load_certificates};
 use umbel_storage::Refusal;
 
 pub(crate) use self::{
+    first_use::record_all,
     on_record::read,
     uses::{note_all, tidy},
 };
@@ -362,131 +355,5 @@ fn refused(error: RevocationError) -> catalog::Refused {
             tracing::warn!(%why, "who is refused could not be decided");
             catalog::Refused::Internal(why)
         },
-    }
-}
-
-impl Certificates for CertificateDesk {
-    fn read(&self, pem: &str) -> Result<Certificate, Refused> {
-        self.seen(pem)
-    }
-
-    fn register(&self, certificate: Certificate) -> BoxFuture<'_, Result<Certificate, Refused>> {
-        Box::pin(async move {
-            let status = certificate.status;
-            let known = self.router.certificate(&certificate.id).await?;
-            // What somebody said of it before holds; only what it is may be new.
-            let wanted = match known {
-                Some(known) => Certificate {
-                    status: known.status,
-                    policies: known.policies,
-                    device: certificate.device.or(known.device),
-                    ..certificate
-                },
-                // Its row was deleted, and that it is refused was not.
-                None if self
-                    .revocations
-                    .read(|revoked| revoked.has(&certificate.id)) =>
-                {
-                    let status = Status::Revoked;
-                    return self
-                        .say(
-                            Certificate {
-                                status,
-                                ..certificate
-                            },
-                            status,
-                        )
-                        .await;
-                },
-                None => certificate,
-            };
-            self.say(wanted, status).await
-        })
-    }
-
-    fn get(&self, id: CertificateId) -> BoxFuture<'_, Result<Option<Certificate>, Refused>> {
-        Box::pin(async move { Ok(self.router.certificate(&id).await?) })
-    }
-
-    fn list(
-        &self,
-        filter: Filter,
-        after: Option<CertificateId>,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<CertificatePage, Refused>> {
-        Box::pin(async move { Ok(self.router.certificates(filter, after, limit).await?) })
-    }
-
-    fn by_age(
-        &self,
-        filter: Filter,
-        order: ByAge,
-    ) -> BoxFuture<'_, Result<Vec<Certificate>, Refused>> {
-        Box::pin(async move { Ok(self.router.certificates_by_age(filter, order).await?) })
-    }
-
-    fn ends(&self, filter: Filter) -> BoxFuture<'_, Result<BTreeMap<Month, u64>, Refused>> {
-        Box::pin(async move { Ok(self.router.certificate_ends(filter).await?) })
-    }
-
-    fn set_status(
-        &self,
-        id: CertificateId,
-        status: Status,
-    ) -> BoxFuture<'_, Result<Changed, Refused>> {
-        Box::pin(self.set(id, status))
-    }
-
-    fn revoke_device(
-        &self,
-        device: DeviceId,
-        until: Option<Timestamp>,
-    ) -> BoxFuture<'_, Result<Changed, Refused>> {
-        Box::pin(self.revoke_all(device, until))
-    }
-
-    fn readmit_device(&self, device: DeviceId) -> BoxFuture<'_, Result<(), Refused>> {
-        Box::pin(self.readmit(device))
-    }
-
-    fn assign(
-        &self,
-        certificate: Certificate,
-        device: Option<DeviceId>,
-    ) -> BoxFuture<'_, Result<Certificate, Refused>> {
-        Box::pin(async move {
-            let seen = Expect::Revision(certificate.revision);
-            let wanted = Certificate {
-                device,
-                ..certificate
-            };
-            Ok(self.router.put_certificate(wanted, seen).await?)
-        })
-    }
-
-    fn govern(
-        &self,
-        certificate: Certificate,
-        policies: Vec<Name>,
-    ) -> BoxFuture<'_, Result<Certificate, Refused>> {
-        Box::pin(async move {
-            let seen = Expect::Revision(certificate.revision);
-            let wanted = Certificate {
-                policies,
-                ..certificate
-            };
-            let kept = self.router.put_certificate(wanted, seen).await?;
-            self.operations.attached((&kept).into()).await;
-            Ok(kept)
-        })
-    }
-
-    fn delete(&self, id: CertificateId) -> BoxFuture<'_, Result<Option<Certificate>, Refused>> {
-        Box::pin(async move {
-            Ok(self
-                .router
-                .delete_certificate(&id, Expect::Anything)
-                .await?)
-        })
     }
 }

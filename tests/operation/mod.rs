@@ -37,6 +37,7 @@ mod provisioning_log;
 mod proxy;
 mod quotas;
 mod registry;
+mod rejected_connects;
 mod reload;
 mod rollouts;
 mod start;

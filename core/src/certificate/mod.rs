@@ -23,7 +23,9 @@ pub use ending::{KEPT_AFTER_END, Within, expiring};
 pub use filter::{Filter, Month};
 pub use id::{CertificateId, CertificateIdError};
 pub use key_kind::{KeyKind, KeyKindError};
-pub use record::{Certificate, Conflict, Expect, Kept, PEM_BYTES_MAX, POLICIES_MAX, hour, keep};
+pub use record::{
+    Certificate, Conflict, Expect, Kept, PEM_BYTES_MAX, POLICIES_MAX, UNKNOWN_END, hour, keep,
+};
 pub use renewal::renewal_due;
 pub use revocations::{ORDERS_MAX, Order, Refusal, Revocations, Shown};
 pub use status::{Status, StatusError};

@@ -152,7 +152,7 @@ pub fn keep(
 }
 
 /// The last second that the revocation list can hold.
-const UNKNOWN_END: Timestamp = Timestamp::from_millis(u32::MAX as u64 * 1000);
+pub const UNKNOWN_END: Timestamp = Timestamp::from_millis(u32::MAX as u64 * 1000);
 
 impl Certificate {
     /// What is to be known once its device came with it; nothing new if it came in the same hour before. That is no change

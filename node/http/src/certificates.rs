@@ -82,6 +82,10 @@ pub trait Certificates: Send + Sync + 'static {
         device: DeviceId,
         until: Option<Timestamp>,
     ) -> BoxFuture<'_, Result<Changed, Refused>>;
+    /// The end of the block of a device, if it is blocked now.
+    fn blocked_until(&self, _device: &DeviceId) -> Option<Timestamp> {
+        None
+    }
     /// Lets a device in again with those that are not revoked themselves.
     fn readmit_device(&self, device: DeviceId) -> BoxFuture<'_, Result<(), Refused>>;
     /// Says whose a certificate is from now on, if nothing else was said of it since it was read.

@@ -105,6 +105,11 @@ impl BrokerAdmission {
             is_assigned,
         };
         let identified = self.authenticator.identify(shown).await;
+        if let Err(AuthError::Denied(denied)) = &identified
+            && let Some(device) = self.authenticator.rejected_device(shown, denied).await
+        {
+            self.broker.connect_rejected(&device.into(), &denied.why);
+        }
         let identity = identified.map_err(|error| {
             if let AuthError::Denied(denied) | AuthError::Waiting(denied) = &error {
                 self.broker.deny(denied, &peer);

@@ -43,6 +43,15 @@ pub trait Authenticator: Send + Sync + 'static {
         credentials: Credentials<'a>,
     ) -> BoxFuture<'a, Result<Identity, AuthError>>;
 
+    /// The device whose `last_error` shows the rejection of this client, if the client has proved to be one.
+    fn rejected_device<'a>(
+        &'a self,
+        _credentials: Credentials<'a>,
+        _denied: &'a Denied,
+    ) -> BoxFuture<'a, Option<DeviceId>> {
+        Box::pin(std::future::ready(None))
+    }
+
     /// A device that a profile let in has its session and its record. It is told so when this is done.
     fn opened<'a>(&'a self, device: &'a DeviceId, profile: &'a ByProfile) -> BoxFuture<'a, ()> {
         let _ = (device, profile);

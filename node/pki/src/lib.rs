@@ -21,9 +21,11 @@ mod renewal;
 mod request;
 mod revocation_list;
 mod rsa_key;
+mod signed_der;
 mod signer;
 mod site;
 mod tls;
+mod version1;
 
 pub use authority::{Authority, Issued, PkiError};
 pub use bearer::{Bearer, BearerError, public_key, subject};

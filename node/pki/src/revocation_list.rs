@@ -50,7 +50,8 @@ impl Signer {
             revoked_certs: listed.collect(),
             key_identifier_method: key_identifier(&self.certificate().der),
         };
-        Ok(list.signed_by(self.issuer())?.der().to_vec())
+        // The issuer follows the version and the algorithm.
+        self.as_issuer(list.signed_by(self.issuer())?.der(), 2)
     }
 }
 

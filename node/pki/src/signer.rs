@@ -3,7 +3,7 @@
 //! rcgen's defaults (valid 1975 to 4096, no key usage) are overwritten field by field: what is signed is what
 //! this file says, nothing else.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rand::Rng as _;
@@ -23,6 +23,7 @@ use crate::{
     new_key::NewKey,
     period::{Period, shown},
     request::SigningRequest,
+    signed_der::with_issuer,
 };
 
 /// Devices on poor links have poor clocks: a fresh certificate must not look as if from the future.
@@ -51,12 +52,6 @@ pub enum SignerError {
     /// They are not a pair.
     #[error("the key does not belong to the certificate")]
     Mismatch,
-    /// What it signs would name somebody else as its issuer.
-    #[error(
-        "its name has two parts of one kind, such as two `DC` or `OU`, which nothing here can write: make an intermediate \
-         authority with a plain name under it"
-    )]
-    Name,
     /// It may sign devices, and no other authority.
     #[error(
         "its certificate allows it to sign devices only (`pathlen:0`): authorities made by `umbel ca init` from 0.2 on may sign others"
@@ -123,21 +118,16 @@ impl From<rcgen::Certificate> for Signed {
 #[derive(Debug)]
 pub struct Signer {
     issuer: Issuer<'static, KeyPair>,
+    subject: Vec<u8>,
     certificate: Signed,
     period: Period,
 }
 
-/// rcgen keeps one part of each kind of a name.
-fn has_plain_name(certificate: &CertificateDer<'_>) -> Result<(), SignerError> {
+/// The subject of a certificate, as DER.
+fn subject_of(certificate: &CertificateDer<'_>) -> Result<Vec<u8>, SignerError> {
     let parsed = X509Certificate::from_der(certificate);
     let (_, parsed) = parsed.map_err(|_foreign| SignerError::Certificate)?;
-    let kinds: Vec<_> = parsed
-        .subject()
-        .iter_attributes()
-        .map(|part| part.attr_type().to_id_string())
-        .collect();
-    let is_plain = kinds.iter().collect::<BTreeSet<_>>().len() == kinds.len();
-    is_plain.then_some(()).ok_or(SignerError::Name)
+    Ok(parsed.subject().as_raw().to_vec())
 }
 
 impl Signer {
@@ -169,8 +159,8 @@ impl Signer {
             return Err(SignerError::Mismatch);
         }
         let period = Period::of(&certificate.der);
-        has_plain_name(&certificate.der)?;
         Ok(Self {
+            subject: subject_of(&certificate.der)?,
             period: period.map_err(|_foreign| SignerError::Certificate)?,
             issuer: Issuer::from_ca_cert_der(&certificate.der, key)?,
             certificate,
@@ -306,7 +296,14 @@ impl Signer {
         if params.not_after <= at(now) {
             return Err(SignerError::Ended(shown(self.period.not_after)));
         }
-        Ok(params.signed_by(key, &self.issuer)?.into())
+        let signed = params.signed_by(key, &self.issuer)?;
+        // The issuer follows the version, the serial number and the algorithm.
+        Ok(Signed::of(&self.as_issuer(signed.der(), 3)?.into()))
+    }
+
+    /// Makes field number `index` of a certificate or CRL name this CA exactly.
+    pub(crate) fn as_issuer(&self, der: &[u8], index: usize) -> Result<Vec<u8>, SignerError> {
+        Ok(with_issuer(der, (index, &self.subject), self.issuer.key())?)
     }
 }
 

@@ -19,7 +19,7 @@ use rustls::{
 };
 use umbel_core::time::Timestamp;
 
-use crate::period::CLOCK_SKEW;
+use crate::{period::CLOCK_SKEW, version1::Version1};
 
 /// Signatures that a client may prove its key with, cheapest first.
 const SIGNATURES: [SignatureScheme; 9] = [
@@ -100,13 +100,13 @@ pub fn client_verifier(
     authorities: Arc<RootCertStore>,
     is_optional: bool,
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
-    let builder = WebPkiClientVerifier::builder_with_provider(authorities, provider());
+    let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&authorities), provider());
     let builder = if is_optional {
         builder.allow_unauthenticated()
     } else {
         builder
     };
-    Ok(Arc::new(Tolerant(builder.build()?)))
+    Ok(Arc::new(Tolerant(builder.build()?, authorities)))
 }
 
 /// What a handshake would say of a chain, leaf first, if its bearer had the key.
@@ -124,9 +124,10 @@ pub fn verify_client(
     verifier.verify_client_cert(leaf, above, now).map(drop)
 }
 
-/// Takes certificates that begin within [`CLOCK_SKEW`]: whoever issued them has a clock that is a little ahead of ours.
+/// Takes certificates that begin within [`CLOCK_SKEW`]: whoever issued them has a clock that is a little ahead of ours. Also takes
+/// X.509 version 1 certificates.
 #[derive(Debug)]
-struct Tolerant(Arc<dyn ClientCertVerifier>);
+struct Tolerant(Arc<dyn ClientCertVerifier>, Arc<RootCertStore>);
 
 impl ClientCertVerifier for Tolerant {
     fn offer_client_auth(&self) -> bool {
@@ -152,7 +153,11 @@ impl ClientCertVerifier for Tolerant {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
             )) => verify(later(now, CLOCK_SKEW)),
-            done => done,
+            Err(error) => {
+                Version1::parse(leaf).ok_or(error)?.verify(&self.1, now)?;
+                Ok(ClientCertVerified::assertion())
+            },
+            done @ Ok(_) => done,
         }
     }
 
@@ -162,7 +167,12 @@ impl ClientCertVerifier for Tolerant {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, certificate, signed)
+        let verified = self.0.verify_tls12_signature(message, certificate, signed);
+        verified.or_else(|error| {
+            Version1::parse(certificate)
+                .ok_or(error)?
+                .verify_tls12(message, signed)
+        })
     }
 
     fn verify_tls13_signature(
@@ -171,7 +181,12 @@ impl ClientCertVerifier for Tolerant {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, certificate, signed)
+        let verified = self.0.verify_tls13_signature(message, certificate, signed);
+        verified.or_else(|error| {
+            Version1::parse(certificate)
+                .ok_or(error)?
+                .verify_tls13(message, signed)
+        })
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

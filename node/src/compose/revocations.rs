@@ -62,7 +62,13 @@ pub(super) fn look_after(
     AbortOnDropHandle::new(tokio::spawn(async move {
         let noting = certificates::note_all(&desk, &access);
         let tidying = certificates::tidy(&desk, &access);
-        tokio::join!(noting, tidying, desk.router.look_after_certificates());
+        let recording = certificates::record_all(&desk, &access);
+        tokio::join!(
+            noting,
+            tidying,
+            recording,
+            desk.router.look_after_certificates()
+        );
     }))
 }
 

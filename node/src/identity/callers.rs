@@ -50,6 +50,7 @@ impl AccessControl {
         }
         let policy = self.rules(&device, &bearer, row, true).await?;
         self.note_use(&bearer);
+        self.first_uses.add(&bearer.certificate_id, chain, &device);
         Ok(Some(Caller {
             policy: policy.compile(&device_context(&device, &bearer)),
             principal: bearer.certificate_id,

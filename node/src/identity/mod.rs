@@ -15,11 +15,14 @@
 //! our API over HTTPS are identified here, too; people and programs by [`crate::people`].
 
 mod attached;
+mod authenticator;
 mod callers;
 mod certificates;
 mod claim;
+mod first_use;
 mod groups;
 mod newcomers;
+mod outcome;
 mod profiles;
 mod registry;
 mod revoked;
@@ -36,7 +39,7 @@ use std::{
 };
 
 use rustls::pki_types::CertificateDer;
-use umbel_actors::ports::{BoxFuture, Clock};
+use umbel_actors::ports::Clock;
 use umbel_cluster::meta::Freshness;
 use umbel_core::{
     catalog::Catalog,
@@ -46,9 +49,7 @@ use umbel_core::{
     policy::{Context, Policy},
 };
 use umbel_mqtt::{
-    authenticate::{
-        AuthError, Authenticator, ByProfile, Credentials, Denied, Identity, Known, Standing,
-    },
+    authenticate::{AuthError, Credentials, Denied, Identity},
     peer::ListenerId,
 };
 use umbel_pki::Bearer;
@@ -94,6 +95,7 @@ pub struct AccessControl {
     reception: OnceLock<Arc<dyn Reception>>,
     /// Which certificates let somebody in.
     uses: Uses,
+    first_uses: first_use::FirstUses,
     /// Which policies they have.
     attached: Attached,
     members: Members,
@@ -121,6 +123,7 @@ impl AccessControl {
             freshness: OnceLock::new(),
             reception: OnceLock::new(),
             uses: Uses::default(),
+            first_uses: first_use::FirstUses::default(),
             attached: Attached::default(),
             members: Members::default(),
             admission: config.devices.admission,
@@ -410,80 +413,6 @@ pub fn proofs(config: &Config) -> Proofs {
     let listeners = config.listeners.iter();
     let proofs = listeners.map(|listener| (listener.name.clone(), proof(listener.identity)));
     Arc::new(proofs.collect())
-}
-
-impl Authenticator for AccessControl {
-    fn identify<'a>(
-        &'a self,
-        credentials: Credentials<'a>,
-    ) -> BoxFuture<'a, Result<Identity, AuthError>> {
-        Box::pin(self.judge(credentials))
-    }
-
-    fn opened<'a>(&'a self, device: &'a DeviceId, profile: &'a ByProfile) -> BoxFuture<'a, ()> {
-        Box::pin(self.mark(device, &profile.name, profile.is_sure))
-    }
-
-    fn is_revoked(&self, principal: &str) -> bool {
-        self.has_revoked(principal)
-    }
-
-    fn has_new_rules(&self, principal: &str) -> bool {
-        self.is_reattached(principal)
-    }
-
-    /// When a certificate ends is known to its connection: only its authority is looked for, whether it is revoked, and what it
-    /// may do.
-    fn judge_again(&self, known: Known<'_>) -> Standing {
-        let Some(rule) = self.rules.get(known.listener.as_str()) else {
-            return Standing::AsBefore;
-        };
-        match rule.identity {
-            config::Identity::Anonymous => Standing::AsBefore,
-            config::Identity::Password => {
-                let account = self.policies.account(known.principal);
-                match account.and_then(|account| account.policy) {
-                    Some(policy) => {
-                        Standing::Under(policy.compile(&Context::new(known.client.clone())))
-                    },
-                    None => Standing::Over,
-                }
-            },
-            config::Identity::ClientId => {
-                let mut context = Context::new(known.client.clone());
-                context.thing = known.client.as_device();
-                Standing::Under(self.policies.device().compile(&context))
-            },
-            config::Identity::Certificate | config::Identity::SharedCertificate => {
-                let chain = known.certificates.unwrap_or_default();
-                let bearer = match self.authorities.judge(chain, self.clock.wall()) {
-                    Ok(valid) => valid.bearer,
-                    Err((_, Invalid::Untrusted)) if self.is_bootstrap(chain) => {
-                        return Standing::AsBefore;
-                    },
-                    Err((_, Invalid::Untrusted)) => return Standing::Over,
-                    Err(_) => return Standing::AsBefore,
-                };
-                if self.sites_of(chain).is_err() {
-                    return Standing::Over;
-                }
-                let is_own = rule.identity == config::Identity::Certificate;
-                if let Some(standing) =
-                    self.standing_by_profile(known.client, &bearer, chain, is_own)
-                {
-                    return standing;
-                }
-                let Some(device) = known.client.as_device() else {
-                    return Standing::AsBefore;
-                };
-                if self.refusal(&device, &bearer, chain).is_some() {
-                    return Standing::Over;
-                }
-                let context = device_context(&device, &bearer);
-                Standing::Under(self.rules_now(&device, &bearer).compile(&context))
-            },
-        }
-    }
 }
 
 /// The name under which a listener is known to the edges.

@@ -18,6 +18,9 @@ use umbel_core::{
 use umbel_http::Identify;
 use umbel_pki::{Authority, CLOCK_SKEW, load_certificates};
 
+use umbel_actors::ports::BoxFuture;
+use umbel_mqtt::authenticate::{Authenticator as _, Known, Standing};
+
 use super::*;
 
 const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);

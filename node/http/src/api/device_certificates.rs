@@ -1,7 +1,11 @@
 //! Certificates of one device, and its readmission.
 
 use axum::{extract::State, http::StatusCode, response::Response};
-use umbel_core::{certificate::Filter, json::Json as Value, time::Timestamp};
+use umbel_core::{
+    certificate::{Filter, UNKNOWN_END},
+    json::Json as Value,
+    time::Timestamp,
+};
 
 use super::{
     Context,
@@ -67,9 +71,11 @@ pub(super) async fn list(
 pub(super) async fn revoke(
     State(context): State<Context>,
     Segments(DevicePath { id }): Segments<DevicePath>,
-    Shape(DeviceRevocation { until }): Shape<DeviceRevocation>,
+    Shape(DeviceRevocation { until, block }): Shape<DeviceRevocation>,
 ) -> Result<Response, Problem> {
     let until = until.as_deref().map(time).transpose()?;
+    // Nobody knows when an unrecorded certificate expires.
+    let until = until.or(block.then_some(UNKNOWN_END));
     if until.is_some_and(|until| until <= context.backend.now()) {
         return Err(Problem::invalid(
             "#/until",

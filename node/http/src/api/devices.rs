@@ -86,7 +86,11 @@ pub(super) async fn list(
     page.devices.retain(|device| scope.has(device));
     let next = page.next.as_ref().map(DeviceId::as_str);
     Ok(parameters.page(next, |next| Devices {
-        items: page.devices.iter().map(Into::into).collect(),
+        items: page
+            .devices
+            .iter()
+            .map(|one| with_block(&context, one))
+            .collect(),
         next,
     }))
 }
@@ -129,7 +133,7 @@ pub(super) async fn get(
     let shown = Device {
         heartbeat: words.unwrap_or_default().and_then(LastHeartbeat::new),
         metrics: latest_values(latest.unwrap_or_default()),
-        ..Device::from(&device)
+        ..with_block(&context, &device)
     };
     let tag = (header::ETAG, etag::of(device.record.revision));
     Ok(([tag], Json(shown)).into_response())
@@ -424,6 +428,18 @@ fn replacement(device: &DeviceView, wanted: &Registration) -> Bytes {
     }
     let patch = Members::replacing(&said(device), &body::members(&wanted));
     body::text(patch).into()
+}
+
+fn with_block(context: &Context, device: &DeviceView) -> Device {
+    let certificates = context.backend.certificates();
+    let until = device
+        .id
+        .as_device()
+        .and_then(|id| certificates.blocked_until(&id));
+    Device {
+        blocked_until: until.map(Into::into),
+        ..Device::from(device)
+    }
 }
 
 fn answer(status: StatusCode, device: &DeviceView) -> Response {

@@ -95,6 +95,11 @@ pub struct Device {
     pub metrics: BTreeMap<String, LatestValue>,
     /// The last thing that went wrong with it.
     pub last_error: Option<LastError>,
+    /// The end of its block. Until then, Umbel rejects all certificates that the device had before the block. Absent if the device
+    /// is not blocked, and in the responses to writes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub blocked_until: Option<Moment>,
     /// Of its last accepted connection. Rises with each, not by one, and never repeats.
     pub epoch: u64,
     /// Its MQTT session, if it has one.
@@ -152,6 +157,7 @@ impl From<&DeviceView> for Device {
             flapping: view.flapping,
             last_seen: view.last_seen.or(record.last_seen).map(Into::into),
             heartbeat: None,
+            blocked_until: None,
             metrics: BTreeMap::new(),
             last_error: record.last_error.as_ref().map(Into::into),
             epoch: record.epoch.0,

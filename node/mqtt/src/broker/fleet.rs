@@ -70,7 +70,7 @@ pub enum Known {
 }
 
 /// Resolves to the topic and payload of each delta.
-pub type PendingDeltas = BoxFuture<'static, Result<Vec<(String, bytes::Bytes)>, Refused>>;
+pub(crate) type PendingDeltas = BoxFuture<'static, Result<Vec<(String, bytes::Bytes)>, Refused>>;
 
 /// The verbs of the fleet that the broker uses.
 pub trait FleetPort: Send + Sync + 'static {

@@ -191,6 +191,11 @@ impl Broker {
         self.connections.deny(denied, peer);
     }
 
+    /// Stores the reason of a rejected connect in the `last_error` of a known device.
+    pub(crate) fn connect_rejected(&self, device: &ClientId, why: &str) {
+        self.common.connect_rejected(device, why);
+    }
+
     /// Hands a message to a connected client, at most once. False if it is not connected, or if too much waits for
     /// it already. What the client may not receive is dropped when it would be sent, as with any delivery.
     pub fn send_direct(&self, client: &ClientId, message: Message) -> bool {

@@ -144,6 +144,13 @@ impl Common {
         }
     }
 
+    pub(super) fn connect_rejected(&self, device: &ClientId, why: &str) {
+        let now = self.clock.tick();
+        if self.rejections.records.pass((device, why), now).is_some() {
+            self.note_failure(device, format!("connect refused: {why}"));
+        }
+    }
+
     fn note_failure(&self, client: &ClientId, message: String) {
         if let Some(fleet) = self.fleet() {
             fleet.failed(client, message);

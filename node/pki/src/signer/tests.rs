@@ -144,12 +144,24 @@ fn an_authority_is_a_pair_in_whichever_form_its_key_comes() {
 
 /// Active Directory names its authorities like this.
 #[test]
-fn an_authority_whose_name_cannot_be_written_into_what_it_signs_is_refused() {
-    let refused = Signer::read(
+fn a_ca_with_repeated_attributes_in_its_name_signs_certificates_and_crls() {
+    let signer = Signer::read(
         include_str!("../requests/two-dc.pem"),
         include_str!("../requests/two-dc.key"),
     );
-    assert!(matches!(refused, Err(SignerError::Name)), "{refused:?}");
+    let signer = signer.unwrap();
+    let now = Timestamp::from_millis(u64::try_from(signer.period().not_before).unwrap() * 1000);
+    let ca = signer.certificate().der.clone();
+    let (leaf, _key) = signer.issue_device(&device("cam-1"), YEAR, now).unwrap();
+    assert_eq!(
+        crate::verify_client(std::slice::from_ref(&ca), &[leaf.der], now),
+        Ok(())
+    );
+    let list = signer.revocation_list(&[], now).unwrap();
+    let (_, list) = x509_parser::parse_x509_crl(&list).unwrap();
+    let (_, ca) = X509Certificate::from_der(&ca).unwrap();
+    assert_eq!(list.issuer().as_raw(), ca.subject().as_raw());
+    assert!(list.verify_signature(ca.public_key()).is_ok());
 }
 
 #[test]

@@ -1,0 +1,95 @@
+use std::{sync::Arc, time::Duration};
+
+use rcgen::{KeyPair, SigningKey as _};
+use rustls::{
+    ClientConfig, ClientConnection, ServerConfig, ServerConnection, SupportedProtocolVersion,
+    pki_types::{PrivateKeyDer, pem::PemObject as _},
+    sign::{CertifiedKey, SingleCertAndKey},
+    version::{TLS12, TLS13},
+};
+use umbel_core::ids::DeviceId;
+
+use super::*;
+use crate::{Signer, client_verifier, new_key::NewKey, provider, verify_client};
+
+const DAY: Duration = Duration::from_hours(24);
+
+fn now() -> Timestamp {
+    Timestamp::from_millis(UnixTime::now().as_secs() * 1000)
+}
+
+/// A device certificate without the version field and the extensions, and its key.
+fn issue(ca: &Signer) -> (CertificateDer<'static>, String) {
+    let (leaf, key) = ca
+        .issue_device(&DeviceId::parse("door").unwrap(), DAY, now())
+        .unwrap();
+    let signed = SignedDer::parse(&leaf.der).unwrap();
+    let fields = yasna::parse_der(&signed.content, |all| {
+        all.collect_sequence_of(|one| one.read_der())
+    });
+    let content = sequence(&fields.unwrap()[1..7].concat());
+    let signature = ca.issuer().key().sign(&content).unwrap();
+    let der = yasna::construct_der(|writer| {
+        writer.write_sequence(|all| {
+            all.next().write_der(&content);
+            all.next().write_tagged_der(&signed.algorithm);
+            all.next()
+                .write_bitvec_bytes(&signature, signature.len() * 8);
+        });
+    });
+    (der.into(), key)
+}
+
+fn handshake(
+    ca: &Signer,
+    (leaf, key): (CertificateDer<'static>, &str),
+    version: &'static SupportedProtocolVersion,
+) -> Result<(), Error> {
+    let private = |pem: &str| PrivateKeyDer::from_pem_slice(pem.as_bytes()).unwrap();
+    let mut roots = RootCertStore::empty();
+    roots.add(ca.certificate().der.clone())?;
+    let (roots, names) = (
+        Arc::new(roots),
+        vec![rcgen::SanType::DnsName("a".try_into().unwrap())],
+    );
+    let own_key = NewKey::make(umbel_core::certificate::KeyKind::default()).unwrap();
+    let (own, own_key) = ca.issue_server(names, "a", own_key, (DAY, now())).unwrap();
+    let server = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[version])?
+        .with_client_cert_verifier(client_verifier(Arc::clone(&roots), false).unwrap())
+        .with_single_cert(vec![own.der], private(&own_key))?;
+    let key = provider().key_provider.load_private_key(private(key))?;
+    let shown = SingleCertAndKey::from(CertifiedKey::new(vec![leaf], key));
+    let client = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[version])?
+        .with_root_certificates(roots)
+        .with_client_cert_resolver(Arc::new(shown));
+    let mut server = ServerConnection::new(Arc::new(server))?;
+    let mut client = ClientConnection::new(Arc::new(client), "a".try_into().unwrap())?;
+    while server.is_handshaking() {
+        let (mut up, mut down) = (Vec::new(), Vec::new());
+        client.write_tls(&mut up).unwrap();
+        server.read_tls(&mut up.as_slice()).unwrap();
+        server.process_new_packets()?;
+        server.write_tls(&mut down).unwrap();
+        client.read_tls(&mut down.as_slice()).unwrap();
+        client.process_new_packets()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_version_1_certificate_needs_its_key_a_trusted_signature_and_a_valid_period() {
+    let [ca, impostor] = [(); 2].map(|()| Signer::create("same name", now()).unwrap());
+    let (leaf, key) = issue(&ca);
+    assert!(Version1::parse(&leaf).is_some());
+    let other_key = KeyPair::generate().unwrap().serialize_pem();
+    let (forged, forged_key) = issue(&impostor);
+    for version in [&TLS12, &TLS13] {
+        assert_eq!(handshake(&ca, (leaf.clone(), &key), version), Ok(()));
+        assert!(handshake(&ca, (leaf.clone(), &other_key), version).is_err());
+        assert!(handshake(&ca, (forged.clone(), &forged_key), version).is_err());
+    }
+    let late = verify_client(&[ca.certificate().der.clone()], &[leaf], now() + 2 * DAY);
+    assert_eq!(late, Err(CertificateError::Expired.into()));
+}

@@ -1,0 +1,82 @@
+//! Records the certificates that devices use for the first time, so that they can be listed, watched for expiry and revoked.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use rustls::pki_types::CertificateDer;
+use tokio::time::sleep;
+use umbel_actors::CertificateError;
+use umbel_core::{
+    certificate::{Certificate, Expect, PEM_BYTES_MAX, hour},
+    ids::DeviceId,
+};
+use umbel_pki::certificate_id;
+
+use super::{CertificateDesk, read};
+use crate::identity::AccessControl;
+
+const POLL_EVERY: Duration = Duration::from_millis(500);
+/// Certificates that are recorded concurrently. It bounds the load that this adds to a storm of connects.
+const BATCH: usize = 256;
+
+/// Runs until it is dropped.
+pub(crate) async fn record_all(desk: &CertificateDesk, access: &AccessControl) {
+    let queue = access.first_uses();
+    loop {
+        let batch = queue.take(BATCH);
+        let mut is_busy = batch.len() == BATCH;
+        if !batch.is_empty() {
+            let cas = desk.authorities();
+            let writes = batch
+                .iter()
+                .map(|(leaf, device)| desk.record(leaf, device, &cas));
+            let results = join_all(writes.collect::<Vec<_>>()).await;
+            for (entry, result) in batch.into_iter().zip(results) {
+                if let Err(error) = result {
+                    tracing::debug!(%error, device = %entry.1, "a certificate is recorded later");
+                    queue.put_back(entry);
+                    is_busy = false;
+                }
+            }
+        }
+        if !is_busy {
+            sleep(POLL_EVERY).await;
+        }
+    }
+}
+
+impl CertificateDesk {
+    async fn record(
+        &self,
+        leaf: &CertificateDer<'_>,
+        device: &DeviceId,
+        cas: &[CertificateDer<'_>],
+    ) -> Result<(), CertificateError> {
+        let id = certificate_id(leaf);
+        let is_known = self.router.certificate(&id).await?.is_some();
+        if is_known || self.revocations.read(|revoked| revoked.has(&id)) {
+            return Ok(());
+        }
+        let Ok(mut certificate) = read(leaf, cas) else {
+            return Ok(());
+        };
+        if certificate.pem.len() > PEM_BYTES_MAX {
+            certificate.pem.clear();
+        }
+        let certificate = Certificate {
+            device: Some(device.clone()),
+            origin: "seen".to_owned(),
+            last_used: Some(hour(self.clock.wall())),
+            ..certificate
+        };
+        match self
+            .router
+            .put_certificate(certificate, Expect::Nothing)
+            .await
+        {
+            // Another node or an operator recorded it first.
+            Ok(_) | Err(CertificateError::Conflict(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}

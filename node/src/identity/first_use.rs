@@ -1,0 +1,67 @@
+//! Device certificates that this node sees for the first time, queued until they are recorded.
+
+use std::collections::{HashSet, VecDeque};
+
+use parking_lot::Mutex;
+use rustls::pki_types::CertificateDer;
+use umbel_core::ids::DeviceId;
+
+/// Bytes of queued certificates: about 100,000 of P-256. One that does not fit is queued at its next use.
+const QUEUED_BYTES_MAX: usize = 48 << 20;
+/// Certificates that are remembered as queued: 10 MB. Beyond that, some are looked up again.
+const SEEN_MAX: usize = 900_000;
+
+/// A certificate and the device that authenticated with it.
+pub(crate) type FirstUse = (CertificateDer<'static>, DeviceId);
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct FirstUses(Mutex<Queue>);
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// The first 64 bits of certificate IDs.
+    seen: HashSet<u64>,
+    waiting: VecDeque<FirstUse>,
+    bytes: usize,
+}
+
+impl FirstUses {
+    /// Queues the leaf of a chain, unless that was done before. `id` is its ID in hex.
+    pub(super) fn add(&self, id: &str, chain: &[CertificateDer<'static>], device: &DeviceId) {
+        let start = id
+            .get(..16)
+            .and_then(|hex| u64::from_str_radix(hex, 16).ok());
+        let (Some(start), Some(leaf)) = (start, chain.first()) else {
+            return;
+        };
+        let mut queue = self.0.lock();
+        if queue.seen.len() >= SEEN_MAX {
+            queue.seen.clear();
+        }
+        if queue.bytes < QUEUED_BYTES_MAX && queue.seen.insert(start) {
+            queue.push((leaf.clone(), device.clone()));
+        }
+    }
+
+    /// Removes the oldest entries.
+    pub(crate) fn take(&self, limit: usize) -> Vec<FirstUse> {
+        let mut queue = self.0.lock();
+        let count = limit.min(queue.waiting.len());
+        let taken: Vec<_> = queue.waiting.drain(..count).collect();
+        queue.bytes -= taken.iter().map(|(leaf, _)| leaf.len()).sum::<usize>();
+        taken
+    }
+
+    /// Returns an entry that could not be recorded.
+    pub(crate) fn put_back(&self, entry: FirstUse) {
+        self.0.lock().push(entry);
+    }
+}
+
+impl Queue {
+    fn push(&mut self, entry: FirstUse) {
+        self.bytes += entry.0.len();
+        self.waiting.push_back(entry);
+    }
+}

@@ -1,0 +1,58 @@
+//! What a connect leaves behind: the record of a new certificate, or the reason of a rejection on its device.
+
+use umbel_core::{device::Kind, ids::DeviceId};
+use umbel_mqtt::authenticate::{Credentials, Denied, Identity};
+
+use super::{AccessControl, Invalid, first_use::FirstUses};
+use crate::config;
+
+impl AccessControl {
+    /// The certificates that have to be recorded.
+    pub(crate) const fn first_uses(&self) -> &FirstUses {
+        &self.first_uses
+    }
+
+    /// Queues the certificate of an accepted device. A shared certificate belongs to no device and is left out.
+    pub(super) fn note_accepted(&self, shown: Credentials<'_>, identity: &Identity) {
+        let rule = self.rules.get(shown.listener.as_str());
+        let is_own = rule.is_some_and(|rule| rule.identity == config::Identity::Certificate)
+            && identity.kind == Kind::Device
+            && !identity.profile.as_ref().is_some_and(|by| by.is_shared);
+        if let Some(device) = identity.device.as_ref().filter(|_| is_own) {
+            let chain = shown.certificates.unwrap_or_default();
+            self.first_uses.add(&identity.principal, chain, device);
+        }
+    }
+
+    /// The device that a rejected client has proved to be. The client ID alone proves nothing: it would let anyone write errors
+    /// into the record of any device.
+    pub(super) async fn proven_device(
+        &self,
+        shown: Credentials<'_>,
+        denied: &Denied,
+    ) -> Option<DeviceId> {
+        let chain = shown.certificates?;
+        let bearer = match self.authorities.judge(chain, self.clock.wall()) {
+            Ok(valid) => valid.bearer,
+            Err((bearer, Invalid::Early(_) | Invalid::Late(_))) => bearer?,
+            Err((_, Invalid::Nameless | Invalid::Untrusted)) => return None,
+        };
+        let rule = self.rules.get(shown.listener.as_str())?;
+        if rule.shared.contains(&bearer.common_name) || self.profile_sharing(&bearer).is_some() {
+            return denied
+                .client
+                .as_device()
+                .filter(|_| denied.kind == Kind::Device);
+        }
+        let named = DeviceId::parse(&bearer.common_name).ok();
+        let device = match named.filter(|_| !self.wants_record_of(chain)) {
+            Some(device) => device,
+            None => {
+                let id = bearer.certificate_id.parse().ok()?;
+                self.registry.get()?.certificate(&id).await.ok()??.device?
+            },
+        };
+        let is_at_site = matches!(self.wrong_site(&device, chain).await, Ok(None));
+        is_at_site.then_some(device)
+    }
+}
