@@ -108,6 +108,18 @@ pub trait State: Send + Sync + 'static {
     /// The caller keeps `apply` away from the shard meanwhile. Slow: reads the whole shard.
     fn snapshot(&self, shard: ShardId) -> Result<Snapshot, StateError>;
 
+    /// Like [`State::snapshot`], but the caller may apply again as soon as `pinned` was called. The snapshot holds the rows of
+    /// that moment.
+    fn snapshot_online(
+        &self,
+        shard: ShardId,
+        pinned: Box<dyn FnOnce() + '_>,
+    ) -> Result<Snapshot, StateError> {
+        let snapshot = self.snapshot(shard);
+        pinned();
+        snapshot
+    }
+
     /// The shard's latest durable snapshot, if there is one; its bytes are checked when it is read.
     fn latest_snapshot(&self, shard: ShardId) -> Result<Option<Snapshot>, StateError>;
 

@@ -8,6 +8,7 @@ mod check;
 mod incoming;
 mod large;
 mod open;
+mod pinned;
 mod progress;
 mod resume;
 mod rows;
@@ -37,7 +38,7 @@ use crate::{
     guard::guarded,
     metrics::state as names,
     snapshot::{self, Snapshot},
-    space::{Purpose, Space, is_refusal},
+    space::{Purpose, Space},
     state::{Health, Mark, State, StateError},
     table::{Pairs, ReadError, Table, Write},
 };
@@ -323,42 +324,15 @@ impl State for StateStore {
     }
 
     fn snapshot(&self, shard: ShardId) -> Result<Snapshot, StateError> {
-        let applied = self.sound(shard)?.applied.lock();
-        let mark = &applied.mark;
-        // A leader's snapshot waits there to be installed, and the log may be cleared already: older rows must not replace it.
-        if self.snapshots.is_newer(shard, mark)? {
-            let detail = "a newer one waits to be installed".to_owned();
-            return Err(StateError::Snapshot { shard, detail });
-        }
-        if !self.space.fits(self.snapshots.bytes_of(shard)) {
-            return Err(StateError::Full);
-        }
-        self.snapshots.replace(shard, mark, |out| {
-            let mut writer = snapshot::Writer::begin(out, shard, mark).map_err(failure)?;
-            self.with_rows(shard, |rows| {
-                self.ready(shard)?;
-                check::each_row(rows, shard, |key, value| {
-                    let (table, row) = split(key);
-                    writer.row(table, row, value).map_err(|error| {
-                        if is_refusal(&error) {
-                            return Fault::Full;
-                        }
-                        Fault::Store(format!("writing a snapshot: {error}"))
-                    })
-                })
-            })?;
-            let (_, digest) = writer.finish().map_err(failure)?;
-            if digest == mark.digest {
-                return Ok(());
-            }
-            // the older snapshot stays: this one would make the damage lasting
-            let detail = "snapshot: the digest does not match the rows";
-            self.quarantine(shard, detail);
-            Err(StateError::Damaged {
-                shard,
-                detail: detail.to_owned(),
-            })
-        })
+        self.write_snapshot(shard, || {})
+    }
+
+    fn snapshot_online(
+        &self,
+        shard: ShardId,
+        pinned: Box<dyn FnOnce() + '_>,
+    ) -> Result<Snapshot, StateError> {
+        self.write_snapshot(shard, pinned)
     }
 
     fn latest_snapshot(&self, shard: ShardId) -> Result<Option<Snapshot>, StateError> {
@@ -395,6 +369,7 @@ impl State for StateStore {
         if !self.space.admits(Purpose::Upkeep) {
             return Err(StateError::Full);
         }
+        let _snapshotting = self.shard(id)?.snapshotting.lock();
         let mut applied = self.shard(id)?.applied.lock();
         let open = || snapshot.open().map_err(failure);
         let mark = snapshot::read(&mut open()?, id, |_, _, _| Ok(()))?;
@@ -425,6 +400,7 @@ impl State for StateStore {
     }
 
     fn drop_shard(&self, shard: ShardId) -> Result<(), StateError> {
+        let _snapshotting = self.shard(shard)?.snapshotting.lock();
         let mut applied = self.shard(shard)?.applied.lock();
         self.rebuild(shard, &mut applied, None, |_| Ok(()))
     }

@@ -10,7 +10,7 @@ use std::{
 
 use openraft::SnapshotMeta;
 use parking_lot::Mutex;
-use tokio::sync::{Mutex as AsyncMutex, watch};
+use tokio::sync::{Mutex as AsyncMutex, oneshot, watch};
 use umbel_core::ids::ShardId;
 use umbel_storage::{
     Operation, Write,
@@ -46,6 +46,8 @@ pub(crate) struct Machine {
     common: Arc<Common>,
     /// Held while rows change, and while a snapshot needs them not to.
     pub(super) applied: AsyncMutex<Applied>,
+    /// Held while a snapshot is written, adopted or installed. Locked before `applied`.
+    pub(super) snapshotting: AsyncMutex<()>,
     /// [`types::owner_term`] of the last applied entry.
     applied_term: AtomicU64,
     applied_index: AtomicU64,
@@ -89,6 +91,7 @@ impl Machine {
             shard,
             state,
             common,
+            snapshotting: AsyncMutex::new(()),
             applied_term: AtomicU64::new(0),
             applied_index: AtomicU64::new(0),
             told,
@@ -150,12 +153,13 @@ impl Machine {
     /// Waits for an apply that is under way and allows no other: openraft's worker may outlive its group for a
     /// moment, and whoever stops a group is about to change the rows.
     pub(crate) async fn close(&self) {
+        let _snapshotting = self.snapshotting.lock().await;
         let applied = self.applied.lock().await;
         self.closed.store(true, Ordering::Release);
         drop(applied);
     }
 
-    /// Makes the state durable and writes a snapshot of it. Applies wait meanwhile, reads do not.
+    /// Makes the state durable and writes a snapshot of it. Applies wait only until the state has pinned its rows.
     ///
     /// Returns the mark that a restart may expect to find at least.
     pub(crate) async fn take_snapshot(&self) -> Result<Mark, StateError> {
@@ -163,14 +167,24 @@ impl Machine {
         // Without the lock: this syncs the rows of all shards and may take long.
         let mark = self.blocking(move |state| state.checkpoint(shard)).await?;
         // An apply that met a full disk holds the lock until there is room, which the caller may be the one to find.
-        let applied = tokio::time::timeout(APPLIED_WITHIN, self.applied.lock());
-        let applied = applied.await.map_err(|_elapsed| StateError::Full)?;
-        let snapshot = self.blocking(move |state| state.snapshot(shard)).await?;
+        let locks = async { (self.snapshotting.lock().await, self.applied.lock().await) };
+        let locks = tokio::time::timeout(APPLIED_WITHIN, locks).await;
+        let (_snapshotting, applied) = locks.map_err(|_elapsed| StateError::Full)?;
+        let covered = self.fresh_bytes.load(Ordering::Relaxed);
+        let (pinned, is_pinned) = oneshot::channel::<()>();
+        let writing =
+            self.blocking(move |state| state.snapshot_online(shard, Box::new(|| drop(pinned))));
+        let release = async move {
+            // The sender is dropped when the rows are pinned, or when the snapshot fails.
+            let _dropped = is_pinned.await;
+            drop(applied);
+        };
+        let (snapshot, ()) = tokio::join!(writing, release);
+        let snapshot = snapshot?;
         let meta = snapshot_meta(&snapshot.mark)
             .map_err(|damage| StateError::Io(format!("a snapshot just written: {damage}")))?;
-        self.fresh_bytes.store(0, Ordering::Relaxed);
+        self.fresh_bytes.fetch_sub(covered, Ordering::Relaxed);
         *self.snapshot.lock() = Some((meta, snapshot));
-        drop(applied);
         Ok(mark)
     }
 
@@ -189,6 +203,7 @@ impl Machine {
     /// Makes a received snapshot the shard's latest on disk, without its rows, if it is ahead of everything here. openraft
     /// clears the log before it has a snapshot installed: whoever dies in between needs the snapshot to go on from.
     pub(super) async fn adopt(&self, received: Snapshot) -> Result<Snapshot, StateError> {
+        let _snapshotting = self.snapshotting.lock().await;
         let applied = self.applied.lock().await;
         let here = applied.id.map(|id| id.index);
         let latest = self.progress().snapshot;

@@ -159,6 +159,7 @@ impl RaftStateMachine<Types> for StateMachine {
                 "a snapshot was installed before it came".into(),
             )));
         };
+        let _snapshotting = self.0.snapshotting.lock().await;
         let mut applied = self.0.applied.lock().await;
         crash::point("install.before");
         let installed = self.0.install(received).await;

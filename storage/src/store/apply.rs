@@ -35,7 +35,7 @@ pub(super) fn apply(
     meta: &[u8],
     writes: &[Write],
 ) -> Result<usize, Fault> {
-    let changes = changes(rows, shard, plan(rows, shard, writes)?)?;
+    let changes = changes(rows, shard, applied, plan(rows, shard, writes)?)?;
     let count = changes.len();
     let before = (applied.mark.index, applied.mark.meta.clone());
     let mut rest = changes.into_iter().peekable();
@@ -109,6 +109,7 @@ fn plan(
 fn changes(
     rows: &Rows,
     shard: ShardId,
+    applied: &mut Applied,
     plan: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
 ) -> Result<Vec<Change>, Fault> {
     debug_assert!(
@@ -123,7 +124,10 @@ fn changes(
             continue;
         }
         let (table, key) = split(&row_key);
-        let before = old.map(|old| digest::of_row(table, key, &old));
+        let before = old.as_ref().map(|old| digest::of_row(table, key, old));
+        if let Some(pinned) = &mut applied.pinned {
+            pinned.save(&row_key, old);
+        }
         let after = value.map(|value| {
             let hash = digest::of_row(table, key, &value);
             (value, hash)

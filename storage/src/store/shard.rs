@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
+use super::pinned::Pinned;
 use crate::state::{Digest, Health, Mark};
 
 /// One shard.
@@ -11,6 +12,8 @@ use crate::state::{Digest, Health, Mark};
 pub(super) struct Shard {
     /// Held while the shard changes.
     pub(super) applied: Mutex<Applied>,
+    /// Held while a snapshot is written or all rows are replaced. Locked before `applied`.
+    pub(super) snapshotting: Mutex<()>,
     damaged: AtomicBool,
     damage: Mutex<Option<String>>,
     /// The rows are older than what was applied, since the store was opened again: see [`super::resume`].
@@ -22,6 +25,7 @@ pub(super) struct Shard {
 pub(super) struct Applied {
     pub(super) mark: Mark,
     pub(super) pass: Option<Pass>,
+    pub(super) pinned: Option<Pinned>,
 }
 
 /// A scrub's way through the shard. Rows behind it are kept in its sum while they change, so that at the end the sum
@@ -52,7 +56,10 @@ impl Applied {
 
     /// Starts again from a mark.
     pub(super) fn reset(&mut self, mark: Mark) {
-        *self = Self { mark, pass: None };
+        *self = Self {
+            mark,
+            ..Self::default()
+        };
     }
 }
 

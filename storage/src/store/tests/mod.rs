@@ -2,6 +2,7 @@
 
 mod damage;
 mod full;
+mod pinned;
 mod suite;
 mod tidy;
 

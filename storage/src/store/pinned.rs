@@ -1,0 +1,121 @@
+//! Writes a snapshot while the shard keeps changing. A shard with many events takes seconds to read, and its devices must not wait.
+//!
+//! The snapshot reads the rows in key order. Until it has passed a key, an apply saves the value that it overwrites there. The saved
+//! values are at most the unread part of the shard, and at most what is changed during the snapshot.
+
+use std::{collections::BTreeMap, io::Write};
+
+use parking_lot::MutexGuard;
+use umbel_core::ids::ShardId;
+
+use super::{
+    StateStore,
+    rows::{Fault, OWN, Row, row_key, split},
+    snapshots::failure,
+};
+use crate::{
+    snapshot::{self, Snapshot},
+    state::{Mark, State as _, StateError},
+};
+
+/// Rows that are read under the shard's lock at once.
+const PAGE: usize = 64;
+
+/// The state of a running snapshot.
+#[derive(Debug)]
+pub(super) struct Pinned {
+    /// The last key that was read.
+    after: Vec<u8>,
+    /// The pinned values of the unread rows that have changed. `None` for a row that did not exist.
+    saved: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+}
+
+impl Pinned {
+    /// Must be called before a row changes.
+    pub(super) fn save(&mut self, row_key: &[u8], old: Option<Vec<u8>>) {
+        if row_key > self.after.as_slice() {
+            self.saved.entry(row_key.to_vec()).or_insert(old);
+        }
+    }
+
+    /// Turns the next page of current rows into the pinned rows of the same key range. An empty page ends the shard.
+    fn restore(&mut self, page: Vec<Row>) -> Vec<Row> {
+        let mut later = BTreeMap::new();
+        if let Some((last, _)) = page.last() {
+            self.after.clone_from(last);
+            later = self.saved.split_off(&[last.as_slice(), &[0]].concat());
+        }
+        let mut rows = std::mem::replace(&mut self.saved, later);
+        for (key, value) in page {
+            rows.entry(key).or_insert(Some(value));
+        }
+        let existing = rows
+            .into_iter()
+            .filter_map(|(key, value)| Some((key, value?)));
+        existing.collect()
+    }
+}
+
+impl StateStore {
+    pub(super) fn write_snapshot(
+        &self,
+        id: ShardId,
+        pinned: impl FnOnce(),
+    ) -> Result<Snapshot, StateError> {
+        let _snapshotting = self.shard(id)?.snapshotting.lock();
+        let shard = self.sound(id)?;
+        let mut applied = shard.applied.lock();
+        let mark = applied.mark.clone();
+        // A leader's snapshot waits there to be installed, and the log may be cleared already: older rows must not replace it.
+        if self.snapshots.is_newer(id, &mark)? {
+            let detail = "a newer one waits to be installed".to_owned();
+            return Err(StateError::Snapshot { shard: id, detail });
+        }
+        if !self.space.fits(self.snapshots.bytes_of(id)) {
+            return Err(StateError::Full);
+        }
+        applied.pinned = Some(Pinned {
+            after: row_key(id, OWN, &[]),
+            saved: BTreeMap::new(),
+        });
+        drop(applied);
+        pinned();
+        let written = self
+            .snapshots
+            .replace(id, &mark, |out| self.copy_pinned(id, &mark, out));
+        shard.applied.lock().pinned = None;
+        written
+    }
+
+    fn copy_pinned(&self, id: ShardId, mark: &Mark, out: impl Write) -> Result<(), StateError> {
+        let mut writer = snapshot::Writer::begin(out, id, mark).map_err(failure)?;
+        let mut is_last = false;
+        while !is_last {
+            let mut applied = self.sound(id)?.applied.lock();
+            let page = self.with_rows(id, |rows| {
+                self.ready(id)?;
+                // The pin is lost when the store is opened again after a full disk.
+                let pinned = applied.pinned.as_mut().ok_or(Fault::Full)?;
+                let page = rows.scan(&id.0.to_be_bytes(), Some(&pinned.after), PAGE)?;
+                is_last = page.is_empty();
+                Ok(pinned.restore(page))
+            })?;
+            MutexGuard::unlock_fair(applied);
+            for (key, value) in &page {
+                let (table, row) = split(key);
+                writer.row(table, row, value).map_err(failure)?;
+            }
+        }
+        let (_, digest) = writer.finish().map_err(failure)?;
+        if digest == mark.digest {
+            return Ok(());
+        }
+        // The older snapshot stays: this one would make the damage permanent.
+        let detail = "snapshot: the digest does not match the rows";
+        self.quarantine(id, detail);
+        Err(StateError::Damaged {
+            shard: id,
+            detail: detail.to_owned(),
+        })
+    }
+}
