@@ -310,7 +310,8 @@ pub(super) async fn delete(
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
     if with_retained && !grantor.reaches(&id, Area::Clients, Verb::Write).await? {
-        let detail = "`retained=true` needs permission to publish for this device (write `clients`)";
+        let detail =
+            "`retained=true` needs permission to publish for this device (write `clients`)";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
     let conditions = Preconditions::read(&headers)?;
