@@ -284,7 +284,7 @@ fn an_authority_of_the_catalog_is_trusted_as_long_as_it_is_there() {
         let lamp = node.http("GET", "/api/v1/devices/lamp", &[], b"").json();
         (lamp["state"] == "online").then_some(())
     });
-    done(&node, "umbel ctl delete authority other");
+    done(&node, "umbel ctl delete authority other --force");
     eventually("its session ends", || {
         let lamp = node.http("GET", "/api/v1/devices/lamp", &json, b"").json();
         (lamp["state"] != "online").then_some(())

@@ -174,7 +174,7 @@ fn yaml(text: &str) -> Result<Vec<Json>, DocumentError> {
             max_anchors: 10 * RESOURCES_MAX,
             max_merge_keys: 10 * RESOURCES_MAX,
         },
-        alias_limits: alias_limits! { max_total_replayed_events: 2_000_000 },
+        alias_limits: alias_limits! { max_total_replayed_events: 400_000 },
     };
     let values: Vec<Value> =
         serde_saphyr::from_multiple_with_options(text, options).map_err(|error| {

@@ -170,7 +170,9 @@ fn a_plan_follows_the_catalog_and_only_its_configurations() {
     assert!(after.number() > before.number());
     let version = has(&after, &said("camera", "", &[])).map(|(version, _)| version);
     assert_eq!(version.as_deref(), Some("v2.10"));
-    let none = after.next(&[]).expect("a change");
+    let none = after
+        .next(&resources(&Catalog::default()))
+        .expect("a change");
     assert!(none.is_empty());
 }
 
@@ -423,21 +425,24 @@ fn a_shadow_says_the_same_whoever_reads_it() {
 }
 
 #[test]
-fn unused_revisions_are_not_read_again() {
-    let before = plan(&LAYERS);
-    let cameras = |plan: &Plan| plan.wanted(&said("camera", "", &[]));
-    let mut catalog = Catalog::default();
-    for (revision, (of, spec)) in (1..).zip(LAYERS) {
-        // Another spec under the same revision cannot be: if it were read, it would show.
-        let spec = if of == "cameras" { "{}" } else { spec };
-        let resource = Resource {
+fn a_plan_that_follows_changes_equals_one_that_is_read_at_once() {
+    let (mut catalog, mut followed) = (Catalog::default(), Plan::default());
+    let moved = r#"{"type":"door","versions":{"v1.0":{"moved":true}}}"#;
+    let changes = LAYERS.map(|(of, spec)| (of, Some(spec))).into_iter();
+    for (revision, (of, spec)) in
+        (1..).zip(changes.chain([("cameras", Some(moved)), ("all", None)]))
+    {
+        let resource = spec.map(|spec| Resource {
             spec: spec.to_owned(),
-            revision: revision + u64::from(of == "doors"),
+            revision,
             changed_at: Timestamp::from_millis(1),
             changed_by: "test".to_owned(),
-        };
-        catalog.put(Kind::Configuration, &name(of), Some(resource));
+        });
+        catalog.put(Kind::Configuration, &name(of), resource);
+        followed = followed.next(&resources(&catalog)).expect("a change");
+        let fresh = Plan::default().next(&resources(&catalog)).expect("a plan");
+        for device in [said("camera", "hq", &[]), said("door", "", &[])] {
+            assert_eq!(followed.wanted(&device), fresh.wanted(&device), "{of}");
+        }
     }
-    let after = before.next(&resources(&catalog)).expect("a change");
-    assert_eq!(cameras(&after), cameras(&before));
 }

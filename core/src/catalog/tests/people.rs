@@ -144,7 +144,7 @@ fn a_secret_is_shown_as_set_and_kept_until_another_one_or_null_comes() {
         let kept = world.put(Kind::User, "anna", same);
         assert_eq!(kept, Ok(Decision::Keep(2)), "{same}");
     }
-    let patch = Verb::Merge(r#"{"roles":["admin"],"password":"set"}"#.to_owned());
+    let patch = Verb::Merge(r#"{"roles":["operator"],"password":"set"}"#.to_owned());
     world.decide(&change(Kind::User, "anna", patch)).unwrap();
     assert_eq!(password(&world).as_deref(), Some(HASH));
     world
