@@ -66,11 +66,12 @@ fn rows_outlast_a_crash_of_postgres_and_a_record_that_it_refuses_blocks_nothing(
     publish(&mut app, "door/d", &json!({"by": "a badge"}));
     api.failing("db", "Postgres");
     postgres.server.start_again();
-    assert_eq!(api.delivered("db", 101)["dead_letters"], 2);
+    assert_eq!(api.delivered("db", 102)["dead_letters"], 1);
     assert_eq!(postgres.sql(SUM), "99|4937");
     assert_eq!(
-        postgres.sql("SELECT device, kind, data->>'by' FROM umbel.events"),
-        "d|opened|a badge"
+        postgres
+            .sql("SELECT device, kind, data->>'by' FROM umbel.events ORDER BY length(data->>'by')"),
+        "d|opened|\u{fffd}\nd|opened|a badge"
     );
     let partitions =
         "SELECT count(*) FROM pg_inherits WHERE inhparent = 'umbel.readings'::regclass";
@@ -93,9 +94,9 @@ fn dead_letters_go_in_later_and_old_days_out(node: &Node, postgres: &Postgres, n
     postgres.sql("ALTER TABLE umbel.readings DROP CONSTRAINT lucky");
     assert_eq!(
         api.ctl(&["sink", "retry", "db"]),
-        "2 dead letters to be sent again\n"
+        "1 dead letter to be sent again\n"
     );
-    assert_eq!(api.delivered("db", 102)["dead_letters"], 1);
+    assert_eq!(api.delivered("db", 103)["dead_letters"], 0);
     assert_eq!(
         postgres.sql("SELECT late FROM umbel.telemetry WHERE value = 13"),
         "t"
@@ -115,6 +116,33 @@ fn dead_letters_go_in_later_and_old_days_out(node: &Node, postgres: &Postgres, n
         ["11|55", "10|45"].contains(&postgres.sql(SUM).as_str()),
         "{}",
         postgres.sql(SUM)
+    );
+}
+
+#[test]
+#[ignore = "system: needs Postgres"]
+fn emptied_name_tables_and_a_record_that_exceeds_a_limit_cost_no_other_row() {
+    let (node, postgres) = (Node::start(), Postgres::start());
+    let (api, mut app) = (Api(node.at.http), client(node.at.mqtt, "app"));
+    api.put(
+        "sinks/db",
+        &postgres.sink(&json!({"streams": ["telemetry"]})),
+    );
+    api.delivered("db", 0);
+    publish(&mut app, &telemetry("oven"), &json!({"celsius": 1}));
+    api.delivered("db", 1);
+    postgres.sql(
+        "TRUNCATE umbel.readings, umbel.devices, umbel.metrics RESTART IDENTITY CASCADE;
+         CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'limit' USING ERRCODE = '53400'; END $$;
+         CREATE TRIGGER refuse AFTER INSERT ON umbel.readings FOR EACH ROW WHEN (NEW.value = 13) EXECUTE FUNCTION refuse()",
+    );
+    publish(&mut app, &telemetry("tank"), &json!({"level": 13}));
+    publish(&mut app, &telemetry("tank"), &json!({"level": 40}));
+    publish(&mut app, &telemetry("oven"), &json!({"celsius": 220}));
+    assert_eq!(api.delivered("db", 3)["dead_letters"], 1);
+    assert_eq!(
+        postgres.sql("SELECT device, metric, value FROM umbel.telemetry ORDER BY value"),
+        "tank|level|40\noven|celsius|220"
     );
 }
 

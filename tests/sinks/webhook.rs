@@ -163,7 +163,7 @@ fn requests_are_signed_and_retried_and_dead_letters_can_be_sent_again() {
     let letters = api.dead_letters("hook");
     let shown = api.ctl(&["sink", "dead-letters", "hook"]) + &api.ctl(&["get", "sinks"]);
     assert!(
-        shown.contains("400 Bad Request") && shown.contains("(tried 3 times)"),
+        shown.contains("400 Bad Request") && shown.contains("(tried 4 times)"),
         "{shown}"
     );
     assert!(!(shown + &node.log()).contains("hush"));
@@ -192,6 +192,27 @@ fn requests_are_signed_and_retried_and_dead_letters_can_be_sent_again() {
     api.failing("hook", "422");
 
     metrics_show_what_alerts_and_dashboard_read(&node);
+}
+
+#[test]
+fn an_outage_creates_no_dead_letter_and_keeps_the_order() {
+    let (node, endpoint) = (Node::start(), Endpoint::start());
+    let api = Api(node.at.http);
+    let spec =
+        json!({"type": "webhook", "url": endpoint.url(), "attempts": 1, "streams": ["telemetry"]});
+    api.put("sinks/hook", &spec);
+    api.delivered("hook", 0);
+    endpoint.answer_with(Some(502));
+    let mut device = client(node.at.mqtt, "d");
+    for n in 0..3 {
+        publish(&mut device, &telemetry("d"), &json!({"n": n}));
+    }
+    // By now the pause between attempts is long, so the recovery does not fall between an attempt and its probe.
+    let failing = api.until("hook", |status| status["retries"].as_u64() > Some(4));
+    assert_eq!(failing["dead_letters"], 0);
+    endpoint.answer_with(Some(200));
+    assert_eq!(api.delivered("hook", 3)["dead_letters"], 0);
+    assert_eq!(numbers(&endpoint.take()).last(), Some(&2.0));
 }
 
 fn metrics_show_what_alerts_and_dashboard_read(node: &Node) {

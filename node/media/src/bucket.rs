@@ -1,6 +1,6 @@
 //! An S3-compatible store: one object for each file, by presigned requests (Signature Version 4).
 
-use std::{fmt, io, time::Duration};
+use std::{fmt, io, os::unix::fs::FileExt as _, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::stream;
@@ -9,7 +9,10 @@ use hyper::{Method, Request, StatusCode, body::Frame, header, http::request::Bui
 use metrics::counter;
 use rustls::ClientConfig;
 use rusty_s3::{Credentials, S3Action as _, UrlStyle};
-use tokio::io::AsyncReadExt as _;
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
 use umbel_core::event::FileId;
 use umbel_web::{Answer, Bounds, Web};
 
@@ -23,6 +26,11 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 /// Of an answer that says why not.
 const REASON_BYTES_MAX: usize = 4 << 10;
+const RETRY_PAUSES: [Duration; 3] = [
+    Duration::from_millis(100),
+    Duration::from_millis(400),
+    Duration::from_millis(1600),
+];
 const CHUNK_BYTES: usize = 128 << 10;
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;
@@ -105,20 +113,17 @@ impl Client {
     ) -> Result<(), MediaError> {
         let (bucket, key) = (&self.bucket, self.key(id));
         let action = bucket.address.put_object(Some(&bucket.credentials), &key);
-        let request = request(Method::PUT, action.sign(SIGNED_FOR).as_str());
-        let chunks = stream::try_unfold(tokio::fs::File::from_std(file), async |mut file| {
-            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-            let read = file.read_buf(&mut chunk).await?;
-            io::Result::Ok((read > 0).then(|| (Frame::data(Bytes::from(chunk)), file)))
-        });
         let bounds = Bounds {
             bytes: REASON_BYTES_MAX,
             time: ANSWER_WITHIN + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN),
         };
-        // S3 takes no body in chunks of unknown number.
-        let request = request.header(header::CONTENT_LENGTH, bytes);
-        let body = StreamBody::new(chunks).boxed_unsync();
-        self.call(request, body, bounds).await.map(drop)
+        let (url, file) = (action.sign(SIGNED_FOR), Arc::new(file));
+        let attempt = || {
+            // S3 takes no body in chunks of unknown number.
+            let request = request(Method::PUT, url.as_str()).header(header::CONTENT_LENGTH, bytes);
+            (request, contents(Arc::clone(&file)))
+        };
+        self.call(attempt, bounds).await.map(drop)
     }
 
     pub(crate) async fn read(
@@ -133,9 +138,14 @@ impl Client {
         let (bucket, key) = (&self.bucket, self.key(id));
         let action = bucket.address.get_object(Some(&bucket.credentials), &key);
         let range = format!("bytes={offset}-{}", offset + bytes as u64 - 1);
-        let request = request(Method::GET, action.sign(SIGNED_FOR).as_str());
-        let request = request.header(header::RANGE, range);
-        let answer = self.call(request, nothing(), small(bytes)).await?;
+        let url = action.sign(SIGNED_FOR);
+        let attempt = || {
+            (
+                request(Method::GET, url.as_str()).header(header::RANGE, &range),
+                nothing(),
+            )
+        };
+        let answer = self.call(attempt, small(bytes)).await?;
         if answer.is_cut || answer.body.len() != bytes {
             return Err(failed(
                 "it answers with other bytes than those asked for".to_owned(),
@@ -149,21 +159,31 @@ impl Client {
         let action = bucket
             .address
             .delete_object(Some(&bucket.credentials), &key);
-        let request = request(Method::DELETE, action.sign(SIGNED_FOR).as_str());
-        match self.call(request, nothing(), small(0)).await {
+        let url = action.sign(SIGNED_FOR);
+        let attempt = || (request(Method::DELETE, url.as_str()), nothing());
+        match self.call(attempt, small(0)).await {
             Ok(_) | Err(MediaError::Gone) => Ok(()),
             Err(why) => Err(why),
         }
     }
 
+    /// Sends a request, and retries after errors such as `InternalError` and `SlowDown`.
     async fn call(
         &self,
-        request: Builder,
-        body: Body,
+        attempt: impl Fn() -> (Builder, Body),
         bounds: Bounds,
     ) -> Result<Answer, MediaError> {
-        let request = request.body(body).map_err(|why| failed(why.to_string()))?;
-        let answer = self.web.call(request, bounds).await;
+        let (began, mut pauses) = (Instant::now(), RETRY_PAUSES.into_iter());
+        let answer = loop {
+            let (request, body) = attempt();
+            let request = request.body(body).map_err(|why| failed(why.to_string()))?;
+            let answer = self.web.call(request, bounds).await;
+            let is_final = answer.as_ref().is_ok_and(|answer| !answer.is_transient());
+            match pauses.next() {
+                Some(pause) if !is_final && began.elapsed() < bounds.time => sleep(pause).await,
+                Some(_) | None => break answer,
+            }
+        };
         let answer = answer.map_err(|unanswered| failed(unanswered.detail))?;
         if answer.status.is_success() {
             return Ok(answer);
@@ -187,6 +207,21 @@ impl Client {
 
 fn request(method: Method, url: &str) -> Builder {
     Request::builder().method(method).uri(url)
+}
+
+/// Streams a file from its start. Reads by offset, because an abandoned attempt may still be reading.
+fn contents(file: Arc<std::fs::File>) -> Body {
+    let chunks = stream::try_unfold((file, 0), async |(file, offset)| {
+        let read = spawn_blocking(move || {
+            let mut chunk = vec![0; CHUNK_BYTES];
+            let read = file.read_at(&mut chunk, offset)?;
+            chunk.truncate(read);
+            let next = (file, offset + read as u64);
+            io::Result::Ok((read > 0).then(|| (Frame::data(Bytes::from(chunk)), next)))
+        });
+        read.await?
+    });
+    StreamBody::new(chunks).boxed_unsync()
 }
 
 fn nothing() -> Body {

@@ -6,14 +6,14 @@ use lettre::{
     Address, Message,
     message::{
         Mailbox,
-        header::{ContentType, HeaderName, HeaderValue},
+        header::{ContentType, HeaderName, HeaderValue, MIME_VERSION_1_0},
     },
     transport::smtp::{
         self,
         authentication::{Credentials, DEFAULT_MECHANISMS},
         client::{AsyncSmtpConnection, Certificate, TlsParameters},
         commands::{Data, Mail, Rcpt},
-        extension::{ClientId, MailParameter},
+        extension::{ClientId, Extension, MailParameter},
     },
 };
 use tokio::{
@@ -30,24 +30,41 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 const QUIT_WITHIN: Duration = Duration::from_secs(1);
 
 pub(crate) async fn send(server: &Smtp, key: &str, text: &Text) -> Result<(), Failure> {
-    let mail = mail(server, key, text)?;
+    let from = mailbox(&server.from)?;
+    let to = server.to.iter().map(|to| mailbox(to));
+    let mut to = to.collect::<Result<Vec<_>, _>>()?;
     let settings = server.clone();
     // It reads the system's authorities from the disk.
     let tls = spawn_blocking(move || tls(&settings)).await;
     let tls = tls.map_err(|error| Failure::transient(error.to_string()))?;
     let tls = tls.map_err(|error| Failure::permanent(error.to_string()))?;
-    let mut connection = Box::pin(connect(server, tls))
+    let mut connection = Box::pin(connect(server, tls, &from))
         .await
         .map_err(|error| failure(&error))?;
-    let refused = transfer(&mut connection, &mail).await;
+    // RFC 6531, 3.2: only a server that offers SMTPUTF8 may be sent such an address.
+    let has_utf8 = connection
+        .server_info()
+        .supports_feature(Extension::SmtpUtfEight);
+    let unfit = to.extract_if(.., |to| !has_utf8 && !to.email.user().is_ascii());
+    let why = "the server does not support SMTPUTF8, which this address needs";
+    let mut refused: Vec<_> = unfit
+        .map(|to| (to.email, Failure::permanent(why)))
+        .collect();
+    let rejected = if to.is_empty() {
+        Ok(Vec::new())
+    } else {
+        transfer(&mut connection, &mail(from, to, key, text)?).await
+    };
     drop(timeout(QUIT_WITHIN, connection.abort()).await);
-    let refused = refused.map_err(|error| failure(&error))?;
+    refused.extend(rejected.map_err(|error| failure(&error))?);
     if refused.is_empty() {
         return Ok(());
     }
     let (all, named) = (
         server.to.len(),
-        refused.iter().map(|(to, error)| format!("{to}: {error}")),
+        refused
+            .iter()
+            .map(|(to, error)| format!("{to}: {}", error.detail)),
     );
     let reached = all.saturating_sub(refused.len());
     Err(Failure {
@@ -56,7 +73,7 @@ pub(crate) async fn send(server: &Smtp, key: &str, text: &Text) -> Result<(), Fa
             named.collect::<Vec<_>>().join("; ")
         ),
         // Those who have it must not get it again.
-        is_permanent: reached > 0 || refused.iter().all(|(_, error)| error.is_permanent()),
+        is_permanent: reached > 0 || refused.iter().all(|(_, error)| error.is_permanent),
         retry_after: None,
     })
 }
@@ -64,8 +81,11 @@ pub(crate) async fn send(server: &Smtp, key: &str, text: &Text) -> Result<(), Fa
 async fn connect(
     server: &Smtp,
     tls: Option<TlsParameters>,
+    from: &Mailbox,
 ) -> Result<AsyncSmtpConnection, smtp::Error> {
-    let (at, me) = ((server.host.as_str(), server.port), ClientId::default());
+    // Relays such as Google's reject a greeting with a loopback address or `localhost`.
+    let me = ClientId::Domain(from.email.domain().to_owned());
+    let at = (server.host.as_str(), server.port);
     let at_once = tls.clone().filter(|_| server.tls == SmtpTls::Implicit);
     let mut connection =
         AsyncSmtpConnection::connect_tokio1(at, Some(CONNECT_WITHIN), &me, at_once, None).await?;
@@ -85,7 +105,7 @@ async fn connect(
 async fn transfer(
     connection: &mut AsyncSmtpConnection,
     mail: &Message,
-) -> Result<Vec<(Address, smtp::Error)>, smtp::Error> {
+) -> Result<Vec<(Address, Failure)>, smtp::Error> {
     let (envelope, bytes) = (mail.envelope(), mail.formatted());
     // Text is encoded: only an address can be beyond ASCII (RFC 6531).
     let options = Vec::from_iter((!bytes.is_ascii()).then_some(MailParameter::SmtpUtfEight));
@@ -96,7 +116,7 @@ async fn transfer(
     for to in envelope.to() {
         match connection.command(Rcpt::new(to.clone(), Vec::new())).await {
             Ok(_) => {},
-            Err(error) if error.status().is_some() => refused.push((to.clone(), error)),
+            Err(error) if error.status().is_some() => refused.push((to.clone(), failure(&error))),
             Err(error) => return Err(error),
         }
     }
@@ -115,18 +135,18 @@ fn failure(error: &smtp::Error) -> Failure {
     }
 }
 
-fn mail(server: &Smtp, key: &str, text: &Text) -> Result<Message, Failure> {
-    let from = mailbox(&server.from)?;
+fn mail(from: Mailbox, to: Vec<Mailbox>, key: &str, text: &Text) -> Result<Message, Failure> {
     // RFC 3834: nobody's note of absence answers it.
     let automatic = HeaderName::new_from_ascii_str("Auto-Submitted");
     let mut mail = Message::builder()
         .message_id(Some(format!("<{key}@{}>", from.email.domain())))
         .from(from)
         .subject(&text.title)
+        .header(MIME_VERSION_1_0)
         .header(ContentType::TEXT_PLAIN)
         .raw_header(HeaderValue::new(automatic, "auto-generated".to_owned()));
-    for to in &server.to {
-        mail = mail.to(mailbox(to)?);
+    for to in to {
+        mail = mail.to(to);
     }
     let mail = mail.body(text.plain() + "\n");
     mail.map_err(|error| Failure::permanent(error.to_string()))
@@ -138,7 +158,11 @@ fn mailbox(said: &str) -> Result<Mailbox, Failure> {
         .strip_suffix('>')
         .and_then(|rest| rest.rsplit_once('<'));
     let (name, address) = named.unwrap_or(("", said));
-    let address = address.parse::<Address>();
+    // Punycode needs no SMTPUTF8.
+    let ascii = address
+        .rsplit_once('@')
+        .and_then(|(user, domain)| Some(format!("{user}@{}", idna::domain_to_ascii(domain).ok()?)));
+    let address = ascii.as_deref().unwrap_or(address).parse::<Address>();
     let address = address.map_err(|error| Failure::permanent(format!("`{said}`: {error}")))?;
     let name = name.trim().trim_matches('"');
     Ok(Mailbox::new(

@@ -8,6 +8,7 @@ mod email;
 mod http;
 pub mod metrics;
 mod notifier;
+mod pace;
 mod payload;
 mod slack;
 mod telegram;

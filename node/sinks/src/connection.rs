@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rustls::ClientConfig;
-use tokio::task::spawn_blocking;
+use tokio::{task::spawn_blocking, time::Instant};
 use umbel_core::{
     catalog::{Fault, Name, sealed::is_plain},
     sink::{Sink, Target, Tls},
@@ -24,6 +24,10 @@ pub(crate) struct Item {
     pub(crate) record: Record,
     /// How often the server failed while it had this record in hand.
     pub(crate) failures: u32,
+    /// When its last attempt began.
+    pub(crate) sent_at: Instant,
+    /// Set by the first failure that this record may have caused.
+    pub(crate) suspicion: Option<Suspicion>,
     /// Nothing while it is still to be sent.
     pub(crate) outcome: Option<Outcome>,
 }
@@ -38,12 +42,41 @@ pub(crate) enum Outcome {
     Refused(String),
 }
 
+/// The failures that a record may have caused.
+#[derive(Debug)]
+pub(crate) struct Suspicion {
+    first_failed_at: Instant,
+    last_sent_at: Instant,
+    /// The error, once the record has used up its attempts.
+    exhausted: Option<String>,
+}
+
 impl Item {
-    /// The server failed, and this record may be the cause: after so many tries it makes way for the others.
+    /// Counts a failure that this record may have caused.
     pub(crate) fn suspect(&mut self, why: &str, attempts: u32) {
-        self.failures += 1;
-        if self.failures >= attempts {
-            self.outcome = Some(Outcome::Refused(format!("{why} (tried {attempts} times)")));
+        self.failures = self.failures.saturating_add(1);
+        let first_failed_at = self.suspicion.as_ref().map(|known| known.first_failed_at);
+        self.suspicion = Some(Suspicion {
+            first_failed_at: first_failed_at.unwrap_or_else(Instant::now),
+            last_sent_at: self.sent_at,
+            exhausted: (self.failures >= attempts)
+                .then(|| format!("{why} (tried {} times)", self.failures)),
+        });
+    }
+
+    /// Whether it has used up its attempts.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.suspicion
+            .as_ref()
+            .is_some_and(|known| known.exhausted.is_some())
+    }
+
+    /// Makes the record a dead letter if it failed before and after the destination accepted a record sent at `accepted_at`.
+    pub(crate) fn convict(&mut self, accepted_at: Instant) {
+        if let (None, Some(known)) = (&self.outcome, &self.suspicion)
+            && (known.first_failed_at..=known.last_sent_at).contains(&accepted_at)
+        {
+            self.outcome = known.exhausted.clone().map(Outcome::Refused);
         }
     }
 }

@@ -2,11 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use umbel_core::{
     backoff::{Backoff, Jitter},
     catalog::Name,
     sink::Target,
+    time::Timestamp,
     topic::mix,
 };
 
@@ -30,6 +31,8 @@ const RETRY_AFTER_MAX: Duration = Duration::from_mins(5);
 const RECONNECT_AFTER: Duration = Duration::from_secs(1);
 /// A server that refuses so many records, and takes none, is failing.
 const REFUSALS_MAX: u32 = 10;
+/// How many batches ahead a probe is looked for, while a suspect record blocks the spool.
+const LOOKAHEAD: u8 = 16;
 const BATCH_BYTES: u64 = 1 << 20;
 /// After so long a device may have come back through another node, whose records do not wait for these.
 const LATE_AFTER: Duration = Duration::from_mins(1);
@@ -46,12 +49,18 @@ pub(crate) struct Delivery {
     failures: u32,
     /// Dead letters since then.
     refusals: u32,
+    /// Probes since then.
+    probes: usize,
+    /// When the latest record was sent that the server accepted.
+    accepted_at: Option<Instant>,
 }
 
 struct Batch {
     items: Vec<Item>,
     dead: Vec<Dead>,
     end: Position,
+    /// The number of the first record after it.
+    next: u64,
 }
 
 impl Delivery {
@@ -63,6 +72,8 @@ impl Delivery {
             batch: None,
             failures: 0,
             refusals: 0,
+            probes: 0,
+            accepted_at: None,
         }
     }
 
@@ -93,6 +104,9 @@ impl Delivery {
                 Ok(()) => RECONNECT_AFTER,
                 Err(failure) => {
                     self.queue.stats.failed(Direction::Out, &failure.detail);
+                    if let Err(failure) = Box::pin(self.probe()).await {
+                        tracing::debug!(sink = %self.name, why = failure.detail, "a probe failed");
+                    }
                     let draw = mix(self.run, self.failures.into());
                     let pause = BACKOFF.delay(self.failures, draw);
                     self.failures = self.failures.saturating_add(1);
@@ -112,7 +126,7 @@ impl Delivery {
         }
         loop {
             if self.batch.is_none() {
-                self.batch = self.read(connection.batch_max()).await?;
+                self.batch = self.read(connection.batch_max(), BATCH_BYTES).await?;
             }
             if self.batch.is_some() {
                 self.send(connection.as_mut()).await?;
@@ -139,26 +153,36 @@ impl Delivery {
     }
 
     /// The next records, if there are any.
-    async fn read(&self, records_max: usize) -> Result<Option<Batch>, String> {
-        let oldest = self.queue.read(records_max, BATCH_BYTES).await?;
+    async fn read(&self, records_max: usize, bytes_max: u64) -> Result<Option<Batch>, String> {
+        let oldest = self.queue.read(records_max, bytes_max).await?;
         let all = oldest.records.len();
+        // A probe reads the current batch again.
+        let known = self.batch.as_ref().map_or(0, |batch| batch.next);
+        let next = oldest.first + all as u64;
         let item = |(number, bytes): (u64, bytes::Bytes)| {
             Some(Item {
                 number,
                 record: Record::decode(bytes.clone())?,
                 bytes,
                 failures: 0,
+                sent_at: Instant::now(),
+                suspicion: None,
                 outcome: None,
             })
         };
         let items: Vec<_> = (oldest.first..)
             .zip(oldest.records)
+            .filter(|(number, _)| *number >= known)
             .filter_map(item)
             .collect();
         let stats = &self.queue.stats;
-        stats.lost(Loss::Damaged, (all - items.len()) as u64);
-        stats.oldest(items.first().map(|first| first.record.received_at()));
-        Ok((all > 0).then_some(Batch {
+        let new = next.saturating_sub(known.max(oldest.first));
+        stats.lost(Loss::Damaged, new - items.len() as u64);
+        if self.batch.is_none() {
+            stats.oldest(items.first().map(|first| first.record.received_at()));
+        }
+        Ok((new > 0).then_some(Batch {
+            next,
             items,
             dead: Vec::new(),
             end: oldest.end,
@@ -170,12 +194,77 @@ impl Delivery {
         let Some(batch) = &mut self.batch else {
             return Ok(());
         };
-        let (now, stats) = (self.queue.host.now(), &self.queue.stats);
-        for Item { record, .. } in &mut batch.items {
-            record.is_late |=
-                record.id.run != self.run || now.since(record.received_at()) > LATE_AFTER;
-        }
+        prepare(&mut batch.items, self.run, self.queue.host.now());
         let sent = connection.send(&mut batch.items).await;
+        self.settle().await?;
+        sent
+    }
+
+    /// Sends a later record while one has used up its attempts. That tells a bad record from an outage.
+    async fn probe(&mut self) -> Result<(), Failure> {
+        let is_blocked = |batch: &Batch| batch.items.iter().any(Item::is_exhausted);
+        if !self.batch.as_ref().is_some_and(is_blocked) {
+            return Ok(());
+        }
+        let mut connection = Box::pin(connect(&self.name, &self.queue)).await?;
+        let records_max = connection.batch_max() * usize::from(LOOKAHEAD);
+        let more = self
+            .read(records_max, BATCH_BYTES * u64::from(LOOKAHEAD))
+            .await?;
+        let Some(batch) = &mut self.batch else {
+            return Ok(());
+        };
+        if let Some(more) = more {
+            batch.items.extend(more.items);
+            (batch.end, batch.next) = (more.end, more.next);
+        }
+        let suspect = batch.items.iter().position(Item::is_exhausted);
+        let others = (0..batch.items.len()).filter(|at| Some(*at) != suspect);
+        let Some(at) = others.cycle().nth(self.probes % batch.items.len().max(1)) else {
+            return Ok(());
+        };
+        self.probes += 1;
+        let (earlier, rest) = batch.items.split_at_mut(at);
+        let Some(probe) = rest.first_mut() else {
+            return Ok(());
+        };
+        prepare(std::slice::from_mut(probe), self.run, self.queue.host.now());
+        let sent = connection.send(std::slice::from_mut(probe)).await;
+        if probe.outcome == Some(Outcome::Delivered) {
+            let key = probe.record.key();
+            let mut must_repeat = false;
+            for item in earlier.iter_mut().filter(|item| item.record.key() == key) {
+                item.record.is_late = true;
+                must_repeat |= !item.is_exhausted();
+            }
+            self.accepted_at = Some(probe.sent_at);
+            // It overtook good records of its device, so it is sent again after them.
+            if must_repeat {
+                probe.outcome = None;
+            }
+        }
+        self.settle().await?;
+        sent
+    }
+
+    /// Counts and removes the records that have an outcome, and commits the batch when none is left.
+    async fn settle(&mut self) -> Result<(), String> {
+        let Some(batch) = &mut self.batch else {
+            return Ok(());
+        };
+        let (now, stats) = (self.queue.host.now(), &self.queue.stats);
+        let accepted = batch
+            .items
+            .iter()
+            .filter(|item| item.outcome == Some(Outcome::Delivered));
+        let (before, latest) = (self.accepted_at, accepted.map(|item| item.sent_at).max());
+        self.accepted_at = before.max(latest);
+        for accepted_at in [before, latest].into_iter().flatten() {
+            batch
+                .items
+                .iter_mut()
+                .for_each(|item| item.convict(accepted_at));
+        }
         let (mut delivered, mut skipped) = (0, 0);
         for item in batch.items.extract_if(.., |item| item.outcome.is_some()) {
             match item.outcome {
@@ -197,11 +286,20 @@ impl Delivery {
         stats.delivered(delivered);
         stats.skipped(skipped);
         if delivered > 0 {
-            (self.failures, self.refusals) = (0, 0);
+            (self.failures, self.refusals, self.probes) = (0, 0, 0);
         }
         if let Some(done) = self.batch.take_if(|batch| batch.items.is_empty()) {
             self.queue.commit(done.end, done.dead).await?;
         }
-        sent
+        Ok(())
+    }
+}
+
+fn prepare(items: &mut [Item], run: u64, now: Timestamp) {
+    let sent_at = Instant::now();
+    for item in items {
+        let record = &mut item.record;
+        record.is_late |= record.id.run != run || now.since(record.received_at()) > LATE_AFTER;
+        item.sent_at = sent_at;
     }
 }

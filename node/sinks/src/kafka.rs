@@ -22,6 +22,7 @@ use crate::{
     connection::{Connection, Failure, Item, Outcome},
     f2, format,
     record::{Body, Record},
+    verdict::Verdict,
 };
 
 const ASK_WITHIN: Duration = Duration::from_secs(10);
@@ -30,9 +31,11 @@ const LOOKS_MILLIS: [u64; 5] = [1000, 1000, 2000, 3000, 3000];
 /// "All brokers are down" is also said when one address of a name fails and the next is about to be tried.
 const DOWN_FOR: Duration = Duration::from_secs(2);
 
-const SETTINGS: [(&str, &str); 12] = [
+const SETTINGS: [(&str, &str); 13] = [
     ("client.id", "umbel"),
     ("enable.idempotence", "true"),
+    // Otherwise the batches after a rejected one are written, and overtake it.
+    ("enable.gapless.guarantee", "true"),
     ("acks", "all"),
     // That of the Java client, so that others find a device's partition by its key.
     ("partitioner", "murmur2_random"),
@@ -287,12 +290,7 @@ impl Producer {
         let (code, topic) = (error.rdkafka_error_code(), &self.target.topic);
         let why = code.map_or_else(|| error.to_string(), |code| code.to_string());
         let why = format!("the topic `{topic}` did not take a record: {why}");
-        let of_records = [
-            Code::MessageSizeTooLarge,
-            Code::MessageBatchTooLarge,
-            Code::InvalidRecord,
-        ];
-        if code.is_some_and(|code| of_records.contains(&code)) {
+        if code.map(Verdict::of_kafka) == Some(Verdict::DeadLetter) {
             NotTaken::Refused(why)
         } else {
             NotTaken::Failed(why)
@@ -301,7 +299,8 @@ impl Producer {
 
     async fn send_all(&self, items: &mut [Item]) -> Result<(), Failure> {
         // A broker refuses all that came in one request: those are sent again one by one.
-        let alone = items.iter().take_while(|item| item.failures > 0).count();
+        let last = items.iter().rposition(|item| item.failures > 0);
+        let alone = last.map_or(0, |last| last + 1);
         let (suspects, others) = items.split_at_mut(alone);
         for item in suspects {
             item.outcome = Some(match self.confirm(self.enqueue(&item.record)).await {
@@ -318,6 +317,8 @@ impl Producer {
         for (item, enqueued) in others.iter_mut().zip(enqueued) {
             let has_left = enqueued.is_ok();
             match self.confirm(enqueued).await {
+                // It is sent again, so that it stays behind the rejected ones.
+                Ok(Outcome::Delivered) if refusal.is_some() => {},
                 Ok(outcome) => item.outcome = Some(outcome),
                 Err(NotTaken::Refused(why)) if !has_left => {
                     item.outcome = Some(Outcome::Refused(why));

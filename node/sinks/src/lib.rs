@@ -24,6 +24,7 @@ mod record;
 mod sinks;
 mod spool;
 mod stats;
+mod verdict;
 mod webhook;
 
 pub use connection::check;

@@ -71,15 +71,21 @@ impl Record {
         match &self.body {
             Body::Report(report, _) => Some(report.device.clone()),
             Body::Message(message) => {
-                device_scope(&message.topic).or_else(|| message.publisher.as_ref()?.as_device())
+                let of_event = || DeviceId::parse(client_of_event(&message.topic)?).ok();
+                let named = device_scope(&message.topic).or_else(of_event);
+                named.or_else(|| message.publisher.as_ref()?.as_device())
             },
         }
     }
 
     /// Records with the same key keep their order.
     pub(crate) fn key(&self) -> String {
-        self.device()
-            .map_or_else(|| self.topic().to_owned(), String::from)
+        let other = || {
+            client_of_event(self.topic())
+                .unwrap_or_else(|| self.topic())
+                .to_owned()
+        };
+        self.device().map_or_else(other, String::from)
     }
 
     /// Reads what [`put_report`] or [`put_message`] wrote.
@@ -103,6 +109,17 @@ impl Record {
             body,
             ids,
         })
+    }
+}
+
+/// The client that a lifecycle event is about.
+fn client_of_event(topic: &str) -> Option<&str> {
+    let mut levels = topic.strip_prefix("$aws/events/")?.splitn(3, '/');
+    match (levels.next()?, levels.next()?, levels.next()?) {
+        ("presence" | "subscriptions", _, client)
+        | ("certificates", "expiring", client)
+        | ("thing", client, _) => Some(client),
+        _ => None,
     }
 }
 
@@ -373,6 +390,28 @@ pub(crate) mod tests {
 
     const TIME: &[u8] = &AT.millis().to_le_bytes();
     const NAME: &[u8] = b"\xab\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0";
+
+    #[test]
+    fn the_lifecycle_events_of_one_client_have_one_key() {
+        for (topic, key) in [
+            ("$aws/events/presence/connected/pump", "pump"),
+            ("$aws/events/presence/disconnected/pump", "pump"),
+            ("$aws/events/thing/pump/updated", "pump"),
+            ("$aws/events/presence/connected/app/1", "app/1"),
+            (
+                "$aws/events/job/pump/completed",
+                "$aws/events/job/pump/completed",
+            ),
+        ] {
+            let record = Record {
+                id: ID,
+                is_late: false,
+                body: Body::Message(message(topic, b"")),
+                ids: None,
+            };
+            assert_eq!(record.key(), key);
+        }
+    }
 
     #[test]
     fn a_report_keeps_its_bytes() {

@@ -10,10 +10,11 @@ use std::{
 use futures_util::future::{BoxFuture, join_all, pending};
 use http_body_util::Full;
 use hyper::{
-    Request, StatusCode,
+    Request,
     header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT},
 };
 use rustls::{ClientConfig, RootCertStore};
+use tokio::time::Instant;
 use umbel_core::sink::Webhook;
 use umbel_web::{Answer, Bounds, Web, webhook::SigningKey};
 
@@ -22,6 +23,7 @@ use crate::{
     format::{CLOUD_EVENTS, cloud_event},
     host::Host,
     record::Record,
+    verdict::Verdict,
 };
 
 /// Requests at once. Those of one device take their turns.
@@ -37,29 +39,6 @@ pub(crate) struct Endpoint {
     web: Web,
     key: Option<SigningKey>,
     host: Arc<dyn Host>,
-}
-
-/// What an answer says about its record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
-    Taken,
-    /// The record is at fault.
-    Refused,
-    /// The record or the server.
-    Suspect,
-    /// The server or the sink, whatever the record is.
-    Unavailable,
-}
-
-impl Verdict {
-    const fn of(status: StatusCode) -> Self {
-        match status.as_u16() {
-            200..=299 => Self::Taken,
-            300..=399 | 401 | 403 | 407 | 408 | 429 | 503 => Self::Unavailable,
-            404 | 405 | 410 | 500.. => Self::Suspect,
-            _ => Self::Refused,
-        }
-    }
 }
 
 impl Endpoint {
@@ -87,33 +66,37 @@ impl Endpoint {
     async fn send_in_order(&self, items: Vec<&mut Item>) -> Result<(), Failure> {
         for item in items {
             let request = self.request(&item.record)?;
+            item.sent_at = Instant::now();
             let (verdict, failure, said) = match self.web.call(request, BOUNDS).await {
+                Ok(answer) if answer.status.is_success() => {
+                    item.outcome = Some(Outcome::Delivered);
+                    continue;
+                },
                 Ok(answer) => {
                     let failure = Failure {
                         detail: format!("the endpoint answered {}", answer.status),
                         retry_after: answer.retry_after,
                     };
-                    (Verdict::of(answer.status), failure, self.said(&answer))
+                    (Verdict::of_http(answer.status), failure, self.said(&answer))
                 },
                 Err(silence) => {
                     let failure = format!("the endpoint does not answer: {silence}").into();
                     let verdict = if silence.was_sent {
                         Verdict::Suspect
                     } else {
-                        Verdict::Unavailable
+                        Verdict::RetryLater
                     };
                     (verdict, failure, String::new())
                 },
             };
             let why = || format!("{}{said}", failure.detail);
             match verdict {
-                Verdict::Taken => item.outcome = Some(Outcome::Delivered),
-                Verdict::Refused => item.outcome = Some(Outcome::Refused(why())),
+                Verdict::DeadLetter => item.outcome = Some(Outcome::Refused(why())),
                 Verdict::Suspect => {
                     item.suspect(&why(), self.target.attempts);
                     return Err(failure);
                 },
-                Verdict::Unavailable => return Err(failure),
+                Verdict::RetryLater => return Err(failure),
             }
         }
         Ok(())

@@ -1,15 +1,19 @@
 //! Tells chats of Telegram what cameras see, and when they come and go.
 //!
 //! The owner of a camera hears all parts of its events, whichever nodes took them, so it alone speaks. What a chat was told of an
-//! event is noted in the cluster: a picture finds its message after a restart, too. Each message has a task of its own, and one
-//! that has to wait holds up no other.
+//! event is noted in the cluster: a picture finds its message after a restart, too. Each message has a task of its own.
+//! Messages about connections are sent in order, so that a chat ends with a camera's current state.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use metrics::{counter, describe_counter};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Semaphore, mpsc, watch},
+    sync::{
+        Semaphore, mpsc,
+        oneshot::{self, error::TryRecvError},
+        watch,
+    },
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
@@ -47,8 +51,10 @@ const BACKOFF: Backoff = Backoff {
 const REMEMBERED: Duration = Duration::from_hours(24);
 /// Messages that wait for their picture or for another try.
 const WAITING_MAX: usize = 4096;
-/// Requests at once to one chat: each holds its picture in memory.
-const SENDING_MAX: usize = 8;
+/// Requests at once to one chat. Each holds its picture in memory, and an alert waits behind them for the chat's rate limit.
+const SENDING_MAX: usize = 3;
+/// How long a message about a connection waits for the earlier ones before it is dropped.
+const QUEUED_FOR: Duration = Duration::from_hours(6);
 /// Telegram takes no larger one.
 const PICTURE_BYTES_MAX: u64 = 10 << 20;
 /// What is noted of a message that gets no picture any more. Of one that still may, its number is.
@@ -143,6 +149,8 @@ struct Waiting {
     telegram: Arc<Telegram>,
     tasks: JoinSet<Option<(Subject, Occasion, u64)>>,
     events: BTreeMap<Subject, watch::Sender<Event>>,
+    /// By channel: closes when its last message about a connection is done.
+    connections: BTreeMap<Name, oneshot::Receiver<()>>,
 }
 
 async fn run(telegram: Arc<Telegram>, mut news: mpsc::Receiver<News>) {
@@ -150,6 +158,7 @@ async fn run(telegram: Arc<Telegram>, mut news: mpsc::Receiver<News>) {
         telegram,
         tasks: JoinSet::new(),
         events: BTreeMap::new(),
+        connections: BTreeMap::new(),
     };
     loop {
         tokio::select! {
@@ -176,9 +185,22 @@ impl Waiting {
                 News::Connection(camera, is_online, at) => {
                     let (telegram, camera) = (Arc::clone(&self.telegram), camera.clone());
                     let change = (*is_online, *at);
+                    let (done, next) = oneshot::channel();
+                    self.connections
+                        .retain(|_, last| last.try_recv() == Err(TryRecvError::Empty));
+                    let earlier = self.connections.insert(channel.name.clone(), next);
                     self.tasks.spawn(async move {
+                        let queued_at = Instant::now();
+                        if let Some(earlier) = earlier {
+                            let _closed = earlier.await;
+                        }
                         let tell = || telegram.tell_connection(&channel.name, &camera, change);
-                        persist(&channel.name, tell).await;
+                        if queued_at.elapsed() < QUEUED_FOR {
+                            persist(&channel.name, tell).await;
+                        } else {
+                            counter!(DROPPED).increment(1);
+                        }
+                        drop(done);
                         None
                     });
                 },

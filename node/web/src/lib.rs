@@ -1,6 +1,7 @@
 //! Questions to servers that the configuration names: bounded in time and in bytes, to the address that is named, and with no
 //! redirects. Internal to Umbel.
 
+mod connect;
 mod tls;
 pub mod webhook;
 
@@ -13,20 +14,15 @@ use hyper::{
     header::RETRY_AFTER,
 };
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
-    rt::TokioExecutor,
-};
+use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::time::timeout;
 
 pub use self::tls::{TlsError, client_config};
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(3);
-
 /// A client for one purpose, whose requests have bodies of one type.
 pub struct Web<B = Full<Bytes>> {
-    client: Client<HttpsConnector<HttpConnector>, B>,
+    client: Client<HttpsConnector<connect::Connector>, B>,
     allows_http: bool,
 }
 
@@ -102,15 +98,11 @@ where
 {
     /// As [`Web::with_tls`], for bodies that need not be in memory as a whole.
     pub fn streaming(config: ClientConfig) -> Self {
-        let mut connector = HttpConnector::new();
-        connector.set_connect_timeout(Some(CONNECT_WITHIN));
-        connector.set_nodelay(true);
-        connector.enforce_http(false);
         let connector = HttpsConnectorBuilder::new()
             .with_tls_config(config)
             .https_or_http()
             .enable_http1()
-            .wrap_connector(connector);
+            .wrap_connector(connect::Connector);
         Self {
             client: Client::builder(TokioExecutor::new()).build(connector),
             allows_http: false,

@@ -1,9 +1,18 @@
 //! TLS towards servers that people name, from the PEM texts that they gave.
 
+use std::sync::Arc;
+
 use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    client::{
+        WebPkiServerVerifier,
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_name,
+    },
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
+    server::ParsedCertificate,
 };
+use umbel_pki::Period;
 
 /// Which text is of no use, and why. It quotes none of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,9 +36,14 @@ pub fn client_config(
     ca: Option<&str>,
     identity: Option<(&str, &str)>,
 ) -> Result<ClientConfig, TlsError> {
-    let roots = ca.map(roots).transpose()?.unwrap_or_else(system_roots);
+    let builder = match ca {
+        Some(ca) => versions()
+            .dangerous()
+            .with_custom_certificate_verifier(Named::of(ca)?),
+        None => builder(system_roots()),
+    };
     let Some((chain, key)) = identity else {
-        return Ok(builder(roots).with_no_client_auth());
+        return Ok(builder.with_no_client_auth());
     };
     let wrong = |detail| TlsError {
         member: "key",
@@ -38,7 +52,7 @@ pub fn client_config(
     let chain = certificates("certificate", chain)?;
     let key = PrivateKeyDer::from_pem_slice(key.trim_start_matches('\u{feff}').as_bytes())
         .map_err(|_quotes| wrong("must be the PEM text of a private key without a passphrase"))?;
-    builder(roots)
+    builder
         .with_client_auth_cert(chain, key)
         .map_err(|_why| wrong("is not the key of `certificate`, or of a kind that cannot be used"))
 }
@@ -46,10 +60,13 @@ pub fn client_config(
 pub(crate) fn builder(
     roots: RootCertStore,
 ) -> rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert> {
+    versions().with_root_certificates(roots)
+}
+
+fn versions() -> rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier> {
     ClientConfig::builder_with_provider(umbel_pki::provider())
         .with_safe_default_protocol_versions()
         .expect("our cryptography is for these versions")
-        .with_root_certificates(roots)
 }
 
 pub(crate) fn system_roots() -> RootCertStore {
@@ -58,12 +75,76 @@ pub(crate) fn system_roots() -> RootCertStore {
     roots
 }
 
-fn roots(pem: &str) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates("ca", pem)? {
-        roots.add(certificate).map_err(|_why| unreadable("ca"))?;
+/// Trusts the certificates in `ca` as CAs, and also as the server's own. webpki alone rejects the latter if it has `CA:TRUE`,
+/// which `openssl req -x509` sets.
+#[derive(Debug)]
+struct Named {
+    certificates: Vec<CertificateDer<'static>>,
+    webpki: Arc<WebPkiServerVerifier>,
+}
+
+impl Named {
+    fn of(pem: &str) -> Result<Arc<Self>, TlsError> {
+        let (certificates, mut roots) = (certificates("ca", pem)?, RootCertStore::empty());
+        for certificate in &certificates {
+            roots
+                .add(certificate.clone())
+                .map_err(|_why| unreadable("ca"))?;
+        }
+        let webpki =
+            WebPkiServerVerifier::builder_with_provider(roots.into(), umbel_pki::provider());
+        let webpki = webpki.build().map_err(|_why| unreadable("ca"))?;
+        Ok(Arc::new(Self {
+            certificates,
+            webpki,
+        }))
     }
-    Ok(roots)
+}
+
+impl ServerCertVerifier for Named {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if !self.certificates.iter().any(|named| named == leaf) {
+            return self
+                .webpki
+                .verify_server_cert(leaf, intermediates, name, ocsp, now);
+        }
+        verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
+        let period = Period::of(leaf).map_err(|_why| CertificateError::BadEncoding)?;
+        match i64::try_from(now.as_secs()).unwrap_or(i64::MAX) {
+            now if now < period.not_before => Err(CertificateError::NotValidYet.into()),
+            now if now > period.not_after => Err(CertificateError::Expired.into()),
+            _ => Ok(ServerCertVerified::assertion()),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.webpki.verify_tls12_signature(message, leaf, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.webpki.verify_tls13_signature(message, leaf, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.webpki.supported_verify_schemes()
+    }
 }
 
 fn certificates(member: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
@@ -76,5 +157,44 @@ const fn unreadable(member: &'static str) -> TlsError {
     TlsError {
         member,
         detail: "is no certificate in PEM; in YAML write it after `|`, so that its lines stay",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// From `openssl req -x509`, for `localhost`.
+    const SELF_SIGNED: &str = "\
+-----BEGIN CERTIFICATE-----
+MIIBkzCCATmgAwIBAgIUcqOjWfeObz3y3NZ2WnxMH3jqY4gwCgYIKoZIzj0EAwIw
+FDESMBAGA1UEAwwJbG9jYWxob3N0MB4XDTI2MTIyNjE5NTc1NloXDTI3MDEyNTE5
+NTc1NlowFDESMBAGA1UEAwwJbG9jYWxob3N0MFkwEwYHKoZIzj0CAQYIKoZIzj0D
+AQcDQgAEE3aFsxkBB0n/KISk2v/eB7cA4tkEiAldMNB4E9dQ4io3PlGXlUyhMzrc
+KtNF3bxLlTFVXfu+/ZKkI6SiF4YOtKNpMGcwHQYDVR0OBBYEFBfpzcDEZGlyyz3g
+AGu86G98ajtqMB8GA1UdIwQYMBaAFBfpzcDEZGlyyz3gAGu86G98ajtqMA8GA1Ud
+EwEB/wQFMAMBAf8wFAYDVR0RBA0wC4IJbG9jYWxob3N0MAoGCCqGSM49BAMCA0gA
+MEUCIEJnw5ThL0SC27S33Te7grpDwoEc/W4gstm19mzNJdcWAiEAocereXrgLCFy
+Y1mL0hv2TNnydzyHLlBPsBeZj4m9KPA=
+-----END CERTIFICATE-----
+";
+
+    #[test]
+    fn a_self_signed_server_in_ca_is_trusted_for_its_name_and_its_validity_period() {
+        let verifier = Named::of(SELF_SIGNED).unwrap();
+        let leaf = &verifier.certificates[0];
+        let period = Period::of(leaf).unwrap();
+        let accepts = |name: &'static str, second: i64| {
+            let now = UnixTime::since_unix_epoch(Duration::from_secs(second.unsigned_abs()));
+            let name = name.try_into().unwrap();
+            verifier
+                .verify_server_cert(leaf, &[], &name, &[], now)
+                .is_ok()
+        };
+        assert!(accepts("localhost", period.not_before));
+        assert!(!accepts("other.example", period.not_before));
+        assert!(!accepts("localhost", period.not_after + 1));
     }
 }

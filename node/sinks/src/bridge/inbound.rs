@@ -3,7 +3,7 @@
 //! Whichever node receives uses the same persistent session there, and acknowledges a message when it is published here. So the
 //! other broker keeps what comes while no node is connected, and two nodes that both think it is their turn get nothing twice.
 
-use std::{convert::Infallible, pin::pin, sync::OnceLock, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, pin::pin, sync::OnceLock, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use rumqttc::v5::{
@@ -25,7 +25,7 @@ use umbel_core::{
     topic::{device_scope, mix},
 };
 
-use super::{PUBLISHER, REQUESTS_MAX, VIA, explain, options, short};
+use super::{PUBLISHER, VIA, explain, options, short};
 use crate::{
     connection::tls_config,
     delivery::BACKOFF,
@@ -36,6 +36,9 @@ use crate::{
 
 /// Messages that are being published here.
 const IN_FLIGHT_MAX: u16 = 64;
+/// Acknowledgements that wait for the socket. Mosquitto before 2.0.13 ignores Receive Maximum, and rumqttc reads up to nine
+/// packets for each that it writes, so most of a backlog waits here. The queue allocates only what it holds.
+const ACKNOWLEDGEMENTS_MAX: usize = 1 << 18;
 /// Devices whose requests are under way at once.
 const LANES: u16 = 16;
 /// How often a message waits for a quota: about ten seconds in all.
@@ -100,11 +103,18 @@ async fn session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
         .set_max_packet_size(Some(PACKET_BYTES_MAX))
         .set_outgoing_inflight_upper_limit(IN_FLIGHT_MAX)
         .set_manual_acks(true);
-    let (client, events) = AsyncClient::new(options, REQUESTS_MAX);
-    let filters = target.inbound.iter().map(|mapping| Filter {
+    let (client, events) = AsyncClient::new(options, ACKNOWLEDGEMENTS_MAX);
+    let (subscribed, covered) = subscriptions(&target.inbound);
+    for filter in covered {
+        // The persistent session may still have it.
+        client
+            .try_unsubscribe(filter)
+            .map_err(|error| error.to_string())?;
+    }
+    let filters = subscribed.iter().map(|filter| Filter {
         preserve_retain: true,
         retain_forward_rule: RetainForwardRule::OnNewSubscribe,
-        ..Filter::new(mapping.filter.as_str(), QoS::AtLeastOnce)
+        ..Filter::new(*filter, QoS::AtLeastOnce)
     });
     let asked = client.try_subscribe_many(filters.collect::<Vec<_>>());
     asked.map_err(|error| error.to_string())?;
@@ -123,6 +133,35 @@ async fn session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
         ended = Box::pin(session.read(events, arrived)) => ended,
         ended = Box::pin(session.publish_all(arrivals)) => ended,
     }
+}
+
+/// Splits the filters into those to subscribe to, and those that another one covers. Mosquitto sends a message once for each
+/// subscription that matches.
+fn subscriptions(mappings: &[Mapping]) -> (Vec<&str>, Vec<&str>) {
+    let all: BTreeSet<_> = mappings.iter().map(|one| one.filter.as_str()).collect();
+    let is_needed = |filter: &&str| {
+        !all.iter()
+            .any(|other| other != filter && covers(other, filter))
+    };
+    all.iter().copied().partition(is_needed)
+}
+
+/// Whether `wide` matches every topic that `narrow` matches.
+fn covers(wide: &str, narrow: &str) -> bool {
+    // A wildcard matches no leading `$`, and a shared subscription gets only some messages.
+    if wide.starts_with('$') != narrow.starts_with('$') || wide.starts_with("$share/") {
+        return false;
+    }
+    let mut narrow = narrow.split('/');
+    for level in wide.split('/') {
+        match (level, narrow.next()) {
+            ("#", _) => return true,
+            ("+", Some(other)) if other != "#" => {},
+            (_, Some(other)) if level == other => {},
+            _ => return false,
+        }
+    }
+    narrow.next().is_none()
 }
 
 impl Session<'_> {
@@ -147,12 +186,12 @@ impl Session<'_> {
 
     /// The filters that were granted go on working beside one that was not.
     fn subscribed(&self, codes: &[SubscribeReasonCode]) {
-        let mut answers = self.target.inbound.iter().zip(codes);
+        let mut answers = subscriptions(&self.target.inbound).0.into_iter().zip(codes);
         let refused = answers.find(|(_, code)| !matches!(code, SubscribeReasonCode::Success(_)));
-        let Some((mapping, code)) = refused else {
+        let Some((filter, code)) = refused else {
             return self.queue.stats.succeeded(Direction::In);
         };
-        let (address, filter) = (&self.target.address, mapping.filter.as_str());
+        let address = &self.target.address;
         let why = format!("{address} refuses the subscription to `{filter}`: {code:?}");
         self.queue.stats.failed(Direction::In, &why);
     }
@@ -244,5 +283,23 @@ impl Session<'_> {
             properties: (properties != Properties::default()).then(|| Box::new(properties)),
             ..Message::from_cluster(topic, packet.payload.clone(), qos, now)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filter_covers_another_if_it_matches_all_of_its_topics() {
+        for (wide, narrow) in [("a/#", "a/+/b"), ("a/#", "a"), ("+/+", "a/+"), ("#", "a/#")] {
+            assert!(
+                covers(wide, narrow) && !covers(narrow, wide),
+                "{wide} {narrow}"
+            );
+        }
+        for (one, other) in [("a/+", "+/b"), ("#", "$SYS/#"), ("a/+", "a/b/c")] {
+            assert!(!covers(one, other) && !covers(other, one), "{one} {other}");
+        }
     }
 }

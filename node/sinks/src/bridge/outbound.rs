@@ -25,6 +25,7 @@ use crate::{
     connection::{Connection, Failure, Item, Outcome},
     host::Host,
     record::{Body, Record},
+    verdict::Verdict,
 };
 
 /// Messages in flight, unless the broker allows fewer.
@@ -199,15 +200,10 @@ impl Outbound {
 
     fn outcome(&self, reason: PubAckReason) -> Result<Outcome, String> {
         let why = format!("{} answered {reason:?}", self.target.address);
-        match reason {
-            PubAckReason::Success | PubAckReason::NoMatchingSubscribers => Ok(Outcome::Delivered),
-            PubAckReason::NotAuthorized
-            | PubAckReason::TopicNameInvalid
-            | PubAckReason::PayloadFormatInvalid => Ok(Outcome::Refused(why)),
-            PubAckReason::UnspecifiedError
-            | PubAckReason::ImplementationSpecificError
-            | PubAckReason::PacketIdentifierInUse
-            | PubAckReason::QuotaExceeded => Err(why),
+        match Verdict::of_mqtt(reason) {
+            None => Ok(Outcome::Delivered),
+            Some(Verdict::DeadLetter) => Ok(Outcome::Refused(why)),
+            Some(Verdict::Suspect | Verdict::RetryLater) => Err(why),
         }
     }
 

@@ -24,6 +24,7 @@ use crate::{
     f2,
     queue::Queue,
     record::Body,
+    verdict::Verdict,
 };
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
@@ -32,8 +33,8 @@ const DONE_WITHIN: Duration = Duration::from_mins(1);
 const UPKEEP_EVERY: Duration = Duration::from_hours(1);
 /// A row of a later time would get a partition or a chunk of its own.
 const AHEAD_MAX: Duration = Duration::from_hours(48);
-/// Classes of SQLSTATE that blame the data: its values, a constraint, its size, or a trigger that raised.
-const OF_DATA: [&str; 4] = ["22", "23", "54", "P0"];
+/// Attempts for a record whose error could also be the server's.
+const ATTEMPTS: u32 = 5;
 
 /// A connection, and what is known of the tables behind it.
 pub(crate) struct Database {
@@ -163,13 +164,16 @@ impl Database {
             let written = timeout(DONE_WITHIN, Box::pin(self.write(part))).await;
             let outcome = match written.map_err(|_late| "Postgres does not answer".to_owned())? {
                 Ok(()) => Outcome::Delivered,
-                Err(error) if !is_of_data(&error) => {
-                    return Err(format!(
-                        "Postgres did not take the rows: {}",
-                        explain(&error)
-                    ));
+                Err(error) if part.len() == 1 && verdict(&error) == Verdict::DeadLetter => {
+                    Outcome::Refused(explain(&error))
                 },
-                Err(error) if part.len() == 1 => Outcome::Refused(explain(&error)),
+                Err(error) if part.len() == 1 || verdict(&error) == Verdict::RetryLater => {
+                    let why = explain(&error);
+                    if let ([item], Verdict::Suspect) = (part, verdict(&error)) {
+                        item.suspect(&why, ATTEMPTS);
+                    }
+                    return Err(format!("Postgres did not take the rows: {why}"));
+                },
                 Err(_) => {
                     let (earlier, later) = part.split_at_mut(part.len() / 2);
                     parts.extend([later, earlier]);
@@ -240,12 +244,13 @@ async fn open(
 }
 
 /// A row without a partition has the code of a constraint and no name of one: somebody dropped it, and it is made again.
-fn is_of_data(error: &Error) -> bool {
-    error.as_db_error().is_some_and(|error| {
-        let code = error.code().code();
-        let lacks_partition = code == "23514" && error.constraint().is_none();
-        !lacks_partition && OF_DATA.iter().any(|class| code.starts_with(class))
-    })
+fn verdict(error: &Error) -> Verdict {
+    match error.as_db_error() {
+        Some(error) if error.code().code() != "23514" || error.constraint().is_some() => {
+            Verdict::of_postgres(error.code().code())
+        },
+        Some(_) | None => Verdict::RetryLater,
+    }
 }
 
 /// For people. The server's details are left out: they quote rows, and whoever sees a sink need not see devices.

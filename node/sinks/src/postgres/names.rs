@@ -4,10 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use tokio_postgres::{Client, Error, types::Type};
 
-/// Names that are remembered; with more it begins anew.
-const KNOWN_MAX: usize = 1_000_000;
-
-/// One of these tables, as far as it was needed.
+/// One of these tables, as far as the current batch needs it. IDs are not cached, because users truncate these tables.
 pub(super) struct Names {
     table: &'static str,
     known: HashMap<Box<str>, i32>,
@@ -32,23 +29,34 @@ impl Names {
         schema: &str,
         mut names: BTreeSet<&str>,
     ) -> Result<(), Error> {
-        if self.known.len() > KNOWN_MAX {
-            self.known.clear();
-        }
+        self.known.clear();
+        let table = format!("{schema}.{}", self.table);
+        self.select(client, &table, &names).await?;
         names.retain(|name| !self.known.contains_key(*name));
         if names.is_empty() {
             return Ok(());
         }
-        // In one order on every node, so that two do not wait for each other. A conflict would use up a number.
-        let (names, table) = (Vec::from_iter(names), format!("{schema}.{}", self.table));
+        // In one order on every node, so that two do not wait for each other.
         let insert = format!(
-            "INSERT INTO {table} (name) SELECT new.name FROM unnest($1) AS new (name) \
-             WHERE NOT EXISTS (SELECT FROM {table} old WHERE old.name = new.name) ORDER BY new.name ON CONFLICT DO NOTHING"
+            "INSERT INTO {table} (name) SELECT new.name FROM unnest($1) AS new (name) ORDER BY new.name ON CONFLICT DO NOTHING"
         );
+        let new = Vec::from_iter(&names);
         client
-            .execute_typed(&insert, &[(&names, Type::TEXT_ARRAY)])
+            .execute_typed(&insert, &[(&new, Type::TEXT_ARRAY)])
             .await?;
-        let select = format!("SELECT name, id FROM {table} WHERE name = ANY ($1)");
+        self.select(client, &table, &names).await
+    }
+
+    async fn select(
+        &mut self,
+        client: &Client,
+        table: &str,
+        names: &BTreeSet<&str>,
+    ) -> Result<(), Error> {
+        let (select, names) = (
+            format!("SELECT name, id FROM {table} WHERE name = ANY ($1)"),
+            Vec::from_iter(names),
+        );
         for row in client
             .query_typed(&select, &[(&names, Type::TEXT_ARRAY)])
             .await?

@@ -131,15 +131,16 @@ impl Database {
 
     async fn write_events(&self, reports: &[Found<'_>]) -> Result<(), Error> {
         let (mut ids, mut times, mut late) = (Vec::new(), Vec::new(), Vec::new());
-        let [mut devices, mut streams, mut kinds, mut data] = <[Vec<&str>; 4]>::default();
+        let [mut devices, mut streams] = <[Vec<&str>; 2]>::default();
+        let (mut kinds, mut data) = (Vec::new(), Vec::new());
         for (report, _, record) in reports {
             if let Some(event) = &report.event {
                 ids.push(record.id.to_string());
                 times.push(time(report.at));
                 devices.push(report.device.as_str());
                 streams.push(&report.stream);
-                kinds.push(&event.kind);
-                data.push(&event.data);
+                kinds.push(event.kind.replace('\0', "\u{fffd}"));
+                data.push(for_jsonb(&event.data));
                 late.push(record.is_late);
             }
         }
@@ -169,4 +170,35 @@ impl Database {
 
 fn time(at: Timestamp) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(at.millis())
+}
+
+/// Replaces the escapes that `jsonb` rejects, NUL and unpaired surrogates, with U+FFFD.
+fn for_jsonb(json: &str) -> String {
+    let unit = |text: &str| u16::from_str_radix(text.strip_prefix("\\u")?.get(..4)?, 16).ok();
+    let (mut clean, mut rest) = (String::with_capacity(json.len()), json);
+    while let Some(at) = rest.find('\\') {
+        let (before, escape) = rest.split_at(at);
+        let (length, is_valid) = match (unit(escape), escape.get(6..).and_then(unit)) {
+            (Some(0xD800..=0xDBFF), Some(0xDC00..=0xDFFF)) => (12, true),
+            (Some(0 | 0xD800..=0xDFFF), _) => (6, false),
+            _ => (2, true),
+        };
+        let (escape, after) = escape.split_at_checked(length).unwrap_or((escape, ""));
+        clean.extend([before, if is_valid { escape } else { "\\ufffd" }]);
+        rest = after;
+    }
+    clean + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_nul_and_unpaired_surrogates_are_replaced() {
+        assert_eq!(
+            for_jsonb(r#"["a\u0000", "\\u0000", "\ud83d\ude00\ud83d", "\ude00\u00e4"]"#),
+            r#"["a\ufffd", "\\u0000", "\ud83d\ude00\ufffd", "\ufffd\u00e4"]"#
+        );
+    }
 }

@@ -1,0 +1,42 @@
+//! Keeps the messages of this node to a Telegram chat within the Bot API's rate limits, in the order of their arrival.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep_until},
+};
+
+/// Messages that may be sent at once after a quiet time.
+const BURST: u32 = 5;
+/// Telegram allows 20 messages a minute to a group. The burst and 15 intervals make 20.
+const GROUP_INTERVAL: Duration = Duration::from_secs(4);
+/// Telegram allows about one message a second to a private chat.
+const PRIVATE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// For each chat, the time at which its burst is whole again. Alerts and camera notifications share it.
+static CHATS: parking_lot::Mutex<BTreeMap<String, Arc<Mutex<Instant>>>> =
+    parking_lot::Mutex::new(BTreeMap::new());
+
+/// Waits until a message may be sent to a chat of the server at `url`.
+pub(crate) async fn wait(url: &str, chat: &str) {
+    let state = {
+        let (mut chats, now) = (CHATS.lock(), Instant::now());
+        let is_busy = |state: &Arc<Mutex<Instant>>| {
+            Arc::strong_count(state) > 1 || state.try_lock().is_ok_and(|whole_at| *whole_at > now)
+        };
+        chats.retain(|_, state| is_busy(state));
+        let state = chats.entry(format!("{url} {chat}"));
+        Arc::clone(state.or_insert_with(|| Arc::new(Mutex::new(now))))
+    };
+    let interval = if chat.starts_with(['-', '@']) {
+        GROUP_INTERVAL
+    } else {
+        PRIVATE_INTERVAL
+    };
+    let mut whole_at = state.lock().await;
+    if let Some(allowed_at) = whole_at.checked_sub(interval * (BURST - 1)) {
+        sleep_until(allowed_at).await;
+    }
+    *whole_at = (*whole_at).max(Instant::now()) + interval;
+}
