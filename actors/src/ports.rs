@@ -43,6 +43,8 @@ pub trait Observer: Send + Sync + 'static {
         after: Option<&DeviceRecord>,
         now: Timestamp,
     );
+    /// A heartbeat has another `status` or other `errors` than the one before it.
+    fn health_changed(&self, client: &ClientId, health: &umbel_core::device::Health, at: Timestamp);
     /// The feed tells something.
     fn event(&self, client: &ClientId, event: &FleetEventKind, at: Timestamp);
 }

@@ -43,3 +43,4 @@ pub mod text;
 pub mod time;
 pub mod topic;
 pub mod wheel;
+pub mod zone;

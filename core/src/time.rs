@@ -73,6 +73,13 @@ impl Timestamp {
         Self::parse(&format!("{date}T{pad}{clock}{seconds}{zone}"))
     }
 
+    /// Whether a text that [`Self::parse_lenient`] accepts has no zone or offset.
+    pub fn is_local_text(text: &str) -> bool {
+        let clock = text.get("2026-11-20T".len()..).unwrap_or_default();
+        let mut clock = clock.trim_end().bytes();
+        clock.all(|byte| byte.is_ascii_digit() || b":.,".contains(&byte))
+    }
+
     /// The same as RFC 3339 has it, in UTC, to the millisecond.
     pub fn rfc3339(self) -> String {
         let nanos = i128::from(self.0) * 1_000_000;

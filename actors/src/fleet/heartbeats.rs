@@ -1,7 +1,7 @@
 //! The owner's part of heartbeats: a number is moved, and nobody is woken unless the device was not there before.
 
 use umbel_core::{
-    device::{Announcement, Heartbeat, Input, Reply},
+    device::{Announcement, Health, Heartbeat, Input, Reply},
     ids::{ClientId, DeviceId},
 };
 
@@ -59,8 +59,17 @@ impl LocalFleet {
         common.meters.heartbeats.increment(1);
         let is_unkept = said.is_some_and(|said| {
             let at = common.clock.shared();
+            let previous = shard.last_words.of(&client).map(|words| words.said);
+            let health = Health::change(previous.as_deref(), &said);
             let words = LastWords { at, said };
-            !shard.last_words.keep(&client, words, &common.last_words)
+            let is_kept = shard.last_words.keep(&client, words, &common.last_words);
+            // Without the previous body, every heartbeat would look like a change.
+            if let Some(health) = health.filter(|_| is_kept)
+                && let Some(observer) = common.feed.observer.get()
+            {
+                observer.health_changed(&client, &health, at);
+            }
+            !is_kept
         });
         let configuration = configuration(shard, &client)?;
         shard.still(term)?;

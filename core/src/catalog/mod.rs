@@ -19,6 +19,7 @@ mod copy;
 mod dependents;
 mod device_type;
 pub mod document;
+mod features;
 mod first_connect;
 mod group;
 mod kind;

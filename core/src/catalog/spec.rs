@@ -9,6 +9,7 @@ use crate::{
     json::{self, Json, Members},
     spelling::nearest,
     time::{Timestamp, parse_span},
+    zone::Zone,
 };
 
 /// Longest text without a limit of its own.
@@ -127,6 +128,12 @@ impl<'a> Spec<'a> {
             Some(Json::Bool(flag)) => Ok(*flag),
             Some(_) => Err(self.fault(member, "must be true or false")),
         }
+    }
+
+    /// The member `time_zone`; UTC without it.
+    pub(super) fn time_zone(&self) -> Result<Zone, Fault> {
+        let zone = self.text("time_zone")?.map_or(Ok(Zone::UTC), Zone::parse);
+        zone.map_err(|why| self.fault("time_zone", why))
     }
 
     /// A point in time, if it is there.

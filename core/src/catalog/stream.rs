@@ -35,7 +35,7 @@ const BUILT_IN: [(&str, &str); 2] = [
     ),
 ];
 
-const MEMBERS: [&str; 14] = [
+const MEMBERS: [&str; 15] = [
     "description",
     "topics",
     "heartbeats",
@@ -45,6 +45,7 @@ const MEMBERS: [&str; 14] = [
     "event",
     "device_pointer",
     "time_pointer",
+    "time_zone",
     "frame_pointer",
     "base_name",
     "history",
@@ -56,7 +57,7 @@ const MEMBERS: [&str; 14] = [
 const SWITCHES: [&str; 4] = ["description", "history", "sinks", "disabled"];
 
 /// What only JSON has.
-const OF_JSON: [&str; 3] = ["event", "device_pointer", "time_pointer"];
+const OF_JSON: [&str; 4] = ["event", "device_pointer", "time_pointer", "time_zone"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Word {
@@ -302,6 +303,7 @@ fn document(
         selection,
         frame,
         event,
+        zone: spec.time_zone()?,
     })
 }
 

@@ -15,6 +15,7 @@ mod enrolment;
 pub mod events;
 mod expiry;
 mod facts;
+mod health;
 mod heartbeat;
 mod input;
 mod machine;
@@ -43,6 +44,7 @@ pub use enrolment::{
     ENROLMENT, ENROLMENT_ALLOWED, NotEnrolled, enrolled_with, enrolment_note, may_enrol,
 };
 pub use facts::Known;
+pub use health::Health;
 pub use heartbeat::{Heartbeat, HeartbeatRule, MISSED_HEARTBEATS, Speaker};
 pub use input::{
     Admission, Connect, Disconnect, DisconnectReason, FlappingRule, Gateway, Input, Rules, Timer,

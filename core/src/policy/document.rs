@@ -22,15 +22,12 @@ pub const PATTERNS_MAX: usize = 2_000;
 /// The one version of the language that has variables.
 const VERSION: &str = "2012-10-17";
 
+/// The one condition key that is supported.
+const IS_ATTACHED: &str = "iot:Connection.Thing.IsAttached";
+
 /// Elements of a statement, and those of other policies of AWS that are no part of this one's language.
-const ELEMENTS: [&str; 4] = ["Sid", "Effect", "Action", "Resource"];
-const UNSUPPORTED: [&str; 5] = [
-    "Condition",
-    "NotAction",
-    "NotResource",
-    "Principal",
-    "NotPrincipal",
-];
+const ELEMENTS: [&str; 5] = ["Sid", "Effect", "Action", "Resource", "Condition"];
+const UNSUPPORTED: [&str; 4] = ["NotAction", "NotResource", "Principal", "NotPrincipal"];
 
 /// Why a text is not a policy. Nothing was changed; who wrote the policy should act.
 #[derive(Debug, PartialEq, Eq, Error)]
@@ -179,6 +176,14 @@ fn statement(json: &Json, place: Place, subject: Subject) -> Result<Statement, P
         return Err(PolicyError::Unsupported { place, element });
     }
     known(members, place, &ELEMENTS)?;
+    if let Some(condition) = members.get("Condition")
+        && (subject != Subject::Device || !is_attached(condition))
+    {
+        let cause = format!(
+            "the only supported condition is {{\"Bool\": {{\"{IS_ATTACHED}\": \"true\"}}}}, in a policy for devices"
+        );
+        return Err(value(place, "Condition", condition, cause));
+    }
     let mut parts = Parts {
         place,
         allow: allows(required(members, place, "Effect")?, place)?,
@@ -202,6 +207,21 @@ fn statement(json: &Json, place: Place, subject: Subject) -> Result<Statement, P
     }
     parts.check()?;
     Ok(parts.into_statement())
+}
+
+/// Whether a condition only requires what holds for every device: that its certificate is attached to it.
+fn is_attached(condition: &Json) -> bool {
+    fn only<'a>(json: &'a Json, key: &str) -> Option<&'a Json> {
+        let Json::Object(members) = json else {
+            return None;
+        };
+        members.get(key).filter(|_| members.iter().count() == 1)
+    }
+    let wanted = only(condition, "Bool").and_then(|keys| only(keys, IS_ATTACHED));
+    match wanted.map(Json::one_or_more) {
+        Some([value]) => *value == Json::Bool(true) || value.text() == Some("true"),
+        Some(_) | None => false,
+    }
 }
 
 fn allows(effect: &Json, place: Place) -> Result<bool, PolicyError> {

@@ -9,7 +9,7 @@
 //! the patterns of one action and allocates nothing. Some topics belong to the server whatever a policy says:
 //! see [`client_may_publish`].
 //!
-//! Refused, with an error that names statement, element and value: `Condition`, `NotAction`, `NotResource`, `Principal`,
+//! Refused, with an error that names statement, element and value: most conditions, `NotAction`, `NotResource`, `Principal`,
 //! variables that never get a value, and what can match nothing. A policy that is half understood would be a hole.
 //! A client chooses its id, so a variable without a usable value grants nothing and evades no `Deny`.
 

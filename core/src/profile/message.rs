@@ -208,7 +208,11 @@ fn payload_of(bytes: &[u8]) -> (Json, Option<String>) {
         ..JsonLimits::default()
     };
     let said = stream::trimmed(&said);
-    match json::read(said.as_bytes(), &limits) {
+    let read = json::read(said.as_bytes(), &limits).or_else(|error| {
+        let repaired = stream::quote_not_finite(said).ok_or(error)?;
+        json::read(repaired.as_bytes(), &limits)
+    });
+    match read {
         Ok(document @ (Json::Object(_) | Json::Array(_))) => (document, None),
         Ok(value) => (value, Some("the payload is no JSON object".to_owned())),
         Err(error) => (

@@ -359,7 +359,16 @@ fn read_certificate(
         "CertificateSigningRequest",
         "CertificatePem",
     ];
-    properties.only(&[&sources[..], &["CACertificatePem", "Status"]].concat())?;
+    let others = ["CACertificatePem", "Status", "ThingPrincipalType"];
+    properties.only(&[sources, others].concat())?;
+    if let Some(kind) = properties.get("ThingPrincipalType")?
+        && !matches!(
+            kind.json.text(),
+            Some("EXCLUSIVE_THING" | "NON_EXCLUSIVE_THING")
+        )
+    {
+        return Err(kind.mistake("must be EXCLUSIVE_THING or NON_EXCLUSIVE_THING".to_owned()));
+    }
     if let Some(overrides) = overrides {
         overrides.only(&["Status"])?;
         let word = overrides.get("Status")?;

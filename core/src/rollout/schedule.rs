@@ -1,11 +1,9 @@
 //! When devices may be released: a start, an end, and maintenance windows that come back each week.
 
-use std::{sync::Arc, time::Duration};
-
-use tz::TimeZone;
+use std::time::Duration;
 
 use super::Cancel;
-use crate::time::Timestamp;
+use crate::{time::Timestamp, zone::Zone};
 
 /// The days of the week, as a spec names them.
 pub const DAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
@@ -27,7 +25,7 @@ pub struct Schedule {
     /// Devices are released only in these; always if there are none.
     pub windows: Vec<Window>,
     /// Whose clocks the windows go by; UTC without one.
-    pub(crate) zone: Option<Arc<TimeZone>>,
+    pub(crate) zone: Zone,
 }
 
 /// A maintenance window.
@@ -44,11 +42,7 @@ pub struct Window {
 impl Schedule {
     /// Whether devices may be released now, as far as windows say.
     pub fn is_open(&self, now: Timestamp) -> bool {
-        let offset = self.zone.as_ref().and_then(|zone| {
-            let local = zone.find_local_time_type(now.seconds().cast_signed());
-            local.ok().map(|local| i64::from(local.ut_offset()))
-        });
-        let local = (now.seconds() + EPOCH_AFTER_MONDAY).saturating_add_signed(offset.unwrap_or(0));
+        let local = self.zone.local(now).seconds() + EPOCH_AFTER_MONDAY;
         let is_open = |window: &Window| {
             window.days.iter().any(|day| {
                 let opens = day * DAY + window.start.as_secs();

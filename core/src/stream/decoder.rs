@@ -4,9 +4,14 @@ use std::borrow::Cow;
 
 use super::{
     BaseName, Capture, DecodeError, Encoding, Event, EventKind, FrameField, Readings, Scale,
-    Selection, error::Flaw, frame, json, scale::spelled, senml, time,
+    Selection,
+    error::Flaw,
+    frame, json,
+    repair::{quote_not_finite, text},
+    scale::spelled,
+    senml, time,
 };
-use crate::{json::shown, time::Timestamp};
+use crate::{json::shown, time::Timestamp, zone::Zone};
 
 /// Most reports of one message: a day's values of one a minute.
 pub const REPORTS_MAX: usize = 1500;
@@ -27,6 +32,8 @@ pub(crate) enum Format {
         selection: Selection,
         frame: Option<(Encoding, Vec<FrameField>)>,
         event: Option<EventKind>,
+        /// The zone of timestamps without an offset.
+        zone: Zone,
     },
     SenmlJson(BaseName),
     SenmlCbor(BaseName),
@@ -87,17 +94,23 @@ impl Decoder {
                 selection,
                 frame,
                 event,
+                zone,
             } => {
                 let document = Document {
                     selection,
                     frame: frame.as_ref(),
                     event: event.as_ref(),
+                    zone,
                     now,
                 };
-                return document.read(trimmed(&text(payload)?), take, flaw);
+                return read_json(payload, take, &mut |text, take| {
+                    document.read(text, take, flaw)
+                });
             },
             Format::SenmlJson(base) => {
-                return senml::of_json(trimmed(&text(payload)?), *base, now, take, flaw);
+                return read_json(payload, take, &mut |text, take| {
+                    senml::of_json(text, *base, now, take, flaw)
+                });
             },
             Format::SenmlCbor(base) => return senml::of_cbor(payload, *base, now, take, flaw),
         }
@@ -106,11 +119,32 @@ impl Decoder {
     }
 }
 
+type ReadJson<'f> = &'f mut dyn FnMut(&str, Take<'_>) -> Result<(), DecodeError>;
+
+/// Reads the payload as it is, and a second time only if it is malformed and can be repaired.
+fn read_json(payload: &[u8], take: Take<'_>, read: ReadJson<'_>) -> Result<(), DecodeError> {
+    let text = text(payload)?;
+    let (text, mut taken) = (trimmed(&text), 0_usize);
+    let first = read(text, &mut |sample| {
+        taken += 1;
+        take(sample);
+    });
+    let is_malformed = matches!(first, Err(DecodeError::Malformed { .. }));
+    let Some(repaired) = is_malformed.then(|| quote_not_finite(text)).flatten() else {
+        return first;
+    };
+    read(&repaired, &mut |sample| match taken.checked_sub(1) {
+        Some(left) => taken = left,
+        None => take(sample),
+    })
+}
+
 /// How a JSON payload is read.
 struct Document<'a> {
     selection: &'a Selection,
     frame: Option<&'a (Encoding, Vec<FrameField>)>,
     event: Option<&'a EventKind>,
+    zone: &'a Zone,
     now: Timestamp,
 }
 
@@ -141,33 +175,34 @@ impl Document<'_> {
     }
 
     fn sample<'a>(&self, text: &'a str, flaw: &mut Flaw) -> Result<Sample<'a>, DecodeError> {
+        let is_plain = self.event.is_none() && self.selection.takes_timed_values();
+        if let Some((time, values)) = is_plain.then(|| json::timed_values(text)).flatten() {
+            return Ok(Sample {
+                readings: self.selection.find(values, flaw)?.readings,
+                at: self.time(&time, flaw),
+                ..Sample::default()
+            });
+        }
         let mut found = self.selection.find(text, flaw)?;
         if let Some(((encoding, fields), text)) = self.frame.zip(found.text(Capture::Frame)) {
             frame::read(fields, &encoding.bytes(&text)?, &mut found.readings, flaw);
         }
-        let at = found.text(Capture::Time).and_then(|said| {
-            let at = time::of_text(&said, self.now);
-            if at.is_none() {
-                flaw.note(|| DecodeError::Time(shown(&said)));
-            }
-            at
-        });
         Ok(Sample {
             device: found.text(Capture::Device),
-            at,
+            at: found
+                .text(Capture::Time)
+                .and_then(|text| self.time(&text, flaw)),
             event: self.event.and_then(|kind| found.event(kind, flaw)),
             readings: found.readings,
         })
     }
-}
 
-/// UTF-8, or UTF-16 from a file that Windows saved.
-pub(crate) fn text(payload: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
-    match str::from_utf8(payload) {
-        Ok(text) => Ok(Cow::Borrowed(text)),
-        Err(cause) => {
-            crate::text::decode(payload).map_err(|_neither| DecodeError::malformed("text", cause))
-        },
+    fn time(&self, text: &str, flaw: &mut Flaw) -> Option<Timestamp> {
+        let at = time::of_text(text, self.zone, self.now);
+        if at.is_none() {
+            flaw.note(|| DecodeError::Time(shown(text)));
+        }
+        at
     }
 }
 

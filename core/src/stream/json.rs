@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use super::{
     DecodeError, EVENT_BYTES_MAX, Event, METRIC_BYTES_MAX, ReadingError, Readings, Scale,
-    error::Flaw, is_metric_name, scale::spelled,
+    error::Flaw, is_metric_name, repair::is_not_finite, scale::spelled,
 };
 
 /// Most levels of nesting that are looked into. Each reads its part of the text once more.
@@ -101,6 +101,12 @@ impl Selection {
         self.below
             .iter()
             .any(|one| one.key.parse::<usize>().is_ok())
+    }
+
+    /// Whether `{ts, values}` is unwrapped: all numbers are wanted, and no pointer gives these members another meaning.
+    pub(super) fn takes_timed_values(&self) -> bool {
+        let is_free = |one: &Self| one.key != "ts" && one.key != "values";
+        self.metric.is_some() && self.below.iter().all(is_free)
     }
 
     /// Walks one value.
@@ -201,7 +207,7 @@ impl<'a> Walk<'a, '_> {
         Ok(())
     }
 
-    /// Takes a number. Where a pointer names this very value, a text that spells one will do, and so will a switch.
+    /// Takes a number, also one in quotes. Where a pointer names this very value, a switch will do, too.
     fn take(&mut self, value: &str, within: Within, is_named: bool) {
         let name = match self.path.get(within.start..) {
             Some("") | None => "value",
@@ -209,6 +215,10 @@ impl<'a> Walk<'a, '_> {
         };
         let number = match value.as_bytes().first() {
             Some(b'-' | b'0'..=b'9') => value.parse().ok(),
+            Some(b'"') if !is_named => match quoted_number(value) {
+                Some(number) => Some(number),
+                None => return,
+            },
             _ if !is_named || value == "null" => return,
             _ => spelled(&text(value)),
         };
@@ -217,6 +227,44 @@ impl<'a> Walk<'a, '_> {
         let pushed = pushed.and_then(|number| self.found.readings.push(name, number));
         self.flaw.check(name, pushed);
     }
+}
+
+/// The number in a JSON string. Identifiers such as `"007"`, `"12E4"` or one of more than 15 digits are text.
+fn quoted_number(value: &str) -> Option<f64> {
+    let text = value.trim_matches(['"', ' ']);
+    if is_not_finite(text) {
+        return Some(f64::NAN);
+    }
+    let digits = text.strip_prefix('-').unwrap_or(text);
+    let is_integer = digits.bytes().all(|byte| byte.is_ascii_digit());
+    let is_number = digits.starts_with(|first: char| first.is_ascii_digit())
+        && if is_integer {
+            digits.len() <= 15
+        } else {
+            digits.contains('.')
+        };
+    // JSON's grammar refuses leading zeros; the standard library rounds correctly.
+    (is_number && check(text).is_ok()).then(|| text.parse().ok())?
+}
+
+/// The time and the values of `{"ts": …, "values": {…}}`, as devices of `ThingsBoard` send it.
+pub(super) fn timed_values(object: &str) -> Option<(Cow<'_, str>, &str)> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Timed<'a> {
+        #[serde(borrow)]
+        ts: &'a RawValue,
+        #[serde(borrow)]
+        values: &'a RawValue,
+    }
+    // Looks at the first key only, so that other payloads pay nothing.
+    let first = object.strip_prefix('{')?.trim_start();
+    if !first.starts_with("\"ts\"") && !first.starts_with("\"values\"") {
+        return None;
+    }
+    let Timed { ts, values } = serde_json::from_str(object).ok()?;
+    let values = Some(values.get()).filter(|values| values.starts_with('{'))?;
+    Some((text(ts.get()), values))
 }
 
 impl<'a> Found<'a> {

@@ -12,6 +12,7 @@ mod json;
 mod latest;
 mod pattern;
 mod ports;
+mod repair;
 mod report;
 mod scale;
 mod senml;
@@ -19,6 +20,8 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod time;
+#[cfg(test)]
+mod tolerance_tests;
 
 pub use decoder::{Decoder, REPORTS_MAX, Sample};
 pub use definition::{Author, Decoded, F2_SENSORS, HEARTBEATS, Stream, TELEMETRY, basic_ingest};
@@ -31,11 +34,12 @@ pub use report::{
 };
 pub use status::{Failure, Status};
 
-pub(crate) use decoder::{Format, text as payload_text, trimmed};
+pub(crate) use decoder::{Format, trimmed};
 pub(crate) use definition::{named, sender};
 pub(crate) use frame::{ByteOrder, Encoding, FrameField, NumberType};
 pub(crate) use json::{Capture, EventKind, Selection};
 pub(crate) use pattern::Pattern;
+pub(crate) use repair::{quote_not_finite, text as payload_text};
 pub(crate) use scale::{Scale, spelled};
 pub(crate) use senml::BaseName;
 pub(crate) use time::plausible;

@@ -24,7 +24,7 @@ fn defined(name: &str, spec: &Value) -> Result<Stream, String> {
 }
 
 /// A stream on `t/{device}`, unless its spec has topics.
-fn stream(mut spec: Value) -> Stream {
+pub(super) fn stream(mut spec: Value) -> Stream {
     if spec.get("topics").is_none() {
         spec["topics"] = json!(["t/{device}"]);
     }
@@ -45,13 +45,13 @@ fn message(topic: &str, payload: impl AsRef<[u8]>) -> Message {
     }
 }
 
-fn decode(stream: &Stream, payload: impl AsRef<[u8]>) -> Decoded {
+pub(super) fn decode(stream: &Stream, payload: impl AsRef<[u8]>) -> Decoded {
     stream
         .take(&message("t/d", payload), Author::Trusted)
         .unwrap()
 }
 
-fn telemetry(payload: impl AsRef<[u8]>) -> Decoded {
+pub(super) fn telemetry(payload: impl AsRef<[u8]>) -> Decoded {
     let message = message("umbel/devices/d/telemetry", payload);
     built_in(TELEMETRY)
         .take(&message, Author::Unproven)
@@ -59,7 +59,7 @@ fn telemetry(payload: impl AsRef<[u8]>) -> Decoded {
 }
 
 /// Each report as `device seconds-from-now name=value…`, and the error.
-fn told(decoded: &Decoded) -> String {
+pub(super) fn told(decoded: &Decoded) -> String {
     let reports = decoded.reports.iter().map(|report| {
         let seconds = (report.at.millis().cast_signed() - NOW.millis().cast_signed()) / 1000;
         let readings = report.readings.iter();
@@ -74,7 +74,7 @@ fn told(decoded: &Decoded) -> String {
 
 #[test]
 fn every_number_of_telemetry_is_a_metric_with_all_its_digits() {
-    let payload = r#"{"t":21.300000000000004,"on":true,"s":"7","air":{"co\u00b2":4e2,"pm":[1,-2]},"t2":null}"#;
+    let payload = r#"{"t":21.300000000000004,"on":true,"s":"x7","air":{"co\u00b2":4e2,"pm":[1,-2]},"t2":null}"#;
     let expected = "d 0 t=21.300000000000004 air.co²=400 air.pm.0=1 air.pm.1=-2";
     assert_eq!(told(&telemetry(payload)), expected);
     assert_eq!(told(&telemetry(r#"{"a":1,"ab":2,"a":3}"#)), "d 0 a=3 ab=2");
@@ -104,8 +104,8 @@ fn what_does_not_fit_is_named_and_the_rest_is_taken() {
         (deep, 1, "below 8 levels"),
         (
             r#"{"a":1,"b":NaN}"#.to_owned(),
-            0,
-            "not JSON: expected value at line 1 column 12",
+            1,
+            "`b` is left out: the value is not a finite number",
         ),
         (r#"{"a":1} x"#.to_owned(), 0, "trailing characters"),
         ("12abc".to_owned(), 0, "not JSON"),
@@ -321,7 +321,7 @@ fn senml_is_resolved_against_its_base_fields() {
             r#"[{"n":"a","v":1,"x_":1}]"#,
             "`x_` has to be understood, and is not",
         ),
-        (r#"[{"n":"a","v":"1"}]"#, "`v` has a value of another type"),
+        (r#"[{"n":"a","v":"x"}]"#, "`v` has a value of another type"),
         (r#"{"n":"a","v":1}"#, "a pack is an array of records"),
     ] {
         assert_eq!(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::time::Timestamp;
+use crate::{time::Timestamp, zone::Zone};
 
 /// How late a report may be: about as long as history keeps anything. What is older comes from a clock that was never set, or
 /// counts from the device's start, and would never become a latest value.
@@ -26,13 +26,19 @@ pub(super) fn of_millis(millis: f64, now: Timestamp) -> Option<Timestamp> {
     plausible(Timestamp::from_millis(millis.round() as u64), now)
 }
 
-/// A date with a time, or a number.
-pub(super) fn of_text(text: &str, now: Timestamp) -> Option<Timestamp> {
+/// A date with a time, or a number. A time without an offset is in `zone`.
+pub(super) fn of_text(text: &str, zone: &Zone, now: Timestamp) -> Option<Timestamp> {
     let text = text.trim();
     if let Ok(number) = text.parse() {
         return of_number(number, now);
     }
-    plausible(Timestamp::parse_lenient(text)?, now)
+    let at = Timestamp::parse_lenient(text)?;
+    if !Timestamp::is_local_text(text) {
+        return plausible(at, now);
+    }
+    // In the hour that repeats, a live report is the later one as soon as that is not in the future.
+    let [earlier, later] = zone.instants(at);
+    plausible(later, now).or_else(|| plausible(earlier, now))
 }
 
 pub(crate) fn plausible(at: Timestamp, now: Timestamp) -> Option<Timestamp> {

@@ -240,6 +240,10 @@ impl Backend for Api {
         self.tombstone(id).boxed()
     }
 
+    fn kv(&self) -> Result<umbel_actors::KvStore, Refused> {
+        self.router.kv()
+    }
+
     fn lists(&self) -> Option<Lists> {
         self.router.lists()
     }

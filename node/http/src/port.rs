@@ -258,6 +258,11 @@ pub trait Backend: Send + Sync + 'static {
         limit: usize,
     ) -> BoxFuture<'_, Result<AuditPage, Refused>>;
 
+    /// The cluster's key-value store.
+    fn kv(&self) -> Result<umbel_actors::KvStore, Refused> {
+        Err(Refused::Unavailable)
+    }
+
     /// Which configurations are for which devices.
     fn configurations(&self) -> Arc<Plan> {
         Arc::default()

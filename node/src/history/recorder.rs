@@ -66,6 +66,16 @@ impl Observer for Recorder {
         }
     }
 
+    fn health_changed(&self, client: &ClientId, health: &device::Health, at: Timestamp) {
+        let kind = if health.has_errors() {
+            Kind::Error
+        } else {
+            Kind::Event
+        };
+        let event = note(kind, &health.summary(), &json!({ "heartbeat": health }));
+        self.0.note(client.as_str(), at, at, &event);
+    }
+
     fn event(&self, client: &ClientId, event: &FleetEventKind, at: Timestamp) {
         let event = match event {
             FleetEventKind::Execution {

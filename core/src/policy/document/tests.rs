@@ -62,7 +62,11 @@ const STATEMENTS: &[(&str, &str)] = &[
     ),
     (
         r#"{"Effect":"Allow","Action":"*","Resource":"*","Condition":{}}"#,
-        "Condition is not",
+        "the only supported condition",
+    ),
+    (
+        r#"{"Effect":"Deny","Action":"*","Resource":"*","Condition":{"Bool":{"iot:Connection.Thing.IsAttached":"false"}}}"#,
+        "the only supported condition",
     ),
     (
         r#"{"Effect":"Allow","Action":[1],"Resource":"*"}"#,

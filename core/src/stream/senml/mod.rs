@@ -39,14 +39,16 @@ enum Value<'a> {
 struct Base<'a> {
     name: Cow<'a, str>,
     time: f64,
+    unit: Cow<'a, str>,
     value: f64,
-    sum: f64,
+    sum: Option<f64>,
 }
 
 #[derive(Default)]
 struct Record<'a> {
     name: Cow<'a, str>,
     time: f64,
+    unit: Option<Cow<'a, str>>,
     value: Option<f64>,
     switch: Option<bool>,
     sum: Option<f64>,
@@ -60,6 +62,8 @@ struct Pack<'a, 'f> {
     record: Record<'a>,
     /// By device and time.
     samples: BTreeMap<(Option<String>, Timestamp), Readings>,
+    /// The unit that each name had first. The name with another unit is another metric.
+    units: BTreeMap<String, String>,
     flaw: &'f mut Flaw,
 }
 
@@ -118,6 +122,7 @@ impl<'a, 'f> Pack<'a, 'f> {
             base: Base::default(),
             record: Record::default(),
             samples: BTreeMap::new(),
+            units: BTreeMap::new(),
             flaw,
         }
     }
@@ -127,12 +132,18 @@ impl<'a, 'f> Pack<'a, 'f> {
             ("bn", Value::Text(name)) => self.base.name = name,
             ("bt", Value::Number(time)) => self.base.time = time,
             ("bv", Value::Number(value)) => self.base.value = value,
-            ("bs", Value::Number(sum)) => self.base.sum = sum,
+            ("bs", Value::Number(sum)) => self.base.sum = Some(sum),
+            ("bu", Value::Text(unit)) => self.base.unit = unit,
+            ("u", Value::Text(unit)) => self.record.unit = Some(unit),
             ("n", Value::Text(name)) => self.record.name = name,
             ("t", Value::Number(time)) => self.record.time = time,
             ("v", Value::Number(value)) => self.record.value = Some(value),
             ("vb", Value::Bool(switch)) => self.record.switch = Some(switch),
             ("s", Value::Number(sum)) => self.record.sum = Some(sum),
+            ("v" | "s", Value::Text(text)) if text.trim().parse::<f64>().is_ok() => {
+                let number = text.trim().parse().unwrap_or(f64::NAN);
+                return self.field(label, Value::Number(number));
+            },
             ("bver", Value::Number(version)) if version <= VERSION => {},
             ("bver", _) => return Err(wrong("only versions up to 10 are known")),
             ("bn" | "bt" | "bv" | "bs" | "n" | "t" | "v" | "vb" | "s", _) => {
@@ -152,19 +163,28 @@ impl<'a, 'f> Pack<'a, 'f> {
         let record = std::mem::take(&mut self.record);
         let value = record.value.map(|value| self.base.value + value);
         let value = value.or_else(|| record.switch.map(f64::from));
-        let sum = record.sum.map(|sum| self.base.sum + sum);
-        if value.is_none() && sum.is_none() {
+        if value.is_none() && record.sum.is_none() {
             return;
         }
+        // Of base sum and sum, a missing one counts as zero (4.5.4).
+        let sum = self.base.sum.into_iter().chain(record.sum);
+        let sum = sum.reduce(|base, own| base + own);
         // A long one would be copied for each record, and can name neither a metric nor a device.
         let base = &self.base.name;
         let base = base.get(..base.ceil_char_boundary(2 * METRIC_BYTES_MAX));
         let base = base.unwrap_or_default();
-        let name = match (self.base_name, record.name.as_ref()) {
+        let mut name = match (self.base_name, record.name.as_ref()) {
             (BaseName::Keep, name) => format!("{base}{name}"),
             (BaseName::Drop | BaseName::Device, "") => "value".to_owned(),
             (BaseName::Drop | BaseName::Device, name) => name.to_owned(),
         };
+        let unit = record.unit.as_ref().unwrap_or(&self.base.unit);
+        let unit = unit.get(..unit.ceil_char_boundary(METRIC_BYTES_MAX));
+        let unit = unit.unwrap_or_default();
+        let first = self.units.entry(format!("{base}{}", record.name));
+        if first.or_insert_with(|| unit.to_owned()) != unit && !unit.is_empty() {
+            name = format!("{name}.{unit}");
+        }
         let device = base.trim_end_matches([':', '/']);
         let is_named = self.base_name == BaseName::Device && !device.is_empty();
         let key = (is_named.then(|| device.to_owned()), self.time(record.time));

@@ -41,7 +41,7 @@ pub enum HistoryCommand {
         /// One device.
         #[arg(conflicts_with_all = ["site", "query", "was"])]
         device: Option<String>,
-        /// When: -3h, 2026-11-20 03:00 (UTC), 2026-11-20T03:00:00+01:00.
+        /// When: -3h, 2026-11-20 03:00, 2026-11-20T03:00:00+01:00.
         #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
         at: Option<String>,
         /// Only those that had this state then.
@@ -129,6 +129,9 @@ pub struct During {
     /// Up to when, not included.
     #[arg(long, alias = "until", value_name = "TIME", allow_hyphen_values = true)]
     to: Option<String>,
+    /// The time zone of times without an offset, and of days and weeks as steps, such as Europe/Berlin [default: UTC].
+    #[arg(long, value_name = "ZONE")]
+    time_zone: Option<String>,
 }
 
 /// How many entries.
@@ -150,7 +153,11 @@ impl Fleet {
 
 impl During {
     fn query(self) -> Query {
-        said([("from", self.from), ("to", self.to)])
+        said([
+            ("from", self.from),
+            ("to", self.to),
+            ("time_zone", self.time_zone),
+        ])
     }
 }
 

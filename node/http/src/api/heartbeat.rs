@@ -28,7 +28,7 @@ use crate::{
     time::Moment,
 };
 
-/// What a device says with a heartbeat: anything, and `{}` if there is nothing to say. At most 64 values and 2 KiB.
+/// What a device says with a heartbeat: anything, and `{}` if there is nothing to say. Long texts and arrays are shortened to fit 64 values and 2 KiB.
 #[derive(Deserialize, ToSchema)]
 #[schema(example = json!({
     "status": "operational",
@@ -82,7 +82,7 @@ pub(super) async fn send(
     }
     let body = super::faces::wire::unwrapped(body);
     let words = Value::Object(body::object(&headers, &body, body::JSON)?);
-    let said = said(&words)?;
+    let (said, is_shortened) = fitted(&words)?;
     let own = asker.caller().filter(|caller| caller.device == id);
     let heartbeat = Heartbeat {
         principal: match own {
@@ -101,19 +101,58 @@ pub(super) async fn send(
     };
     let noted = backend.heartbeat(&id, heartbeat, said).await?;
     let noted = noted.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
-    let full = "this node keeps the words of as many devices as it can";
+    let not_kept = if noted.is_unkept {
+        Some("this node keeps the words of as many devices as it can".to_owned())
+    } else {
+        is_shortened.then(|| format!(
+            "long texts and arrays were shortened to fit {HEARTBEAT_VALUES_MAX} values and {HEARTBEAT_BYTES_MAX} bytes"
+        ))
+    };
     let answer = Acknowledged {
         ack: true,
         server_time: backend.now().into(),
         config_version: noted.configuration.version,
         config_update_available: noted.configuration.is_waiting,
-        not_kept: noted.is_unkept.then(|| full.to_owned()),
+        not_kept,
     };
     // An entry in the audit log for each would be a commit for each.
     Ok((Extension(Change::Nothing), Json(answer)).into_response())
 }
 
-/// What is kept of a heartbeat, if it says anything.
+/// What is kept of a heartbeat, and whether it had to be shortened. A stack trace must not make its device offline.
+fn fitted(words: &Value) -> Result<(Option<String>, bool), Problem> {
+    let mut fitted = said(words).map(|text| (text, false));
+    for items in [32, 16, 8, 4, 2, 1] {
+        if fitted.is_err() {
+            fitted = said(&shortened(words, items * 32, items)).map(|text| (text, true));
+        }
+    }
+    fitted
+}
+
+/// The value with texts of at most `bytes`, and arrays of at most `items`.
+fn shortened(value: &Value, bytes: usize, items: usize) -> Value {
+    let part = |value| shortened(value, bytes, items);
+    match value {
+        Value::Object(members) => {
+            let members = members
+                .iter()
+                .map(|(name, value)| (std::sync::Arc::clone(name), part(value)));
+            Value::Object(members.collect())
+        },
+        Value::Array(all) => Value::Array(all.iter().take(items).map(part).collect()),
+        // Both ends stay: a stack trace has its message at one of them.
+        Value::Text(text) if text.len() > bytes => {
+            let start = text.get(..text.floor_char_boundary(bytes / 2));
+            let end = text.get(text.ceil_char_boundary(text.len() - bytes / 2)..);
+            let (start, end) = (start.unwrap_or_default(), end.unwrap_or_default());
+            Value::Text(format!("{start}…{end}").into())
+        },
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => value.clone(),
+    }
+}
+
+/// The text of a heartbeat that is within the limits, if it says anything.
 fn said(words: &Value) -> Result<Option<String>, Problem> {
     let values = count(words);
     let mut text = String::new();
@@ -178,6 +217,18 @@ mod tests {
     fn judged(words: &serde_json::Value) -> Result<Option<String>, String> {
         let words = Value::Object(body::members(words));
         said(&words).map_err(|problem| problem.errors[0].pointer.clone())
+    }
+
+    #[test]
+    fn long_errors_are_shortened_and_the_metrics_stay() {
+        let trace = format!("Traceback{}OSError", "é".repeat(5000));
+        let words = serde_json::json!({"errors": vec![trace; 100], "metrics": {"cpu": 45}});
+        let (text, is_shortened) = fitted(&Value::Object(body::members(&words))).unwrap();
+        let text = text.unwrap();
+        assert!(is_shortened && text.len() <= HEARTBEAT_BYTES_MAX);
+        for part in ["Traceback", "OSError", r#""cpu":45"#] {
+            assert!(text.contains(part), "{text}");
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Times and spans as people type them.
 
-use umbel_core::{text::quantity, time::Timestamp};
+use umbel_core::{text::quantity, time::Timestamp, zone::Zone};
 
 pub(crate) const SECOND: u64 = 1000;
 pub(crate) const MINUTE: u64 = 60 * SECOND;
@@ -35,8 +35,12 @@ pub(crate) fn span(text: &str) -> Option<u64> {
     quantity(&text.to_ascii_lowercase(), &UNITS).filter(|span| *span <= LAST)
 }
 
-/// A point in time. Without a zone it is UTC.
-pub(crate) fn time(text: &str, now: Timestamp) -> Option<Timestamp> {
+/// A point in time. Days, and times without an offset, are those of `zone`.
+pub(crate) fn time(text: &str, zone: &Zone, now: Timestamp) -> Option<Timestamp> {
+    let midnight = |days_ago: u64| {
+        let day = (zone.local(now).millis() / DAY).saturating_sub(days_ago);
+        zone.instant(Timestamp::from_millis(day * DAY)).millis()
+    };
     let (text, now) = (text.trim(), now.millis());
     let after_now = text.split_at_checked(3);
     let after_now = after_now.filter(|(word, _)| word.eq_ignore_ascii_case("now"));
@@ -49,13 +53,17 @@ pub(crate) fn time(text: &str, now: Timestamp) -> Option<Timestamp> {
             Some(_) | None => return None,
         }
     } else if text.eq_ignore_ascii_case("today") {
-        now - now % DAY
+        midnight(0)
     } else if text.eq_ignore_ascii_case("yesterday") {
-        (now - now % DAY).saturating_sub(DAY)
+        midnight(1)
     } else if let Some(ago) = span(text.strip_prefix('-').unwrap_or(text)) {
         now.saturating_sub(ago)
+    } else if let Some(millis) = since_1970(text) {
+        millis
+    } else if Timestamp::is_local_text(text) {
+        zone.instant(Timestamp::parse_lenient(text)?).millis()
     } else {
-        since_1970(text).or_else(|| Timestamp::parse_lenient(text).map(Timestamp::millis))?
+        Timestamp::parse_lenient(text)?.millis()
     };
     (millis <= LAST).then_some(Timestamp::from_millis(millis))
 }
@@ -82,7 +90,7 @@ mod tests {
 
     fn read(text: &str) -> Option<String> {
         let now = Timestamp::parse("2026-11-20T17:14:33Z").expect("a time");
-        time(text, now).map(Timestamp::rfc3339)
+        time(text, &Zone::UTC, now).map(Timestamp::rfc3339)
     }
 
     #[test]

@@ -84,7 +84,7 @@ pub(super) async fn download(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let backend = Arc::clone(&context.backend);
-    let own = ["device", "format", "from", "to", "step"];
+    let own = ["device", "format", "from", "to", "time_zone", "step"];
     let filter = filter_beside(&parameters, (&own, &["metric"]), backend.catalog())?;
     let range = input::range(&parameters, backend.shared_now(), DAY)?;
     let step = input::step(&parameters, range, "raw")?;
@@ -92,6 +92,15 @@ pub(super) async fn download(
         Format::of(&parameters, &headers)?,
         input::metrics(&parameters)?,
     );
+    let runs = match step {
+        Some(step) if input::zone(&parameters)?.is_some() => {
+            let (_, runs) = input::in_steps(&parameters, range, step)?;
+            let runs = runs.into_iter();
+            runs.map(|(range, step)| (range, Some(step))).collect()
+        },
+        Some(step) => vec![(input::aligned(range, step), Some(step))],
+        None => vec![(range, None)],
+    };
     let subject = match device(&parameters, &filter)? {
         Some(id) => Some(Subject::new(backend.as_ref(), id, &scope, false).await?),
         None => None,
@@ -103,17 +112,19 @@ pub(super) async fn download(
         scope,
         format,
         metrics,
-        range: step.map_or(range, |step| input::aligned(range, step)),
-        step,
+        runs,
         fleet: subject.is_none().then(|| Fleet::new(filter, None)),
         parts: Vec::new(),
         gaps: Gaps::default(),
     };
     if let Some(subject) = &subject {
-        export.add(vec![subject.target.clone()]);
+        export.add(std::slice::from_ref(&subject.target));
     }
     // Before the head of the answer, which can still say what is wrong.
-    let first = export.next().await?.unwrap_or_default();
+    let mut first = export.next().await?.unwrap_or_default();
+    while first.is_empty() && subject.is_some() && !export.parts.is_empty() {
+        first = export.next().await?.unwrap_or_default();
+    }
     if let Some(subject) = &subject {
         let has_history = !first.is_empty();
         let known = subject.is_known(backend.as_ref(), has_history, &export.gaps);
@@ -159,12 +170,14 @@ fn head(format: Format, subject: Option<&Subject>, gaps: &Gaps) -> HeaderMap {
 struct Part {
     devices: Vec<Target>,
     range: TimeRange,
+    step: Option<u64>,
     after: Option<Position>,
 }
 
 impl Part {
     /// Its earlier and its later half: by devices, or of one device by time.
-    fn halves(mut self, step: u64) -> Option<[Self; 2]> {
+    fn halves(mut self) -> Option<[Self; 2]> {
+        let step = self.step?;
         let (mut range, steps) = (self.range, input::length(self.range) / step);
         let devices = if self.devices.len() > 1 {
             self.devices.split_off(self.devices.len() / 2)
@@ -178,6 +191,7 @@ impl Part {
         let later = Self {
             devices,
             range,
+            step: self.step,
             after: None,
         };
         Some([self, later])
@@ -190,8 +204,8 @@ struct Export {
     scope: Scope,
     format: Format,
     metrics: Vec<String>,
-    range: TimeRange,
-    step: Option<u64>,
+    /// The ranges with their steps. There are several if the clocks of the time zone change.
+    runs: Vec<(TimeRange, Option<u64>)>,
     /// Where more devices come from.
     fleet: Option<Fleet>,
     /// The next one last.
@@ -201,12 +215,18 @@ struct Export {
 }
 
 impl Export {
-    fn add(&mut self, devices: Vec<Target>) {
-        self.parts.push(Part {
-            devices,
-            range: self.range,
-            after: None,
-        });
+    fn add(&mut self, devices: &[Target]) {
+        // Lines are ordered by device first, so several runs are read one device at a time.
+        let together = if self.runs.len() > 1 { 1 } else { usize::MAX };
+        for devices in devices.chunks(together).rev() {
+            self.parts
+                .extend(self.runs.iter().rev().map(|(range, step)| Part {
+                    devices: devices.to_vec(),
+                    range: *range,
+                    step: *step,
+                    after: None,
+                }));
+        }
     }
 
     /// The next lines, which may be none; `None` at the end.
@@ -216,7 +236,7 @@ impl Export {
             && let Some(fleet) = &mut self.fleet
             && let Some(devices) = fleet.next(backend.as_ref(), &self.scope).await?
         {
-            self.add(targets(&devices, &self.scope));
+            self.add(&targets(&devices, &self.scope));
         }
         while let Some(part) = self.parts.pop() {
             let mut inquiry = Inquiry::new(backend.as_ref());
@@ -224,8 +244,7 @@ impl Export {
             let answer = inquiry.try_ask(self.query(&part)).await;
             self.gaps = inquiry.gaps;
             let Some(answer) = answer? else {
-                let halves = self.step.and_then(|step| part.halves(step));
-                let halves = halves.ok_or_else(too_large)?;
+                let halves = part.halves().ok_or_else(too_large)?;
                 self.parts.extend(halves.into_iter().rev());
                 continue;
             };
@@ -234,6 +253,7 @@ impl Export {
                 // Those that are done need not be looked at again.
                 devices: part.devices.into_iter().skip(cut.device as usize).collect(),
                 range: part.range,
+                step: part.step,
                 after: Some(Position { device: 0, ..cut }),
             }));
             return Ok(Some(lines));
@@ -243,7 +263,7 @@ impl Export {
 
     fn query(&self, part: &Part) -> Query {
         let (devices, metrics) = (part.devices.clone(), self.metrics.clone());
-        match self.step {
+        match part.step {
             Some(step) => Query::Series {
                 devices,
                 metrics,

@@ -7,10 +7,12 @@ use axum::{
     extract::State,
     response::{IntoResponse, Response},
 };
-use umbel_history::{Bucket, Query, Sample};
+use umbel_core::zone::Zone;
+use umbel_history::{Answer, Bucket, Query, Sample};
 
 use super::{
     input::{self, Cursor, During, SAMPLES_MAX},
+    series::add_runs,
     targets::Subject,
 };
 use crate::{
@@ -42,7 +44,7 @@ pub(super) async fn list(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["from", "to", "cursor"], &[])?;
+    parameters.only(&["from", "to", "time_zone", "cursor"], &[])?;
     let backend = context.backend.as_ref();
     let query = Query::Samples {
         devices: vec![subject.target.clone()],
@@ -67,7 +69,7 @@ pub(super) async fn list(
     }))
 }
 
-/// For each day in UTC, how many heartbeats a device sent, and average, minimum and maximum of its metrics: the last 30 days
+/// For each day, how many heartbeats a device sent, and average, minimum and maximum of its metrics: the last 30 days
 /// unless it is said.
 #[utoipa::path(
     get,
@@ -82,25 +84,30 @@ pub(super) async fn daily(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["from", "to"], &[])?;
+    parameters.only(&["from", "to", "time_zone"], &[])?;
     let backend = context.backend.as_ref();
     let range = input::range(&parameters, backend.shared_now(), 30 * DAY)?;
-    let query = Query::Series {
-        devices: vec![subject.target.clone()],
-        metrics: Vec::new(),
-        range: input::aligned(range, DAY),
-        step: DAY,
-        by_device: false,
+    let zone = input::zone(&parameters)?;
+    let runs = match zone {
+        Some(_) => input::in_steps(&parameters, range, DAY)?.1,
+        None => vec![(input::aligned(range, DAY), DAY)],
     };
-    let mut inquiry = Inquiry::new(backend);
-    let buckets = inquiry.ask(query).await?.buckets;
+    let (mut inquiry, mut all) = (Inquiry::new(backend), Answer::default());
+    add_runs(
+        &mut inquiry,
+        &mut all,
+        (std::slice::from_ref(&subject.target), &[]),
+        &runs,
+    )
+    .await?;
+    let (buckets, zone) = (all.buckets, zone.unwrap_or_default());
     let has_history = !buckets.is_empty();
     subject
         .is_known(backend, has_history, &inquiry.gaps)
         .await?;
     let days = buckets.chunk_by(|one, other| one.at == other.at);
     let days = HeartbeatDays {
-        items: days.filter_map(day).collect(),
+        items: days.filter_map(|buckets| day(buckets, &zone)).collect(),
         gaps: inquiry.gaps,
     };
     Ok(Json(days).into_response())
@@ -118,10 +125,15 @@ fn heartbeat(report: &[Sample]) -> Option<PastHeartbeat> {
     })
 }
 
-fn day(buckets: &[Bucket]) -> Option<HeartbeatDay> {
+fn day(buckets: &[Bucket], zone: &Zone) -> Option<HeartbeatDay> {
     let named = |bucket: &Bucket| (bucket.metric.as_ref().to_owned(), bucket.summary.into());
     let mut day = HeartbeatDay {
-        date: buckets.first()?.at.rfc3339().split('T').next()?.to_owned(),
+        date: zone
+            .local(buckets.first()?.at)
+            .rfc3339()
+            .split('T')
+            .next()?
+            .to_owned(),
         heartbeats: 0,
         metrics: buckets.iter().map(named).collect(),
     };

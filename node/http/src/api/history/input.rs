@@ -3,9 +3,11 @@
 use umbel_core::{
     stream::{METRIC_BYTES_MAX, is_metric_name},
     time::Timestamp,
+    zone::Zone,
 };
 use umbel_history::{Position, TimeRange};
 
+use super::steps::{self, Run};
 use crate::{
     api::input::Parameters,
     history::when::{self, DAY, HOUR, MINUTE, SECOND},
@@ -42,12 +44,15 @@ pub(super) const SAMPLES_MAX: u32 = 10_000;
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `range` reads")]
 pub(super) struct During {
-    /// The beginning: RFC 3339, a date, a date and time in UTC, `now`, `-24h`, or seconds or milliseconds since 1970.
+    /// The beginning: RFC 3339, a date, a local date and time, `now`, `-24h`, or seconds or milliseconds since 1970.
     #[param(required = false, example = "-24h")]
     from: String,
     /// The end, which is not included; now, unless it is said.
     #[param(required = false, example = "now")]
     to: String,
+    /// The IANA time zone of times without an offset, and of days and weeks as steps. Default: UTC.
+    #[param(required = false, example = "Europe/Berlin")]
+    time_zone: String,
 }
 
 /// In which steps.
@@ -70,13 +75,20 @@ pub(super) struct Cursor {
     cursor: String,
 }
 
+/// The parameter `time_zone`.
+pub(super) fn zone(parameters: &Parameters) -> Result<Option<Zone>, Problem> {
+    let zone = parameters.one("time_zone").map(Zone::parse).transpose();
+    zone.map_err(|detail| Problem::invalid("query:time_zone", "unknown", detail))
+}
+
 pub(in crate::api) fn time(
     parameters: &Parameters,
     name: &str,
     now: Timestamp,
 ) -> Result<Option<Timestamp>, Problem> {
+    let zone = zone(parameters)?.unwrap_or_default();
     let read = parameters.one(name).map(|text| {
-        when::time(text, now).ok_or_else(|| {
+        when::time(text, &zone, now).ok_or_else(|| {
             let detail = format!("`{name}` must be {}", when::TIMES);
             Problem::invalid(format!("query:{name}"), "malformed", detail)
         })
@@ -151,8 +163,12 @@ pub(super) const fn aligned(range: TimeRange, step: u64) -> TimeRange {
     }
 }
 
-/// The same, if it has not too many of them.
-pub(super) fn in_steps(range: TimeRange, step: u64) -> Result<TimeRange, Problem> {
+/// The range in whole steps, if it has not too many of them.
+pub(super) fn in_steps(
+    parameters: &Parameters,
+    range: TimeRange,
+    step: u64,
+) -> Result<(TimeRange, Vec<Run>), Problem> {
     let steps = length(range) / step;
     if steps > STEPS_MAX {
         let detail = format!(
@@ -160,7 +176,15 @@ pub(super) fn in_steps(range: TimeRange, step: u64) -> Result<TimeRange, Problem
         );
         return Err(Problem::invalid("query:step", "out-of-range", detail));
     }
-    Ok(aligned(range, step))
+    let runs = match zone(parameters)? {
+        Some(zone) => steps::local(&zone, range, step),
+        None => vec![(aligned(range, step), step)],
+    };
+    let whole = TimeRange {
+        from: runs.first().map_or(range.from, |(first, _)| first.from),
+        to: runs.last().map_or(range.to, |(last, _)| last.to),
+    };
+    Ok((whole, runs))
 }
 
 /// Every `metric`.

@@ -5,6 +5,7 @@ mod heartbeats;
 pub(super) mod input;
 mod presence;
 mod series;
+mod steps;
 mod targets;
 mod timeline;
 

@@ -11,6 +11,7 @@ use umbel_history::{Answer, Devices, FirstChange, KeyRange, Outage, Query, Stand
 
 use super::{
     input::{self, During, Steps},
+    steps::Run,
     targets::{Fleet, Subject, targets},
 };
 use crate::{
@@ -69,7 +70,7 @@ pub(super) async fn of_device(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["at"], &[])?;
+    parameters.only(&["at", "time_zone"], &[])?;
     let backend = context.backend.as_ref();
     let at = moment(&parameters, backend.shared_now())?;
     let view = backend.device(&subject.id).await?;
@@ -111,7 +112,7 @@ pub(super) async fn of_fleet(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let backend = context.backend.as_ref();
-    let own = ["at", "was", "limit", "cursor"];
+    let own = ["at", "time_zone", "was", "limit", "cursor"];
     let filter = filter(&parameters, &own, backend.catalog())?;
     let (at, limit) = (
         moment(&parameters, backend.shared_now())?,
@@ -172,16 +173,19 @@ pub(super) async fn outages(
 ) -> Result<Response, Problem> {
     let backend = context.backend.as_ref();
     let now = backend.shared_now();
-    let filter = filter(&parameters, &["from", "to", "step"], backend.catalog())?;
+    let filter = filter(
+        &parameters,
+        &["from", "to", "time_zone", "step"],
+        backend.catalog(),
+    )?;
     let range = input::range(&parameters, now, DAY)?;
     let step = input::some_step(&parameters, range)?;
-    let range = input::in_steps(range, step)?;
-    let query = |devices| Query::Outages {
-        devices,
-        range,
-        step,
-    };
-    let (mut inquiry, mut all, mut offline) = (Inquiry::new(backend), Answer::default(), 0);
+    let (range, runs) = input::in_steps(&parameters, range, step)?;
+    let mut all: Vec<_> = runs
+        .into_iter()
+        .map(|run| (run, Answer::default()))
+        .collect();
+    let (mut inquiry, mut offline) = (Inquiry::new(backend), 0);
     if scope.is_whole() && is_everybody(&filter) {
         let filter = Filter {
             presences: vec![Presence::Offline],
@@ -192,17 +196,20 @@ pub(super) async fn outages(
             return Err(umbel_actors::Refused::Unavailable.into());
         }
         offline = counted.tally.count;
-        all = inquiry.ask(query(Devices::Share(KeyRange::ALL))).await?;
+        add_outages(&mut inquiry, &mut all, Devices::Share(KeyRange::ALL)).await?;
     } else {
         let mut fleet = Fleet::bounded(backend, filter, &scope).await?;
         while let Some(devices) = fleet.next(backend, &scope).await? {
             let is_offline = |view: &&DeviceView| view.record.presence == Presence::Offline;
             offline += devices.iter().filter(is_offline).count() as u64;
-            let query = query(Devices::Named(targets(&devices, &scope)));
-            all.merge(inquiry.ask(query.clone()).await?, &query);
+            let devices = Devices::Named(targets(&devices, &scope));
+            add_outages(&mut inquiry, &mut all, devices).await?;
         }
     }
-    let mut points = backwards(&all, offline, range, step);
+    let runs = all.iter();
+    let points =
+        runs.flat_map(|((range, step), changes)| backwards(changes, offline, *range, *step));
+    let mut points: Vec<_> = points.collect();
     points.retain(|point| point.at.0 <= now);
     let outages = Outages {
         from: range.from.into(),
@@ -212,6 +219,22 @@ pub(super) async fn outages(
         gaps: inquiry.gaps,
     };
     Ok(Json(outages).into_response())
+}
+
+async fn add_outages(
+    inquiry: &mut Inquiry<'_>,
+    all: &mut [(Run, Answer)],
+    devices: Devices,
+) -> Result<(), Problem> {
+    for ((range, step), changes) in all {
+        let query = Query::Outages {
+            devices: devices.clone(),
+            range: *range,
+            step: *step,
+        };
+        changes.merge(inquiry.ask(query.clone()).await?, &query);
+    }
+    Ok(())
 }
 
 fn is_everybody(filter: &Filter) -> bool {

@@ -9,6 +9,7 @@ use umbel_history::{Answer, Bucket, Query, Target, TimeRange};
 
 use super::{
     input::{self, Cursor, During, SAMPLES_MAX, Steps},
+    steps::Run,
     targets::{Fleet, Subject, targets},
 };
 use crate::{
@@ -53,26 +54,32 @@ pub(super) async fn of_device(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["metric", "from", "to", "step", "cursor"], &[])?;
+    parameters.only(
+        &["metric", "from", "to", "time_zone", "step", "cursor"],
+        &[],
+    )?;
     let backend = context.backend.as_ref();
     let metric = input::metric(&parameters)?;
     let range = input::range(&parameters, backend.shared_now(), DAY)?;
     let step = input::step(&parameters, range, "raw")?;
-    let range = step.map_or(Ok(range), |step| input::in_steps(range, step))?;
     let after = parameters.after(input::position)?;
     let (devices, metrics) = (vec![subject.target.clone()], vec![metric.clone()]);
-    let query = match step {
-        Some(step) => together(devices, metrics, range, step),
-        None => Query::Samples {
+    let (mut inquiry, mut answer) = (Inquiry::new(backend), Answer::default());
+    let range = if let Some(step) = step {
+        let (range, runs) = input::in_steps(&parameters, range, step)?;
+        add_runs(&mut inquiry, &mut answer, (&devices, &metrics), &runs).await?;
+        range
+    } else {
+        let query = Query::Samples {
             devices,
             metrics,
             range,
             after,
             limit: SAMPLES_MAX,
-        },
+        };
+        answer = inquiry.ask(query).await?;
+        range
     };
-    let mut inquiry = Inquiry::new(backend);
-    let answer = inquiry.ask(query).await?;
     let samples = answer.samples.iter().map(Point::from);
     let points: Vec<_> = samples.chain(answer.buckets.iter().map(point)).collect();
     let has_history = !points.is_empty() || after.is_some();
@@ -108,18 +115,18 @@ pub(super) async fn of_fleet(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let backend = context.backend.as_ref();
-    let own = ["metric", "from", "to", "step"];
+    let own = ["metric", "from", "to", "time_zone", "step"];
     let filter = filter(&parameters, &own, backend.catalog())?;
     let metric = input::metric(&parameters)?;
     let range = input::range(&parameters, backend.shared_now(), DAY)?;
     let step = input::some_step(&parameters, range)?;
-    let range = input::in_steps(range, step)?;
+    let (range, runs) = input::in_steps(&parameters, range, step)?;
     let mut fleet = Fleet::bounded(backend, filter, &scope).await?;
     let (mut inquiry, mut all, mut count) = (Inquiry::new(backend), Answer::default(), 0);
     while let Some(devices) = fleet.next(backend, &scope).await? {
         count += devices.len();
-        let query = together(targets(&devices, &scope), vec![metric.clone()], range, step);
-        all.merge(inquiry.ask(query.clone()).await?, &query);
+        let (devices, metrics) = (targets(&devices, &scope), [metric.clone()]);
+        add_runs(&mut inquiry, &mut all, (&devices, &metrics), &runs).await?;
     }
     let series = Series {
         metric,
@@ -148,7 +155,7 @@ pub(super) async fn metrics_of_device(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["from", "to"], &[])?;
+    parameters.only(&["from", "to", "time_zone"], &[])?;
     let backend = context.backend.as_ref();
     let range = input::range(&parameters, backend.shared_now(), 7 * DAY)?;
     let metrics = metrics(Inquiry::new(backend), vec![subject.target.clone()], range).await?;
@@ -174,7 +181,7 @@ pub(super) async fn metrics_of_fleet(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let backend = context.backend.as_ref();
-    let filter = filter(&parameters, &["from", "to"], backend.catalog())?;
+    let filter = filter(&parameters, &["from", "to", "time_zone"], backend.catalog())?;
     let range = input::range(&parameters, backend.shared_now(), DAY)?;
     let devices = Fleet::new(filter, None).next(backend, &scope).await?;
     let devices = targets(&devices.unwrap_or_default(), &scope);
@@ -197,6 +204,20 @@ async fn metrics(
         items: items.collect(),
         gaps: inquiry.gaps,
     })
+}
+
+/// Adds the buckets of all devices together to `all`.
+pub(super) async fn add_runs(
+    inquiry: &mut Inquiry<'_>,
+    all: &mut Answer,
+    (devices, metrics): (&[Target], &[String]),
+    runs: &[Run],
+) -> Result<(), Problem> {
+    for (range, step) in runs {
+        let query = together(devices.to_vec(), metrics.to_vec(), *range, *step);
+        all.merge(inquiry.ask(query.clone()).await?, &query);
+    }
+    Ok(())
 }
 
 const fn together(

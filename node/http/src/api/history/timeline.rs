@@ -74,7 +74,7 @@ pub(super) async fn list(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["from", "to", "limit", "cursor"], &["kind"])?;
+    parameters.only(&["from", "to", "time_zone", "limit", "cursor"], &["kind"])?;
     let backend = context.backend.as_ref();
     let mut range: TimeRange = input::range(&parameters, backend.shared_now(), u64::MAX)?;
     if parameters.one("to").is_none() {

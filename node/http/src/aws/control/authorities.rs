@@ -240,6 +240,7 @@ pub(super) async fn delete(call: Call, Segment(id): Segment) -> Result<Response,
     AUTHORITIES
         .change(&call, &one.name, Becomes::Delete, None)
         .await?;
+    super::tag_store::set(&call, AUTHORITIES, &one.name, serde_json::Map::new()).await?;
     Ok(answer(json!({})))
 }
 
@@ -316,6 +317,11 @@ fn known(call: &Call, id: &str) -> Result<Known, AwsError> {
     let wanted = id_of(id)?;
     let found = all(call).into_iter().find(|one| one.id == wanted);
     found.ok_or_else(|| AwsError::not_found(format!("CA certificate {id} does not exist")))
+}
+
+/// The name in the catalog of the authority with this certificate ID.
+pub(super) fn name_of(call: &Call, id: &str) -> Result<Name, AwsError> {
+    known(call, id).map(|one| one.name)
 }
 
 fn id_of(id: &str) -> Result<CertificateId, AwsError> {

@@ -23,6 +23,8 @@ use super::{
     authorities::{Registration, is_known, registration_code, whole},
     call::Call,
     defined::AUTHORITIES,
+    tag_store,
+    tags::Tag,
 };
 
 /// What `RegisterCACertificate` says.
@@ -33,6 +35,7 @@ struct Brought {
     verification_certificate: Option<String>,
     registration_config: Option<Registration>,
     certificate_mode: Option<String>,
+    tags: Vec<Tag>,
 }
 
 /// `RegisterCACertificate`. In the catalog it is called as its certificate is.
@@ -43,6 +46,7 @@ pub(super) async fn register(
 ) -> Result<Response, AwsError> {
     whole(&call, Verb::Write)?;
     let brought: Brought = shape(&body)?;
+    let tags = tag_store::checked(&brought.tags)?;
     let pem = brought.ca_certificate;
     let unfit = |why: String| {
         let why = format!("caCertificate: {why}");
@@ -79,6 +83,7 @@ pub(super) async fn register(
     AUTHORITIES
         .change(&call, &called, Becomes::Create(spec), None)
         .await?;
+    tag_store::set(&call, AUTHORITIES, &called, tags).await?;
     let mut made = answer(json!({ "certificateArn": arn, "certificateId": name }));
     // The audit log finds what was made by it.
     if let Ok(place) = HeaderValue::try_from(format!("/cacertificate/{name}")) {

@@ -24,6 +24,7 @@ mod policy_targets;
 mod policy_versions;
 mod principals;
 pub(crate) mod registry_events;
+mod tag_store;
 mod tags;
 mod templates;
 mod things;

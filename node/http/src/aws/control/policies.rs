@@ -21,6 +21,8 @@ use super::{
     certificates::refused,
     defined::POLICIES,
     paging::Marked,
+    tag_store,
+    tags::Tag,
 };
 use crate::{catalog::Refused, policies};
 
@@ -31,6 +33,7 @@ pub(super) const AREA: Area = Area::Catalog(Kind::Policy);
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Wanted {
     pub(super) policy_document: String,
+    tags: Vec<Tag>,
 }
 
 /// `CreatePolicy`.
@@ -42,9 +45,11 @@ pub(super) async fn create(
     call.may(Verb::Write, AREA)?;
     let wanted: Wanted = shape(&body)?;
     let name = name(&text)?;
+    let tags = tag_store::checked(&wanted.tags)?;
     let document = wanted.policy_document;
     let create = catalog::Verb::Create(document.clone());
     POLICIES.change(&call, &name, create, None).await?;
+    tag_store::set(&call, POLICIES, &name, tags).await?;
     Ok(answer(json!({
         "policyName": text,
         "policyArn": POLICIES.arn(&call, &name),
@@ -102,6 +107,7 @@ pub(super) async fn delete(call: Call, Segment(text): Segment) -> Result<Respons
         );
         return Err(conflict(why));
     }
+    tag_store::set(&call, POLICIES, &name, serde_json::Map::new()).await?;
     Ok(answer(json!({})))
 }
 

@@ -1,4 +1,4 @@
-//! Tags of things, groups, types, jobs and commands. Those of things are the tags by which devices are chosen.
+//! Tags of resources. Those of things are the tags by which devices are chosen.
 
 use axum::{
     Extension,
@@ -20,8 +20,10 @@ use super::{
         input::{self, Parameters},
     },
     answer::{answer, shape},
+    authorities,
     call::Call,
-    defined::{COMMANDS, GROUPS, JOBS, Sort, TYPES, said, value},
+    defined::{AUTHORITIES, COMMANDS, GROUPS, JOBS, POLICIES, Sort, TEMPLATES, TYPES, said, value},
+    tag_store,
     things::{edit, found},
 };
 use crate::audit::Change;
@@ -52,6 +54,8 @@ struct Said {
 enum Tagged {
     Thing(DeviceId),
     Defined(Sort, String),
+    /// Its tags are in the [`tag_store`].
+    Stored(Sort, String),
 }
 
 impl Tagged {
@@ -64,16 +68,26 @@ impl Tagged {
         if word == "thing" {
             return input::thing(name).map(Self::Thing);
         }
+        let mut stored = [POLICIES, TEMPLATES, AUTHORITIES].into_iter();
+        if let Some(sort) = stored.find(|sort| sort.word == word) {
+            return Ok(Self::Stored(sort, name.to_owned()));
+        }
         let sort = [GROUPS, TYPES, JOBS, COMMANDS]
             .into_iter()
             .find(|sort| sort.word == word);
         let sort = sort.ok_or_else(|| {
-            AwsError::invalid(format!(
-                "{arn}: things, thing groups, thing types, jobs and commands have tags here, and nothing else"
-            ))
+            AwsError::invalid(format!("{arn}: this type of resource has no tags"))
         })?;
         Ok(Self::Defined(sort, name.to_owned()))
     }
+}
+
+/// The name in the catalog of the resource that an ARN ends with.
+fn stored_name(call: &Call, sort: Sort, text: &str) -> Result<catalog::Name, AwsError> {
+    if sort.kind == AUTHORITIES.kind {
+        return authorities::name_of(call, text);
+    }
+    sort.known(call, text).map(|(name, _)| name)
 }
 
 /// Whether its tags lie with all else that only AWS has, in `annotations`.
@@ -108,6 +122,13 @@ async fn change(call: &Call, arn: &str, tags: Map<String, Value>) -> Result<Resp
             })
             .await
         },
+        Tagged::Stored(sort, name) => {
+            sort.need(call, Verb::Write)?;
+            let name = stored_name(call, sort, &name)?;
+            tag_store::merge(call, sort, &name, tags).await?;
+            let location = format!("/api/v1/{}/{name}", sort.kind.plural());
+            Ok(([(header::LOCATION, location)], answer(json!({}))).into_response())
+        },
         Tagged::Defined(sort, name) => {
             sort.need(call, Verb::Write)?;
             let (name, before) = sort.known(call, &name)?;
@@ -138,6 +159,11 @@ pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response,
             let scope = call.may(Verb::Read, Area::Devices)?;
             let device = found(&call, &scope, &thing).await?;
             json!(device.record.attributes.tags)
+        },
+        Tagged::Stored(sort, name) => {
+            sort.need(&call, Verb::Read)?;
+            let name = stored_name(&call, sort, &name)?;
+            Value::Object(tag_store::get(&call, sort, &name).await?)
         },
         Tagged::Defined(sort, name) => {
             sort.need(&call, Verb::Read)?;

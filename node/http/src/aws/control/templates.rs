@@ -31,6 +31,8 @@ use super::{
     answer::{answer, both, shape},
     call::Call,
     defined::TEMPLATES,
+    tag_store,
+    tags::Tag,
 };
 use crate::{catalog::Refused, enrolment::Unsigned};
 
@@ -79,6 +81,7 @@ struct Said {
     pre_provisioning_hook: Option<Hook>,
     remove_pre_provisioning_hook: bool,
     r#type: Option<String>,
+    tags: Vec<Tag>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -141,8 +144,10 @@ async fn create(call: Call, body: Bytes) -> Result<Response, AwsError> {
     }
     let versions = TemplateVersions::first(&said.template_body, call.backend.now());
     versions.write(&mut spec);
+    let tags = tag_store::checked(&said.tags)?;
     let verb = catalog::Verb::Create(text(spec));
     TEMPLATES.change(&call, &name, verb, None).await?;
+    tag_store::set(&call, TEMPLATES, &name, tags).await?;
     let location = [(header::LOCATION, format!("/provisioning-templates/{name}"))];
     let made = answer(json!({
         "templateArn": TEMPLATES.arn(&call, &name),
@@ -200,6 +205,7 @@ async fn delete(call: Call, Segment(name): Segment) -> Result<Response, AwsError
     let name = named(&name)?;
     let deleted = TEMPLATES.change(&call, &name, catalog::Verb::Delete, None);
     deleted.await?;
+    tag_store::set(&call, TEMPLATES, &name, serde_json::Map::new()).await?;
     Ok(answer(json!({})))
 }
 

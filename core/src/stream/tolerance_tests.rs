@@ -1,0 +1,71 @@
+//! Payloads as firmware really writes them.
+
+use serde_json::json;
+
+use super::tests::{decode, stream, telemetry, told};
+
+const NOT_FINITE: &str = "! metric `t` is left out: the value is not a finite number";
+
+#[test]
+fn a_value_that_is_not_finite_costs_only_itself() {
+    for word in ["NaN", "-nan", "inf", "-Infinity", "ovf", " nan ", "\"nan\""] {
+        let payload = format!(r#"{{"s":"a\", NaN, b","t":{word},"rssi":-70}}"#);
+        let expected = format!("d 0 rssi=-70; {NOT_FINITE}");
+        assert_eq!(told(&telemetry(payload)), expected, "{word}");
+    }
+    let batch = r#"[{"a":1},{"a":2,"t":NaN},{"a":3}]"#;
+    let expected = format!("d 0 a=1; d 0 a=2; d 0 a=3; {NOT_FINITE}");
+    assert_eq!(told(&telemetry(batch)), expected);
+    let senml = stream(json!({"format": "senml-json"}));
+    let pack = r#"[{"n":"t","v":NaN},{"n":"a","v":"1.5"}]"#;
+    assert_eq!(
+        told(&decode(&senml, pack)),
+        format!("d 0 a=1.5; {NOT_FINITE}")
+    );
+}
+
+#[test]
+fn a_latin_1_byte_does_not_spoil_the_utf_8_around_it() {
+    let payload = b"{\"unit\":\"\xb0C\",\"co\xc2\xb2\":4,\"\xb5g\":7}";
+    assert_eq!(told(&telemetry(payload)), "d 0 co²=4 µg=7");
+}
+
+#[test]
+fn quoted_numbers_are_metrics_and_identifiers_are_not() {
+    let payload = r#"{"a":"21.5","b":" -7","c":"1.5e3","pin":"007","hex":"12E4","ip":"10.0.0.1",
+        "iccid":"8949020000123456789","tel":"+4930123","none":"","on":"on"}"#;
+    assert_eq!(told(&telemetry(payload)), "d 0 a=21.5 b=-7 c=1500");
+}
+
+#[test]
+fn ts_and_values_make_a_report_of_that_time() {
+    let batch = r#"[{"ts":1796457540000,"values":{"a":1}},{"values":{"a":"2"},"ts":1796457570}]"#;
+    assert_eq!(told(&telemetry(batch)), "d -60 a=1; d -30 a=2");
+    let other = r#"{"ts":5,"values":{"a":1},"b":2}"#;
+    assert_eq!(told(&telemetry(other)), "d 0 ts=5 values.a=1 b=2");
+    let pointed = stream(json!({"time_pointer": "/ts"}));
+    let one = r#"{"ts":1796457540,"values":{"a":1}}"#;
+    assert_eq!(told(&decode(&pointed, one)), "d -60 values.a=1");
+}
+
+#[test]
+fn a_time_without_an_offset_is_in_the_zone_of_the_stream() {
+    let local = stream(json!({"time_pointer": "/t", "time_zone": "America/New_York"}));
+    for time in ["2026-12-05 02:59:00", "2026-12-05T07:59:00Z", "1796457540"] {
+        let payload = json!({"t": time, "a": 1}).to_string();
+        assert_eq!(told(&decode(&local, payload)), "d -60 a=1", "{time}");
+    }
+}
+
+#[test]
+fn senml_keeps_other_units_and_base_sums() {
+    let senml = stream(json!({"format": "senml-json"}));
+    let place = r#"[{"bn":"x","bu":"%RH","v":41},{"u":"lon","v":13.4},{"u":"lat","v":52.5}]"#;
+    assert_eq!(
+        told(&decode(&senml, place)),
+        "d 0 x=41 x.lon=13.4 x.lat=52.5"
+    );
+    let sums = r#"[{"bn":"p","bs":5000,"t":-60,"v":230},{"v":231,"s":4}]"#;
+    let expected = "d -60 p=230 p.sum=5000; d 0 p=231 p.sum=5004";
+    assert_eq!(told(&decode(&senml, sums)), expected);
+}

@@ -1,0 +1,79 @@
+//! Steps in local time. The store knows only steps of equal length, and a local day may have 23 or 25 hours.
+
+use umbel_core::{time::Timestamp, zone::Zone};
+use umbel_history::TimeRange;
+
+use crate::history::when::DAY;
+
+/// 1970 began on a Thursday.
+const FIRST_MONDAY: u64 = 4 * DAY;
+
+/// A range of whole steps of equal length, and that length in milliseconds.
+pub(super) type Run = (TimeRange, u64);
+
+/// Covers a range with steps. Those of whole days begin at local midnight, and those of whole weeks on Monday.
+pub(super) fn local(zone: &Zone, range: TimeRange, step: u64) -> Vec<Run> {
+    let origin = if step.is_multiple_of(7 * DAY) {
+        FIRST_MONDAY
+    } else {
+        0
+    };
+    let local = zone.local(range.from).millis();
+    let elapsed = local.saturating_sub(origin) % step;
+    if !step.is_multiple_of(DAY) {
+        let from = range.from.millis().saturating_sub(elapsed);
+        let to = from + (range.to.millis() - from).next_multiple_of(step);
+        let [from, to] = [from, to].map(Timestamp::from_millis);
+        return vec![(TimeRange { from, to }, step)];
+    }
+    let (mut local, mut runs) = (local - elapsed, Vec::<Run>::new());
+    let mut from = zone.instant(Timestamp::from_millis(local));
+    while from < range.to {
+        local += step;
+        let to = zone.instant(Timestamp::from_millis(local));
+        let length = to.millis().saturating_sub(from.millis());
+        match runs.last_mut() {
+            Some((run, step)) if *step == length => run.to = to,
+            // Samoa once skipped a whole day.
+            _ if length == 0 => {},
+            _ => runs.push((TimeRange { from, to }, length)),
+        }
+        from = to;
+    }
+    runs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::when::HOUR;
+
+    fn runs(zone: &str, from: &str, to: &str, step: u64) -> Vec<String> {
+        let [from, to] = [from, to].map(|text| Timestamp::parse(text).unwrap());
+        let runs = local(&Zone::parse(zone).unwrap(), TimeRange { from, to }, step);
+        let shown = |(range, step): Run| {
+            format!(
+                "{} {} {}h",
+                range.from.rfc3339(),
+                range.to.rfc3339(),
+                step / HOUR
+            )
+        };
+        runs.into_iter().map(shown).collect()
+    }
+
+    #[test]
+    fn days_follow_the_local_clock_and_weeks_begin_on_monday() {
+        let (from, to) = ("2026-10-23T12:00:00Z", "2026-10-26T12:00:00Z");
+        let days = [
+            "2026-10-22T22:00:00Z 2026-10-24T22:00:00Z 24h",
+            "2026-10-24T22:00:00Z 2026-10-25T23:00:00Z 25h",
+            "2026-10-25T23:00:00Z 2026-10-26T23:00:00Z 24h",
+        ];
+        assert_eq!(runs("Europe/Berlin", from, to, DAY), days);
+        let weeks = ["2026-10-19T00:00:00Z 2026-11-02T00:00:00Z 168h"];
+        assert_eq!(runs("UTC", from, to, 7 * DAY), weeks);
+        let hours = ["2026-10-23T11:30:00Z 2026-10-26T12:30:00Z 1h"];
+        assert_eq!(runs("Asia/Kolkata", from, to, HOUR), hours);
+    }
+}

@@ -1,0 +1,109 @@
+//! Tags of policies, provisioning templates and CA certificates. Umbel only stores them, so they are not part of the specs.
+
+use serde_json::{Map, Value};
+use umbel_actors::Refused;
+use umbel_core::{catalog::Name, time::Timestamp};
+
+use super::{
+    super::error::AwsError,
+    call::Call,
+    defined::Sort,
+    tags::{Tag, entries},
+};
+
+/// The limits of AWS.
+const TAGS_MAX: usize = 50;
+const KEY_CHARS_MAX: usize = 128;
+const VALUE_CHARS_MAX: usize = 256;
+/// How often a change is tried when others change the same tags.
+const ATTEMPTS: usize = 3;
+/// The end of the year 9999.
+const FOREVER: Timestamp = Timestamp::from_millis(253_402_300_799_000);
+
+type Tags = Map<String, Value>;
+
+fn key(sort: Sort, name: &Name) -> String {
+    format!("aws-tags/{}/{name}", sort.word)
+}
+
+fn parsed(stored: Option<&str>) -> Tags {
+    let tags = stored.and_then(|text| serde_json::from_str(text).ok());
+    tags.unwrap_or_default()
+}
+
+/// The tags of a request that creates a resource.
+pub(super) fn checked(tags: &[Tag]) -> Result<Tags, AwsError> {
+    let tags = entries(tags).map(|(key, value)| (key, Value::from(value)));
+    let tags = tags.collect();
+    check(&tags).map(|()| tags)
+}
+
+fn check(tags: &Tags) -> Result<(), AwsError> {
+    let fits = |(key, value): (&String, &Value)| {
+        (1..=KEY_CHARS_MAX).contains(&key.chars().count())
+            && value.as_str().unwrap_or_default().chars().count() <= VALUE_CHARS_MAX
+    };
+    if tags.len() <= TAGS_MAX && tags.iter().all(fits) {
+        return Ok(());
+    }
+    Err(AwsError::invalid(format!(
+        "tags: at most {TAGS_MAX}, with keys of 1 to {KEY_CHARS_MAX} and values of up to {VALUE_CHARS_MAX} characters"
+    )))
+}
+
+pub(super) async fn get(call: &Call, sort: Sort, name: &Name) -> Result<Tags, AwsError> {
+    let stored = call.backend.kv()?.get(&key(sort, name)).await?;
+    Ok(parsed(stored.as_deref()))
+}
+
+/// Sets the tags of a new resource, or removes those of a deleted one.
+pub(super) async fn set(call: &Call, sort: Sort, name: &Name, tags: Tags) -> Result<(), AwsError> {
+    let has_none = tags.is_empty();
+    let stored = update(call, sort, name, |old| old.clone_from(&tags)).await;
+    // The resource itself has changed, and the caller asked for no tags.
+    if has_none { Ok(()) } else { stored }
+}
+
+/// Adds tags, and removes those whose value is `null`.
+pub(super) async fn merge(
+    call: &Call,
+    sort: Sort,
+    name: &Name,
+    patch: Tags,
+) -> Result<(), AwsError> {
+    let edit = |tags: &mut Tags| {
+        tags.extend(patch.clone());
+        tags.retain(|_, value| !value.is_null());
+    };
+    update(call, sort, name, edit).await
+}
+
+async fn update(
+    call: &Call,
+    sort: Sort,
+    name: &Name,
+    edit: impl Fn(&mut Tags),
+) -> Result<(), AwsError> {
+    let (store, key) = (call.backend.kv()?, key(sort, name));
+    let mut stored = store.get(&key).await?;
+    for _ in 0..ATTEMPTS {
+        let before = parsed(stored.as_deref());
+        let mut tags = before.clone();
+        edit(&mut tags);
+        if tags == before {
+            return Ok(());
+        }
+        check(&tags)?;
+        let until = if tags.is_empty() {
+            call.backend.shared_now()
+        } else {
+            FOREVER
+        };
+        let text = Value::Object(tags).to_string();
+        stored = store.swap(&key, stored, text.clone(), until).await?;
+        if stored == Some(text) {
+            return Ok(());
+        }
+    }
+    Err(Refused::Overloaded.into())
+}
