@@ -159,4 +159,17 @@ for policy in ["lamps", "doors", "gates"]:
     client.delete_policy(policyName=policy)
 refused("ResourceNotFoundException", client.delete_policy, policyName="lamps")
 assert everything("list_policies", "policies") == []
+
+# Terraform reads the tags of every policy. The condition is the one that AWS recommends for devices.
+attached = {"Bool": {"iot:Connection.Thing.IsAttached": "true"}}
+statement = {"Effect": "Allow", "Action": "iot:Connect", "Resource": "*", "Condition": attached}
+document = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+arn = client.create_policy(policyName="tagged", policyDocument=document, tags=[{"Key": "a", "Value": "1"}])["policyArn"]
+client.tag_resource(resourceArn=arn, tags=[{"Key": "b", "Value": "2"}])
+assert [tag["Key"] for tag in client.list_tags_for_resource(resourceArn=arn)["tags"]] == ["a", "b"]
+client.untag_resource(resourceArn=arn, tagKeys=["a"])
+assert client.list_tags_for_resource(resourceArn=arn)["tags"] == [{"Key": "b", "Value": "2"}]
+client.delete_policy(policyName="tagged")
+client.create_policy(policyName="tagged", policyDocument=document)
+assert client.list_tags_for_resource(resourceArn=arn)["tags"] == []
 print("ok")

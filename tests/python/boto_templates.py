@@ -37,7 +37,8 @@ def file(name, text):
 
 # Made once, changed, shown.
 lamps = {"templateName": "lamps", "templateBody": of_fleet("lamp-"), "provisioningRoleArn": ROLE}
-made = client.create_provisioning_template(**lamps, description="Lamps", enabled=True)
+made = client.create_provisioning_template(**lamps, description="Lamps", enabled=True, tags=[{"Key": "a", "Value": "1"}])
+assert client.list_tags_for_resource(resourceArn=made["templateArn"])["tags"] == [{"Key": "a", "Value": "1"}]
 assert made["defaultVersionId"] == 1 and made["templateArn"].endswith(":provisioningtemplate/lamps"), made
 taken = refused("ResourceAlreadyExistsException", client.create_provisioning_template, **lamps)
 assert taken["resourceArn"] == made["templateArn"], taken

@@ -229,6 +229,10 @@ impl Turn<'_> {
             return Ok(Told::Received(Verdict::Later, None));
         }
         if !item.is_written_at(party.end.other()) {
+            if matches!(item, Item::Presence(_)) {
+                self.store(self.corrected_presence(party, &incoming, hot)?)
+                    .await?;
+            }
             return Ok(Told::Received(Verdict::Settled, None));
         }
         // No site gets the name of an app of the cloud.
@@ -257,6 +261,25 @@ impl Turn<'_> {
             Verdict::Settled
         };
         Ok(Told::Received(verdict, None))
+    }
+
+    /// At the site: overrules presence that the cloud has from before a restore or from another machine.
+    fn corrected_presence(
+        &self,
+        party: &Party,
+        echo: &Incoming,
+        hot: &Hot,
+    ) -> Result<Vec<Write>, Refused> {
+        let now = self.now();
+        let mut changes = Changes::new(self.shard.rows(), party, now);
+        let mut stored = changes.load(&echo.item)?;
+        if echo.replica.exists() && !stored.replica.has_seen(&echo.replica) {
+            stored.replica = reconciled(&stored.replica, echo, (party.end, now), 0).replica;
+            let own = of_device(hot.record()).and_then(content::of_presence);
+            stored.replica.observe(own.as_ref(), party.end, now);
+            changes.store(stored, true)?;
+        }
+        Ok(changes.writes)
     }
 
     /// A certificate that a site revoked before it knew of the move. Those that the device got since have no replica, and are

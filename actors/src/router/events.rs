@@ -177,6 +177,16 @@ impl EventStore {
         self.delete_where(filter, |_| true, is_dry_run).await
     }
 
+    /// Face-recognition boxes upload the clip of event `E` as an event `DEVICE_E` that names no person.
+    async fn separate_clip(&self, event: &Event) -> Result<Option<Event>, Refused> {
+        let Ok(id) = EventId::parse(&format!("{}_{}", event.device, event.known.id.as_str()))
+        else {
+            return Ok(None);
+        };
+        let clip = self.get(&event.device, &id).await?;
+        Ok(clip.filter(|clip| clip.known.person.is_none()))
+    }
+
     /// As [`Self::delete`], of those for which `is_wanted` holds, too.
     pub async fn delete_where(
         &self,
@@ -188,7 +198,16 @@ impl EventStore {
         loop {
             let page = self.list(filter.clone(), before, DELETED_MAX).await?;
             let mut numbers: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
-            for event in page.events.into_iter().filter(&is_wanted) {
+            let mut events: Vec<_> = page.events.into_iter().filter(&is_wanted).collect();
+            if filter.person.is_some() {
+                let clips: Vec<_> = events
+                    .iter()
+                    .map(|event| self.separate_clip(event))
+                    .collect();
+                let clips = try_join_all(clips).await?;
+                events.extend(clips.into_iter().flatten());
+            }
+            for event in events {
                 let attachments = event.known.attachments.values();
                 deleted.events += 1;
                 deleted.files += attachments.len() as u64;

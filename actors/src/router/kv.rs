@@ -23,6 +23,9 @@ impl FleetRouter {
 }
 
 impl KvStore {
+    /// The expiry of a value that stays: the end of the year 9999.
+    pub const FOREVER: Timestamp = Timestamp::from_millis(253_402_300_799_000);
+
     /// The value of a key, unless it has expired.
     pub async fn get(&self, key: &str) -> Result<Option<String>, Refused> {
         self.ask(Ask::Get(key.to_owned())).await

@@ -79,6 +79,21 @@ impl Lists {
         Ok(changed.version)
     }
 
+    /// Identifies this cluster as the one that assigns versions; `None` while that cannot be read or created.
+    pub async fn issuer(&self) -> Option<String> {
+        const KEY: &str = "list-issuer";
+        let store = self.0.kv().ok()?;
+        if let Some(issuer) = store.get(KEY).await.ok()? {
+            return Some(issuer);
+        }
+        let now = self.0.local().common.clock.shared();
+        let new = format!("{:x}-{:x}", now.millis(), self.0.0.call().id.boot);
+        store
+            .swap(KEY, None, new, super::KvStore::FOREVER)
+            .await
+            .ok()?
+    }
+
     /// What a device lacks that has a version, and what it has then; `None` has it begin anew.
     pub async fn diff(
         &self,

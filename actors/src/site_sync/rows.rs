@@ -298,7 +298,8 @@ impl<'a> Changes<'a> {
         let prefix = replicas(&party.site, device);
         walk(rows, (Table::Replica, &prefix), None, |_, value| {
             let Stored { item, queued, .. } = decode(rows, value)?;
-            if item.is_written_at(party.end) {
+            // The cloud echoes presence, so that a restored site can correct what it no longer knows.
+            if item.is_written_at(party.end) || matches!(item, Item::Presence(_)) {
                 self.writes
                     .push(Unsent::Item(item).queue(&party.site, queued)?);
             }

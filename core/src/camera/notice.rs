@@ -22,7 +22,7 @@ impl Occasion {
     /// What a camera means by a type of activity.
     pub fn of_activity(kind: &str) -> Option<Self> {
         match kind.to_ascii_uppercase().as_str() {
-            "MOTION_SMART" => Some(Self::Person),
+            "MOTION_SMART" | "PERSON" => Some(Self::Person),
             kind if kind.starts_with("MOTION") => Some(Self::Motion),
             kind if kind.starts_with("AUDIO") || kind == "SOUND" => Some(Self::Sound),
             _ => None,
@@ -100,6 +100,7 @@ mod tests {
             ("MOTION", Some(Occasion::Motion)),
             ("motion_all", Some(Occasion::Motion)),
             ("MOTION_SMART", Some(Occasion::Person)),
+            ("person", Some(Occasion::Person)),
             ("AUDIO_ALL", Some(Occasion::Sound)),
             ("SOUND", Some(Occasion::Sound)),
             ("door", None),

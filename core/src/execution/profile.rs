@@ -13,7 +13,7 @@ use super::{Batch, Command, Execution, RequestId, Status, batch::Read, commands,
 use crate::{
     catalog::members,
     configuration::Held,
-    device::{DeviceRecord, Presence, Reason},
+    device::{DeviceRecord, Evidence, Presence, Reason},
     ids::ClientId,
     json::{Json, Members},
     message::Message,
@@ -80,6 +80,9 @@ impl Batch<'_> {
             .find_command(command.name.as_str())
             .and_then(|rule| {
                 let (device, record) = client.as_device().zip(record).ok_or("it is no device")?;
+                if rule.desired.is_none() && is_at_site(Some(&record)) {
+                    return Err("the device connects to its site, and commands are not synchronized: send it at the site".to_owned());
+                }
                 let given = rule.check(&parameters(command)?)?;
                 let all = rule.complete(&given, &desired)?;
                 let (id, now) = (request_id(execution), self.context.now);
@@ -123,6 +126,13 @@ impl Batch<'_> {
                 self.tracker.applying.insert(key.clone(), Status::Queued);
                 let effect = desire(&ShadowKind::Classic, &patch);
                 self.changes.effects.push((key, effect));
+            },
+            Ok(Order { published, .. }) if is_at_site(record) => {
+                execution.details.insert(TOPIC.to_owned(), published.topic);
+                execution.before = Some(published.payload);
+                let why =
+                    "it is kept as desired state, which the site sends after its next exchange";
+                self.end_with(execution, Status::Succeeded, why);
             },
             Ok(order) if order.rule.is_queued && !is_online => {},
             // What the device says unasked when it is back would pass for the answer.
@@ -216,6 +226,11 @@ impl Batch<'_> {
 /// Whether a command has somebody to hear it.
 fn is_online(record: Option<&DeviceRecord>) -> bool {
     record.is_some_and(|record| record.presence == Presence::Online || record.is_connected())
+}
+
+/// Whether this is the cloud, and the device speaks to its site instead.
+fn is_at_site(record: Option<&DeviceRecord>) -> bool {
+    record.is_some_and(|record| record.evidence == Evidence::Site && !record.is_here())
 }
 
 /// Whether it is known to be gone. One that speaks through a bridge may listen although it was not heard of lately, or ever.

@@ -44,14 +44,46 @@ pub struct Status {
     pub reset: bool,
     /// The latest first.
     pub sync_history: Vec<Delivery>,
+    /// The cluster that assigned these versions. The status is synchronized between a site and its cloud, and each counts alone.
+    #[serde(default)]
+    pub issuer: Option<String>,
+    /// The checksum of the list in the last answer, which another cluster can compare with its own.
+    #[serde(default)]
+    pub checksum: Option<String>,
 }
 
 impl Status {
-    /// Whether the version that a device asks with is one of this source, as far as is known.
+    /// Whether another cluster assigned these versions. Release 0.2 did not record that.
+    pub fn is_foreign(&self, issuer: Option<&str>) -> bool {
+        let both = self.issuer.as_deref().zip(issuer);
+        both.is_some_and(|(recorded, asked)| recorded != asked)
+    }
+
+    /// The status without the versions of another cluster, as this cluster continues it.
+    #[must_use]
+    pub fn issued_by(self, issuer: Option<String>) -> Self {
+        let own = if self.is_foreign(issuer.as_deref()) {
+            Self::default()
+        } else {
+            self
+        };
+        Self {
+            issuer: issuer.or(own.issuer),
+            ..own
+        }
+    }
+
+    /// Whether the device got this version from this source, since its last full sync.
     pub fn continues(&self, source: &Source, since: u64) -> bool {
-        let is_new = self.sync_history.is_empty();
-        let is_lost = self.reset && self.since_version == since;
-        is_new || since == 0 || (self.source == *source && !is_lost)
+        let mut since_full = self.sync_history.split_inclusive(|one| one.full);
+        let delivered = since_full.next().unwrap_or_default();
+        let is_known = if self.since_version == since {
+            // After a reset, the same version again means that the answer was lost.
+            !self.reset
+        } else {
+            delivered.iter().any(|one| one.version == since)
+        };
+        since == 0 || (self.source == *source && is_known)
     }
 
     /// After an answer to a device that asked with a version.
@@ -76,6 +108,8 @@ impl Status {
             since_version: since,
             last_sync_at: now.rfc3339(),
             sync_history,
+            issuer: self.issuer.clone(),
+            checksum: None,
         }
     }
 }

@@ -74,3 +74,15 @@ fn a_list_is_bounded_and_who_missed_forgotten_removals_begins_anew() {
         [false, true, false, true]
     );
 }
+
+#[test]
+fn only_a_version_that_this_cluster_gave_the_device_is_continued() {
+    let (mut list, source) = (Manifest::default(), Source::default());
+    change(&mut list, 0..9, Some(0)).unwrap();
+    let new = Status::default().issued_by(Some("old machine".to_owned()));
+    assert!(!new.continues(&source, 5));
+    let told = new.after(source.clone(), 0, &list.diff(Some(0), None), NOW);
+    assert!(told.continues(&source, 9) && !told.continues(&source, 5));
+    let rebuilt = told.issued_by(Some("new machine".to_owned()));
+    assert!(!rebuilt.continues(&source, 9));
+}

@@ -94,6 +94,11 @@ impl CommandRule {
         format!("the command has no parameter `{}`; {meant}", shown(name))
     }
 
+    /// Whether its parameters are kept as desired state.
+    pub const fn is_desired_state(&self) -> bool {
+        self.desired.is_some()
+    }
+
     /// What was ordered before, out of `desired` of the classic shadow. Anybody may write there: what does not fit is left out.
     pub fn stored(&self, desired: &Members) -> Members {
         let place = match &self.desired {

@@ -103,6 +103,12 @@ pub trait SiteLinks: Send + Sync + 'static {
         site: &'a str,
         pace: Option<Pace>,
     ) -> BoxFuture<'a, Result<bool, LinkError>>;
+    /// In the cloud: has every site delete these events. Returns the sites that have not confirmed it yet.
+    fn delete_events<'a>(
+        &'a self,
+        filter: &'a umbel_core::event::Filter,
+        is_dry_run: bool,
+    ) -> BoxFuture<'a, Result<Vec<String>, LinkError>>;
     /// Ends a link at this end.
     fn unlink<'a>(&'a self, site: &'a str) -> BoxFuture<'a, Result<(), LinkError>>;
 }

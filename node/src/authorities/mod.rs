@@ -28,7 +28,12 @@ use umbel_pki::{Signed, Signer, SignerError, SigningRequest, has_signed};
 
 use self::choice::{choose, for_bootstrap};
 pub(crate) use self::sealing::Sealer;
-pub(crate) use self::{choice::Known, desk::Desk, registrar::Registrar, site::OF_LINK};
+pub(crate) use self::{
+    choice::Known,
+    desk::Desk,
+    registrar::Registrar,
+    site::{OF_LINK, OF_RETIRED},
+};
 use crate::{identity::Authorities, people::Records};
 
 /// What authorities need of the cluster.

@@ -10,6 +10,8 @@ use super::{Known, Signers};
 
 /// How the authority of a linked site is called in the catalogs of both ends, before the name of the site.
 pub(crate) const OF_LINK: &str = "site-link-";
+/// The prefix of the CAs of a site's previous machines, in the cloud.
+pub(crate) const OF_RETIRED: &str = "site-retired-";
 
 impl Signers {
     /// The sites at which a device has to be for a verified chain to be good, or why it is good for none.
@@ -43,10 +45,12 @@ impl Signers {
     /// The authorities that devices are told to trust. Those of linked sites are not among them: one could pose as this cluster.
     pub(super) fn for_devices(&self) -> Vec<CertificateDer<'static>> {
         let (all, mut trusted) = (self.authorities(), self.trusted.of_devices());
-        for of_site in all
-            .iter()
-            .filter(|one| one.authority.only_site && one.name.as_str().starts_with(OF_LINK))
-        {
+        for of_site in all.iter().filter(|one| {
+            one.authority.only_site
+                && [OF_LINK, OF_RETIRED]
+                    .iter()
+                    .any(|prefix| one.name.as_str().starts_with(prefix))
+        }) {
             trusted.retain(|one| *one != of_site.certificate);
         }
         trusted

@@ -5,6 +5,7 @@ use serde_json::json;
 use umbel_core::{
     catalog::{Change, Conditions, Kind, Name, Rejected, Verb},
     certificate::CertificateId,
+    time::Timestamp,
 };
 use umbel_http::{catalog::Refused, sites::LinkError};
 use umbel_pki::{
@@ -16,16 +17,18 @@ use super::{
     dialer::Dialer,
     wire::{Call, Reply, unfitting},
 };
-use crate::{authorities::OF_LINK, catalog::refused};
+use crate::{
+    authorities::{OF_LINK, OF_RETIRED},
+    catalog::refused,
+};
 
 /// Who is said to have changed it.
 const BY: &str = "$site-link";
 
-fn change(site: &str, verb: Verb) -> Result<Change, LinkError> {
-    let name = Name::parse(&format!("{OF_LINK}{site}"));
+fn change(name: &str, verb: Verb) -> Result<Change, LinkError> {
     Ok(Change {
         kind: Kind::Authority,
-        name: name.map_err(|_no_name| LinkError::NotLinked(site.to_owned()))?,
+        name: Name::parse(name).map_err(|why| LinkError::Conflict(why.to_string()))?,
         verb,
         conditions: Conditions::default(),
         by: BY.to_owned(),
@@ -47,7 +50,12 @@ impl Sites {
     }
 
     async fn store_authority(&self, site: &str, verb: Verb) -> Result<(), LinkError> {
-        let change = self.signers.sealed(change(site, verb)?).await?;
+        self.change_authority(&format!("{OF_LINK}{site}"), verb)
+            .await
+    }
+
+    async fn change_authority(&self, name: &str, verb: Verb) -> Result<(), LinkError> {
+        let change = self.signers.sealed(change(name, verb)?).await?;
         self.desk.catalog.change(change).await.map_err(refused)?;
         Ok(())
     }
@@ -93,9 +101,10 @@ impl Sites {
         if subject(&shown) != site_authority_name(site) {
             return Err(wrong("it has another name"));
         }
-        let known = self
-            .authority_of(site)
-            .filter(|known| request.is_for_key_of(known));
+        let mut known = self.authority_of(site);
+        if let Some(replaced) = known.take_if(|known| !request.is_for_key_of(known)) {
+            self.retire(site, &replaced).await?;
+        }
         let end = |certificate: &CertificateDer<'_>| Period::of(certificate).ok().map(Period::end);
         // Where no authority may sign others, the site's is trusted as it signed itself.
         let next = self
@@ -112,9 +121,50 @@ impl Sites {
         Ok(pem(&next))
     }
 
-    /// In the cloud: what it signed lets nobody in any more.
+    /// In the cloud: keeps trusting the CA of a site's previous machine, whose certificates the devices still have.
+    async fn retire(&self, site: &str, certificate: &CertificateDer<'_>) -> Result<(), LinkError> {
+        for (name, end) in self.retired(site) {
+            if end.is_some_and(|end| end < self.signers.now()) {
+                self.delete_authority(&name).await?;
+            }
+        }
+        let name = format!(
+            "{OF_RETIRED}{:.16}",
+            certificate_id(certificate).to_string()
+        );
+        let description = "Signed devices on a previous machine of the site. Delete it if that machine was stolen.";
+        let spec = json!({"description": description, "certificate": pem(certificate), "site": site, "only_site": true});
+        self.change_authority(&name, Verb::Replace(spec.to_string()))
+            .await
+    }
+
+    /// The names of a site's retired CAs, and when they expire.
+    fn retired(&self, site: &str) -> Vec<(String, Option<Timestamp>)> {
+        let all = self.signers.authorities();
+        let retired = all.iter().filter(|one| {
+            one.name.as_str().starts_with(OF_RETIRED)
+                && one.authority.site.as_ref().map(Name::as_str) == Some(site)
+        });
+        retired
+            .map(|one| {
+                (
+                    one.name.to_string(),
+                    Period::of(&one.certificate).ok().map(Period::end),
+                )
+            })
+            .collect()
+    }
+
+    /// In the cloud: what the site ever signed lets nobody in any more.
     pub(super) async fn distrust(&self, site: &str) -> Result<(), LinkError> {
-        match self.store_authority(site, Verb::Delete).await {
+        for (name, _) in self.retired(site) {
+            self.delete_authority(&name).await?;
+        }
+        self.delete_authority(&format!("{OF_LINK}{site}")).await
+    }
+
+    async fn delete_authority(&self, name: &str) -> Result<(), LinkError> {
+        match self.change_authority(name, Verb::Delete).await {
             Err(LinkError::Catalog(Refused::Rejected(Rejected::NotFound(..)))) => Ok(()),
             other => other,
         }

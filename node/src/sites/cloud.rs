@@ -56,6 +56,7 @@ impl Sites {
             Call::Manifest => self.manifest(site).await?,
             Call::Fetch(keys) => self.fetch(site, &keys).await?,
             Call::Certify(certificate) => Reply::Certified(self.certify(site, &certificate).await?),
+            Call::Deletions(done) => Box::pin(self.exchange_deletions(site, &done)).await?,
             Call::Wait(edition) => Reply::Waited(self.wait_for_news(site, edition).await?),
         };
         let reply = wire::encode(&reply)?;

@@ -139,6 +139,8 @@ impl Exchanges {
     async fn exchange(&mut self, dialer: &Dialer) -> Result<(), LinkError> {
         let (mut in_step, mut stuck) = (0, 0);
         self.began = self.sites.now();
+        // First, so that deleted events are not sent.
+        Box::pin(self.sites.carry_out_deletions(dialer)).await?;
         loop {
             let is_last = in_step + 1 >= ROUNDS_IN_STEP;
             let round = Box::pin(self.round(dialer, is_last)).await?;

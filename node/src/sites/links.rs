@@ -260,6 +260,14 @@ impl SiteLinks for Sites {
         })
     }
 
+    fn delete_events<'a>(
+        &'a self,
+        filter: &'a umbel_core::event::Filter,
+        is_dry_run: bool,
+    ) -> BoxFuture<'a, Result<Vec<String>, LinkError>> {
+        Box::pin(self.order_deletion(filter, is_dry_run))
+    }
+
     fn invite<'a>(
         &'a self,
         site: &'a str,

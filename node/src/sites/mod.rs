@@ -7,6 +7,7 @@
 
 mod authority;
 mod cloud;
+mod deletions;
 mod dialer;
 mod events;
 mod exchange;

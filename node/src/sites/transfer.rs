@@ -16,7 +16,8 @@ use umbel_core::{
     catalog::Kind,
     ids::DeviceId,
     list_sync::ListId,
-    site_sync::{Item, Replica, content},
+    shadow::ShadowKind,
+    site_sync::{End, Item, Replica, content},
 };
 use umbel_http::sites::LinkError;
 
@@ -239,6 +240,10 @@ impl Sites {
                 BTreeSet::new()
             },
         };
+        let (router, mut ordered) = (&self.desk.router, None);
+        if let (End::Site, Item::Shadow(device, ShadowKind::Classic)) = (party.end, &item) {
+            ordered = router.ordered_state(device).await?;
+        }
         // If this node dies between the two steps, the change is not acknowledged, and comes again.
         let (verdict, wanted) = rows.receive(party, incoming).await?;
         match (item, wanted) {
@@ -248,6 +253,11 @@ impl Sites {
                     .await?;
             },
             (Item::Ban(device), Some(wanted)) => self.desk.mirror_ban(device, &wanted).await?,
+            (Item::Shadow(device, _), _) => {
+                if let Some(before) = ordered {
+                    router.send_changed_orders(&device, &before).await?;
+                }
+            },
             (_, _) => {},
         }
         Ok(verdict)

@@ -42,6 +42,7 @@ impl Sites {
         let rows = self.rows()?;
         if party.end == End::Cloud {
             self.distrust(&party.site).await?;
+            self.forget_deletions(&party.site).await?;
         }
         if rows.walk(party, &Task::Forget).await? {
             rows.change(&party.site, |link| {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use umbel_actors::remote::site_sync::{Change, Ticket, Verdict};
 use umbel_core::{
     certificate::CertificateId,
-    event::Part,
+    event::{Filter, Part},
     ids::DeviceId,
     site_sync::{Digest, Greeting},
     time::Timestamp,
@@ -21,6 +21,8 @@ pub(super) const BATCH_BYTES: u32 = 160 << 10;
 
 /// A resource of the catalog: its kind, and its name.
 pub(super) type Key = (String, String);
+/// The number of an order to delete events, and which events.
+pub(super) type Deletion = (u64, Filter);
 /// Events by device, without attachments.
 pub(super) type Events = BTreeMap<DeviceId, Vec<Part>>;
 
@@ -39,6 +41,8 @@ pub(super) enum Call {
     Certify(String),
     /// Answer when there is something for me, or the catalog is not of this edition.
     Wait(u64),
+    /// I carried out these deletions; which are next? Since release 0.3.
+    Deletions(Vec<u64>),
 }
 
 /// What the cloud answers, in the same order.
@@ -55,6 +59,7 @@ pub(super) enum Reply {
     Certified(String),
     /// Whether there is news.
     Waited(bool),
+    Deletions(Vec<Deletion>),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

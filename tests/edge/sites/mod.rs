@@ -3,6 +3,7 @@
 mod certificates;
 mod failures;
 mod month;
+mod orders;
 mod sync;
 
 use std::process::Command;

@@ -9,7 +9,7 @@ use umbel_core::{
     execution::{Code, Command, Delivery, Invocation, Rejection, Request, Source},
     ids::{ClientId, DeviceId},
     json::{Json, Members},
-    profile::{Published, RESTORE},
+    profile::{Profile, Published, RESTORE},
 };
 
 use super::apply::{Job, Speaker};
@@ -100,6 +100,44 @@ impl Executions {
 }
 
 impl FleetRouter {
+    /// The desired state of a device whose profile stores commands there; `None` for other devices.
+    pub async fn ordered_state(&self, device: &DeviceId) -> Result<Option<Members>, Refused> {
+        if self.profile_with_state(device).await?.is_none() {
+            return Ok(None);
+        }
+        self.section(device, "desired").await.map(Some)
+    }
+
+    /// Sends the commands whose desired state differs from `before`. At a site, this delivers what the cloud ordered.
+    pub async fn send_changed_orders(
+        &self,
+        device: &DeviceId,
+        before: &Members,
+    ) -> Result<(), Refused> {
+        let Some(profile) = self.profile_with_state(device).await? else {
+            return Ok(());
+        };
+        let desired = self.section(device, "desired").await?;
+        let now = self.0.fleet.common.clock.shared().millis();
+        let requests = profile.commands().filter_map(|(name, rule)| {
+            let stored = rule.stored(&desired);
+            let is_changed = !stored.is_empty() && stored != rule.stored(before);
+            let id = Name::parse(&format!("{RESTORE}{now:x}_{name}"))
+                .ok()
+                .filter(|_| is_changed)?;
+            Some(invoke(id, name.clone(), &Members::default(), "$site-link"))
+        });
+        let requests = requests.collect();
+        send_all(&self.executions()?, &device.clone().into(), requests).await
+    }
+
+    async fn profile_with_state(&self, device: &DeviceId) -> Result<Option<Arc<Profile>>, Refused> {
+        let view = self.device(device).await?;
+        let profiles = self.local().profiles();
+        let profile = view.and_then(|view| profiles.of(&view.record.attributes).cloned());
+        Ok(profile.filter(|profile| profile.commands().any(|(_, rule)| rule.is_desired_state())))
+    }
+
     /// Sends again what was ordered before. The ids name the connection, so that happens once in each.
     pub(super) async fn restore(&self, job: &Job) -> Result<(), Refused> {
         if job.meant.restore.is_empty() || job.speaker == Speaker::Further {

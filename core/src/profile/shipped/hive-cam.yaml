@@ -64,7 +64,7 @@ spec:
       time: "{/timestamp or /creationTimestamp}"
       event:
         id: ["{/eventId}", "activity_{device}_{seconds}"]
-        kind: "{/activityType}"
+        kind: "{/activityType or 'MOTION'}"
         confidence: "{/confidence}"
         data:
           region: "{/region}"

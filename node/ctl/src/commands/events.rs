@@ -181,8 +181,11 @@ fn counted(deleted: &Value, is_dry_run: bool, style: Style) -> Printed {
     let pending = items(deleted, "pending_nodes").map(|node| {
         format!("node {node} could not delete its files now; it does as soon as it can\n")
     });
+    let sites = items(deleted, "pending_sites").map(|site| {
+        format!("site {site} has not confirmed the deletion yet; check again with --dry-run\n")
+    });
     Printed {
-        note: pending.collect::<Vec<_>>().concat(),
+        note: pending.chain(sites).collect::<Vec<_>>().concat(),
         ..print(format!(
             "{done}: events {events}, attachments {files}, enrolments {entries}\n"
         ))

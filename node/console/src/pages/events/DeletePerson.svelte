@@ -22,7 +22,8 @@
   async function send() {
     const done = await request<Schemas['EventsDeleted']>('DELETE', path);
     const later = done.pending_nodes.map((node) => `. Node ${String(node)} will delete its files when it is available`);
-    toast(`Deleted ${counted(done)}${later.join('')}`);
+    const sites = (done.pending_sites ?? []).map((site) => `. Site ${site} will delete its copies at its next sync`);
+    toast(`Deleted ${counted(done)}${[...later, ...sites].join('')}`);
     ondeleted();
   }
 </script>

@@ -202,6 +202,9 @@ async fn order(
         ordered.map_err(|why| Problem::new(Kind::InvalidRequest).with_detail(why.message))?;
     let name = camera::name(id.as_str(), &camera.record.attributes);
     let message = match (camera.record.presence == Presence::Online, command) {
+        _ if camera.record.evidence == umbel_core::device::Evidence::Site => {
+            format!("{name} gets its {command} after the next exchange with its site")
+        },
         (true, "reboot") => format!("{name} was told to reboot"),
         (true, _) => format!("{name} was sent its {command}"),
         (false, "reboot") => format!("{name} is not connected, and may never hear of it"),

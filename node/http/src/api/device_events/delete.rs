@@ -53,6 +53,10 @@ struct EventsDeleted {
     enrollments: u64,
     /// Nodes that could not delete their files now. They do as soon as they can.
     pending_nodes: Vec<u64>,
+    /// Edge sites that have not confirmed the deletion yet. Repeat the request with `dry_run` to check again. Absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pending_sites: Vec<String>,
 }
 
 async fn delete(
@@ -62,7 +66,11 @@ async fn delete(
     enrollments: u64,
 ) -> Result<Response, Problem> {
     let events = events(context)?;
-    let deleted = events.store.delete(filter, is_dry_run).await?;
+    let deleted = events.store.delete(filter.clone(), is_dry_run).await?;
+    let pending_sites = match context.backend.site_links() {
+        Some(links) if filter.person.is_some() => links.delete_events(&filter, is_dry_run).await?,
+        Some(_) | None => Vec::new(),
+    };
     let pending = if is_dry_run {
         Vec::new()
     } else {
@@ -73,6 +81,7 @@ async fn delete(
         attachments: deleted.files,
         enrollments,
         pending_nodes: pending.into_iter().map(|node| node.0).collect(),
+        pending_sites,
     };
     let audited = Extension(Change::deleted(&body::members(&answer)));
     Ok((audited, Json(answer)).into_response())

@@ -59,7 +59,7 @@ pub(in crate::api) fn time(member: &str, value: &Value) -> Result<Option<Timesta
         let is_number = text
             .bytes()
             .all(|byte| byte.is_ascii_digit() || byte == b'.');
-        when::time(text, Timestamp::default()).filter(|_| is_number)
+        when::time(text, &umbel_core::zone::Zone::UTC, Timestamp::default()).filter(|_| is_number)
     };
     let read = match value {
         Value::Null => return Ok(None),

@@ -108,7 +108,7 @@ fn view(parameters: &Parameters) -> Result<MapView, Problem> {
 /// Has a view show the states of an earlier time, and says how many nodes did not tell their history.
 async fn rewind(view: &mut MapView, backend: &dyn Backend, text: &str) -> Result<usize, Problem> {
     let now = backend.shared_now();
-    let at = when::time(text, now).ok_or_else(|| {
+    let at = when::time(text, &umbel_core::zone::Zone::UTC, now).ok_or_else(|| {
         Problem::invalid(
             "query:at",
             "malformed",

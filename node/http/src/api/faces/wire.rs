@@ -215,8 +215,22 @@ impl Members {
     /// An id that is overlooked, or kept with its blanks, would be out of the reach of the person's deletion.
     fn person(&mut self) -> Result<Option<PersonId>, String> {
         let mut said = Vec::new();
-        for name in ["user_id", "person_id", "employee_id"] {
+        let names = ["user_id", "person_id", "employee_id"];
+        for name in names {
             said.extend(self.text(&[name])?);
+        }
+        // These stay in the data.
+        for parent in ["recognition", "metadata"]
+            .map(|parent| self.0.get(parent))
+            .into_iter()
+            .flatten()
+        {
+            let nested = names.iter().filter_map(|name| match parent.get(name)? {
+                Value::String(text) => Some(text.clone()),
+                Value::Number(number) => Some(number.to_string()),
+                Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_) => None,
+            });
+            said.extend(nested.filter(|id| PersonId::parse(id.trim()).is_ok()));
         }
         let ids = said
             .iter()

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use serde_json::{Value, json};
-use umbel_actors::{DeviceView, Filter};
+use umbel_actors::{DeviceView, Filter, Lists};
 use umbel_core::{
     ids::{DeviceId, ShadowName},
     list_sync::{Delivery, ListId, Source, Status},
@@ -69,12 +69,9 @@ struct SyncStates {
 }
 
 impl SyncState {
-    fn new(id: &DeviceId, told: &Status, source: &Source, version: u64) -> Self {
+    fn new(id: &DeviceId, told: &Status, is_current: bool) -> Self {
         let has_asked = !told.sync_history.is_empty();
-        let status = match (
-            has_asked,
-            told.source == *source && told.sync_version == version,
-        ) {
+        let status = match (has_asked, is_current) {
             (false, _) => "never",
             (true, true) => "synced",
             (true, false) => "pending",
@@ -87,6 +84,24 @@ impl SyncState {
             last_sync_at: has_asked.then(|| told.last_sync_at.clone()),
         }
     }
+}
+
+/// The device's version in this cluster's numbers. If it syncs with the other end of a site link, only the content can be
+/// compared: it has the current version, or an unknown one.
+async fn own_version(
+    lists: &Lists,
+    list: &ListId,
+    told: &Status,
+    issuer: Option<&str>,
+) -> Result<Option<u64>, Problem> {
+    if !told.is_foreign(issuer) {
+        return Ok(Some(told.sync_version));
+    }
+    let version = lists.page(list, String::new(), 0).await?.1.version;
+    let (diff, summary) = lists
+        .diff(list, Some(version), told.source.model.clone())
+        .await?;
+    Ok((told.checksum == Some(summary.checksum)).then_some(diff.version))
 }
 
 /// How far a device is with a list of its site, and what it lacks.
@@ -111,16 +126,20 @@ pub(super) async fn of_device(
     let device = device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     let told = read(&context, &id, &name).await?;
     let source = source(&device, told.source.model.clone())?;
-    let since = (told.source == source || told.sync_version == 0).then_some(told.sync_version);
     let list = ListId {
         site: source.site.clone(),
         name,
     };
-    let (diff, summary) = lists(&context)?
-        .diff(&list, since, source.model.clone())
-        .await?;
+    let lists = lists(&context)?;
+    let own = own_version(&lists, &list, &told, lists.issuer().await.as_deref()).await?;
+    let since = own.filter(|version| told.source == source || *version == 0);
+    let (diff, summary) = lists.diff(&list, since, source.model.clone()).await?;
     Ok(Json(DeviceSyncState {
-        state: SyncState::new(&id, &told, &source, diff.version),
+        state: SyncState::new(
+            &id,
+            &told,
+            told.source == source && own == Some(diff.version),
+        ),
         enrolled_count: summary.total,
         checksum: summary.checksum,
         full_sync_required: diff.is_full,
@@ -153,16 +172,19 @@ pub(super) async fn of_site(
         .devices(devices_of(&list.id), after, parameters.limit()?)
         .await?;
     let version = list.lists.page(&list.id, String::new(), 0).await?.1.version;
-    let (context, name) = (&context, &list.id.name);
+    let issuer = list.lists.issuer().await;
+    let (context, list, issuer) = (&context, &list, issuer.as_deref());
     let mut states = Vec::new();
     for device in page.devices {
         let Some(id) = device.id.as_device() else {
             continue;
         };
         states.push(async move {
-            let told = read(context, &id, name).await?;
-            source(&device, told.source.model.clone())
-                .map(|source| SyncState::new(&id, &told, &source, version))
+            let told = read(context, &id, &list.id.name).await?;
+            let own = own_version(&list.lists, &list.id, &told, issuer).await?;
+            source(&device, told.source.model.clone()).map(|source| {
+                SyncState::new(&id, &told, told.source == source && own == Some(version))
+            })
         });
     }
     let items = stream::iter(states).buffered(AT_ONCE).try_collect().await?;

@@ -104,6 +104,7 @@ pub(super) async fn sync(
         name,
     };
     let before = status::read(&context, &id, &list.name).await?;
+    let before = before.issued_by(lists.issuer().await);
     let is_forced = match parameters.one("force_full") {
         // As Python writes them.
         Some("True") => true,
@@ -115,7 +116,8 @@ pub(super) async fn sync(
         .diff(&list, continues.then_some(since), source.model.clone())
         .await?;
     let now = context.backend.now();
-    let after = before.after(source.clone(), since, &diff, now);
+    let mut after = before.after(source.clone(), since, &diff, now);
+    after.checksum = Some(summary.checksum.clone());
     let answer = body::bytes(&EnrollmentSync {
         sync_version: diff.version,
         full_sync_required: diff.is_full,

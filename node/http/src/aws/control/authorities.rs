@@ -240,7 +240,7 @@ pub(super) async fn delete(call: Call, Segment(id): Segment) -> Result<Response,
     AUTHORITIES
         .change(&call, &one.name, Becomes::Delete, None)
         .await?;
-    super::tag_store::set(&call, AUTHORITIES, &one.name, serde_json::Map::new()).await?;
+    super::tag_store::set(&call, AUTHORITIES, &one.name, Map::new()).await?;
     Ok(answer(json!({})))
 }
 

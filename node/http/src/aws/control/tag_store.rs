@@ -1,8 +1,8 @@
 //! Tags of policies, provisioning templates and CA certificates. Umbel only stores them, so they are not part of the specs.
 
 use serde_json::{Map, Value};
-use umbel_actors::Refused;
-use umbel_core::{catalog::Name, time::Timestamp};
+use umbel_actors::{KvStore, Refused};
+use umbel_core::catalog::Name;
 
 use super::{
     super::error::AwsError,
@@ -17,8 +17,6 @@ const KEY_CHARS_MAX: usize = 128;
 const VALUE_CHARS_MAX: usize = 256;
 /// How often a change is tried when others change the same tags.
 const ATTEMPTS: usize = 3;
-/// The end of the year 9999.
-const FOREVER: Timestamp = Timestamp::from_millis(253_402_300_799_000);
 
 type Tags = Map<String, Value>;
 
@@ -97,7 +95,7 @@ async fn update(
         let until = if tags.is_empty() {
             call.backend.shared_now()
         } else {
-            FOREVER
+            KvStore::FOREVER
         };
         let text = Value::Object(tags).to_string();
         stored = store.swap(&key, stored, text.clone(), until).await?;
