@@ -12,67 +12,67 @@ use umbel_ctl::{
     device::DeviceArgs,
 };
 
-/// Device shadows, presence and MQTT for fleets: broker, shadow service and registry in one program.
+/// IoT platform in one binary: MQTT broker, device shadows, presence and device registry.
 #[derive(Debug, Parser)]
 #[command(name = "umbel", version, max_term_width = 80)]
 pub struct Cli {
-    /// What to do.
+    /// Subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What the program can do.
+/// Subcommands of `umbel`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Start a node for development: makes certificates, opens every port on loopback, plays devices.
+    /// Start a development node. Creates certificates, opens all listeners on loopback, and can simulate devices.
     Dev(DevArgs),
     /// Start a node from a configuration file.
     Node(NodeArgs),
-    /// Look at and change a running node through its API.
+    /// Inspect and manage a running node through its API.
     Ctl(CtlArgs),
-    /// Make a cluster, or make this node part of one, before its first start.
+    /// Create or join a cluster, before the node's first start.
     Cluster(ClusterArgs),
-    /// Write everything a running cluster holds into one file.
+    /// Back up a running cluster to one file.
     Backup(BackupArgs),
-    /// Make a new cluster of one node from a backup; others then join it.
+    /// Restore a backup as a new single-node cluster. Other nodes can then join it.
     Restore(RestoreArgs),
-    /// Make certificates with the local authority.
+    /// Manage CAs and issue certificates.
     Ca(CaArgs),
-    /// Bring a device in, or renew its certificate: on the device, or on a laptop beside it.
+    /// Provision a device or renew its certificate. Run this on the device, or on an installer's laptop.
     Device(DeviceArgs),
-    /// Check a configuration file, or show what is in force.
+    /// Validate a configuration file, or show the effective configuration.
     Config(ConfigArgs),
-    /// Who may log in to the API, and passwords for apps.
+    /// Manage API users, and hash passwords for apps.
     User(UserArgs),
-    /// What programs show to use the API.
+    /// Manage API tokens.
     Token(TokenArgs),
 }
 
 /// `umbel dev`
 #[derive(Debug, Args)]
 pub struct DevArgs {
-    /// Folder for data and certificates; kept between runs.
+    /// Directory for data and certificates. It is kept between runs.
     #[arg(long, default_value = "umbel-data")]
     pub data: PathBuf,
-    /// How many nodes, each a process of its own.
+    /// Number of nodes. Each runs as a separate process.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// How many simulated devices to play; 240 with --demo.
+    /// Number of simulated devices. With --demo, the default is 240.
     #[arg(long, default_value_t = 0, default_value_if("demo", "true", "240"))]
     pub devices: usize,
-    /// Play a fleet for the console: with sites, positions and telemetry, and with devices and a site that fail.
+    /// Simulate a demo fleet for the console, with sites, positions, telemetry, failing devices and a site outage.
     #[arg(long)]
     pub demo: bool,
-    /// Let the system choose the ports.
+    /// Let the operating system choose the ports.
     #[arg(long)]
     pub any_port: bool,
-    /// Write the endpoints to this file, as JSON, once they answer.
+    /// Write the endpoints to this file as JSON when they are ready.
     #[arg(long, value_name = "FILE")]
     pub ports_file: Option<PathBuf>,
     /// Additional names or addresses for the server certificate.
     #[arg(long = "name", value_name = "NAME")]
     pub names: Vec<String>,
-    /// Apply a profile, and open the ports that belong to it: hive-cam, f2, faces, or a file. May be repeated.
+    /// Apply a profile and open its listeners: hive-cam, f2, faces, or a file. Can be repeated.
     #[arg(long = "profile", value_name = "NAME|FILE")]
     pub profiles: Vec<String>,
 }
@@ -80,13 +80,13 @@ pub struct DevArgs {
 /// `umbel node`
 #[derive(Debug, Args)]
 pub struct NodeArgs {
-    /// The configuration file (TOML).
+    /// Configuration file (TOML).
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Write the endpoints to this file, as JSON, once they answer.
+    /// Write the endpoints to this file as JSON when they are ready.
     #[arg(long, value_name = "FILE")]
     pub ports_file: Option<PathBuf>,
-    /// End when standard input ends, as it does with the process that started this one.
+    /// Exit when standard input closes, for example when the parent process exits.
     #[arg(long, hide = true)]
     pub until_eof: bool,
 }
@@ -94,39 +94,39 @@ pub struct NodeArgs {
 /// `umbel cluster`
 #[derive(Debug, Args)]
 pub struct ClusterArgs {
-    /// What to do.
+    /// Subcommand to run.
     #[command(subcommand)]
     pub command: ClusterCommand,
 }
 
-/// How a node becomes part of a cluster. Done once, while the node does not run.
+/// Subcommands of `umbel cluster`. Each runs once, while the node is stopped.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Make a new cluster, with this node as its first.
+    /// Create a new cluster with this node as its first member.
     Init {
-        /// The configuration file (TOML).
+        /// Configuration file (TOML).
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
     },
-    /// Make this node part of a cluster that runs.
+    /// Join this node to a running cluster.
     Join {
-        /// The configuration file (TOML).
+        /// Configuration file (TOML).
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// Address of the link of any node of the cluster; default: the seeds of the configuration. May be repeated.
+        /// Cluster address of any existing node. Can be repeated. Default: `cluster.seeds` from the configuration.
         #[arg(long, value_name = "HOST:PORT")]
         seed: Vec<String>,
-        /// From `umbel ctl token create`; good for one node, for a while.
+        /// Join token from `umbel ctl token create`. It is valid for one node and expires.
         #[arg(long, env = "UMBEL_JOIN_TOKEN", hide_env_values = true)]
         token: String,
     },
-    /// Make a new cluster of what this node holds, after the majority of the old one is lost for good. Without the flag it
-    /// only says what that means.
+    /// Create a new cluster from this node's data after a permanent loss of quorum. Without `--other-nodes-are-lost`, only
+    /// explains the consequences.
     Recover {
-        /// The configuration file (TOML).
+        /// Configuration file (TOML).
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// The other nodes will never run again, and what only they had may be lost.
+        /// Confirm that the other nodes will never run again, and that data stored only on them may be lost.
         #[arg(long)]
         other_nodes_are_lost: bool,
     },
@@ -135,13 +135,13 @@ pub enum ClusterCommand {
 /// `umbel backup`
 #[derive(Debug, Args)]
 pub struct BackupArgs {
-    /// Any node, and what says who asks.
+    /// Server address and credentials.
     #[command(flatten)]
     pub connection: Connection,
-    /// The file to write; it must not exist.
+    /// Output file. It must not exist yet.
     #[arg(long, value_name = "FILE")]
     pub out: PathBuf,
-    /// Put what opens the keys of authorities into the backup, too, under the passphrase in the first line of this file.
+    /// Also back up the key that decrypts the CA keys, encrypted with the passphrase in the first line of this file.
     #[arg(long, value_name = "FILE")]
     pub passphrase_file: Option<PathBuf>,
 }
@@ -149,16 +149,16 @@ pub struct BackupArgs {
 /// `umbel restore`
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// The backup.
+    /// Backup file.
     #[arg(long = "in", value_name = "FILE")]
     pub input: PathBuf,
-    /// The configuration file (TOML) of the node; its data folder must be empty.
+    /// Configuration file (TOML) of the node. Its data directory must be empty.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Let versions of shadows go on later also after a backup of release 0.1. After one of a later release they always do.
+    /// Increase shadow versions when restoring a backup from release 0.1. This always happens for backups from later releases.
     #[arg(long)]
     pub raise_versions: bool,
-    /// The passphrase that the backup was made with, in the first line of this file: it opens the keys of authorities.
+    /// File whose first line is the backup's passphrase. The passphrase unlocks the CA keys.
     #[arg(long, value_name = "FILE")]
     pub passphrase_file: Option<PathBuf>,
 }
@@ -166,50 +166,50 @@ pub struct RestoreArgs {
 /// `umbel config`
 #[derive(Debug, Args)]
 pub struct ConfigArgs {
-    /// What to do.
+    /// Subcommand to run.
     #[command(subcommand)]
     pub command: ConfigCommand,
 }
 
-/// What can be done with a configuration.
+/// Subcommands of `umbel config`.
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Check a file and everything it names, as a start would; says nothing when all is well.
+    /// Run the start-up checks on a configuration file and the files that it names. Prints nothing on success.
     Check {
-        /// The configuration file (TOML).
+        /// Configuration file (TOML).
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
     },
-    /// Print what would be in force.
+    /// Print the effective configuration.
     Show {
-        /// The configuration file (TOML).
+        /// Configuration file (TOML).
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
-        /// Say where each value comes from.
+        /// Show the source of each value.
         #[arg(long)]
         origin: bool,
     },
-    /// Print every key with its type, default and meaning (Markdown).
+    /// Print every key with its type, default and description, as Markdown.
     Reference,
 }
 
 /// `umbel user`
 #[derive(Debug, Args)]
 pub struct UserArgs {
-    /// Where to ask, and as whom.
+    /// Connection and output options.
     #[command(flatten)]
     pub asker: Asker,
-    /// What to do.
+    /// Subcommand to run.
     #[command(subcommand)]
     pub command: UserCommand,
 }
 
-/// What can be done with people and passwords.
+/// Subcommands of `umbel user`.
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
     /// Read a password from standard input and print the hash for `password_hash`.
     Hash,
-    /// What is asked of a node.
+    /// Subcommands that call a node's API.
     #[command(flatten)]
     People(people::UserCommand),
 }

@@ -10,126 +10,127 @@ use crate::commands::{Asker, Connection};
 /// `umbel ca`
 #[derive(Debug, Args)]
 pub struct CaArgs {
-    /// Folder of the authority.
+    /// Directory of the CA.
     #[arg(long, default_value = "umbel-data/ca", global = true)]
     pub dir: PathBuf,
-    /// What to do.
+    /// Subcommand to run.
     #[command(subcommand)]
     pub command: CaCommand,
 }
 
-/// An authority of the catalog.
+/// Options of a CA in the catalog.
 #[derive(Debug, Args)]
 pub struct NamedAuthority {
-    /// The site whose devices it signs; without one it signs those that no other does.
+    /// Site whose devices this CA signs. Without a site, it signs the devices that no other CA covers.
     #[arg(long, value_name = "SITE")]
     pub site: Option<String>,
-    /// Its certificates open nothing but enrolment, as those that a maker puts into new devices.
+    /// Accept this CA's certificates only for provisioning, such as bootstrap certificates installed at the factory.
     #[arg(long, conflicts_with = "site")]
     pub bootstrap: bool,
-    /// The keys that are made for devices that have none: `p-256`, `p-384` or `rsa-2048`.
+    /// Type of the keys generated for devices that have none: `p-256`, `p-384` or `rsa-2048`.
     #[arg(long, value_name = "KIND")]
     pub device_keys: Option<KeyKind>,
-    /// What becomes of certificates that nobody has on record: `admit` lets in whom they name, `register` puts them on record
-    /// when their devices connect first, `refuse` refuses them.
+    /// How to handle unregistered certificates: `admit` accepts the device that they name, `register` registers them at the first
+    /// connection, `refuse` rejects them.
     #[arg(long, value_parser = ["admit", "register", "refuse"], conflicts_with = "bootstrap")]
     pub newcomers: Option<String>,
-    /// The template that says what newcomers get; without it somebody has to activate each.
+    /// Provisioning template for new devices. Without a template, an operator must activate each certificate.
     #[arg(long, value_name = "NAME", requires = "newcomers")]
     pub template: Option<String>,
-    /// For people.
+    /// Free-text description.
     #[arg(long, value_name = "TEXT")]
     pub description: Option<String>,
-    /// Where to ask, and as whom.
+    /// Connection and output options.
     #[command(flatten)]
     pub asker: Asker,
 }
 
-/// What the authority can do.
+/// Subcommands of `umbel ca`.
 #[derive(Debug, Subcommand)]
 pub enum CaCommand {
-    /// Make an authority in an empty folder.
+    /// Create a CA in an empty directory.
     Init {
-        /// Its name.
+        /// Name of the CA.
         #[arg(long, default_value = "Umbel local authority")]
         name: String,
-        /// Its key: `p-256`, `p-384`, or `rsa-2048` for devices that know nothing else.
+        /// Key type: `p-256`, `p-384`, or `rsa-2048` for devices that support only RSA.
         #[arg(long, value_name = "KIND", default_value_t)]
         key_type: KeyKind,
     },
-    /// Write a certificate and key for a device, or for all devices of a list.
+    /// Issue a certificate and key for one device, or for each device in a list.
     Issue {
-        /// The device id.
+        /// Device ID.
         #[arg(required_unless_present = "from")]
         device: Option<String>,
-        /// Have the cluster sign for each device of this list (`-`: standard input): an id in each line, `ID,REQUEST`, or JSON
-        /// with `id` and `csr`. Each gets a line of JSON that says what came of it.
+        /// Have the cluster sign a certificate for each line of this file (`-` for standard input): an ID, `ID,CSR`, or JSON with
+        /// `id` and `csr`. Prints one JSON line with the result for each device.
         #[arg(long, value_name = "FILE", conflicts_with = "device")]
         from: Option<PathBuf>,
-        /// Only check the list.
+        /// Only validate the list.
         #[arg(long, requires = "from")]
         dry_run: bool,
-        /// Folder to write to; default: `devices` in the authority's folder, or beside it if that is called `ca`.
+        /// Output directory. Default: `devices` inside the CA directory, or next to it if the CA directory is named `ca`.
         #[arg(long)]
         out: Option<PathBuf>,
-        /// The keys that are made: `p-256`, `p-384` or `rsa-2048`.
+        /// Type of the generated keys: `p-256`, `p-384` or `rsa-2048`.
         #[arg(long, value_name = "KIND", default_value_t)]
         key_type: KeyKind,
-        /// The cluster that puts it on record, if one is named.
+        /// The cluster that registers the certificate, if one is given.
         #[command(flatten)]
         connection: Box<Connection>,
     },
-    /// Write a certificate for a device whose key stays with it.
+    /// Sign a device's CSR. The private key stays on the device.
     Sign {
-        /// The device id.
+        /// Device ID.
         device: String,
-        /// Its request (PKCS #10, PEM or DER), such as `openssl req -new` makes.
+        /// The device's CSR (PKCS #10, PEM or DER), for example from `openssl req -new`.
         #[arg(long, value_name = "FILE")]
         csr: PathBuf,
-        /// Folder to write to; default: as with `issue`.
+        /// Output directory. Default: the same as for `issue`.
         #[arg(long)]
         out: Option<PathBuf>,
     },
-    /// Make an authority below this one, so that the key of this one can lie in a safe.
+    /// Create an intermediate CA, so that you can keep this CA's key offline.
     Intermediate {
-        /// Its name.
+        /// Name of the intermediate CA.
         name: String,
-        /// Folder to write to; it must hold no authority.
+        /// Output directory. It must not already contain a CA.
         #[arg(long, value_name = "FOLDER")]
         out: PathBuf,
     },
-    /// Make an authority in the catalog of a running cluster: every node signs with it.
+    /// Create a CA in the catalog of a running cluster. Every node can sign with it.
     Create {
-        /// What it is called there.
+        /// Name of the CA in the catalog.
         name: String,
-        /// What it is for, and where to ask.
+        /// CA and connection options.
         #[command(flatten)]
         named: NamedAuthority,
     },
-    /// Put an authority and its key into the catalog of a running cluster: every node signs with it. `--dir` says where
-    /// its `ca.pem` and `ca.key` are.
+    /// Import a CA and its key into the catalog of a running cluster. Every node can sign with it. Reads `ca.pem` and `ca.key`
+    /// from `--dir`.
     Import {
-        /// What it is called there.
+        /// Name of the CA in the catalog.
         name: String,
-        /// Its certificate, if it is not `ca.pem` in the folder.
+        /// CA certificate. Default: `ca.pem` in the CA directory.
         #[arg(long, value_name = "FILE")]
         certificate: Option<PathBuf>,
-        /// Its key, if it is not `ca.key` in the folder. With `--certificate` and `--newcomers` none is needed: others sign.
+        /// CA private key. Default: `ca.key` in the CA directory. Not required with `--certificate` and `--newcomers`, where
+        /// certificates are signed outside Umbel.
         #[arg(long, value_name = "FILE")]
         key: Option<PathBuf>,
-        /// What it is for, and where to ask.
+        /// CA and connection options.
         #[command(flatten)]
         named: NamedAuthority,
     },
-    /// Write a certificate and key for a server.
+    /// Issue a server certificate and key.
     Server {
-        /// DNS names and addresses by which clients reach it.
+        /// DNS names and IP addresses that clients use to reach the server.
         #[arg(required = true)]
         names: Vec<String>,
-        /// Folder to write to; default: the authority's.
+        /// Output directory. Default: the CA directory.
         #[arg(long)]
         out: Option<PathBuf>,
-        /// Its key: `p-256`, `p-384`, or `rsa-2048` for devices that know nothing else, with an authority of the same kind.
+        /// Key type: `p-256`, `p-384`, or `rsa-2048` for devices that support only RSA. Such devices also need an RSA CA.
         #[arg(long, value_name = "KIND", default_value_t)]
         key_type: KeyKind,
     },

@@ -25,90 +25,90 @@ const STATES: [&str; 7] = [
     "resolved",
 ];
 
-/// What is wrong, and who is told.
+/// Subcommands for alerts and notification channels.
 #[derive(Clone, Debug, Subcommand)]
 pub enum AlertCommand {
-    /// List the alerts that are open; show, acknowledge or silence one.
+    /// List open alerts, or show, acknowledge or silence one.
     #[command(alias = "alert")]
     Alerts(AlertsArgs),
-    /// Try a channel, or see what was sent through channels.
+    /// Test a notification channel, or list sent notifications.
     #[command(subcommand)]
     Channel(ChannelCommand),
 }
 
-/// Which alerts, or what to do with one.
+/// Arguments of `umbel ctl alerts`.
 #[derive(Clone, Debug, Args)]
 pub struct AlertsArgs {
     #[command(subcommand)]
     command: Option<OneAlert>,
-    /// Those in this state.
+    /// Filter by state.
     #[arg(long, default_value = "open", value_parser = STATES)]
     state: String,
-    /// Only those of this rule.
+    /// Filter by alert rule.
     #[arg(long)]
     rule: Option<String>,
     #[command(flatten)]
     page: Page,
 }
 
-/// How long a list is.
+/// Pagination options.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Page {
-    /// Most entries to list.
+    /// Maximum number of entries to list.
     #[arg(long, default_value_t = 100, value_parser = args::limit)]
     limit: usize,
-    /// List all of them.
+    /// List all results.
     #[arg(long)]
     all: bool,
 }
 
 #[derive(Clone, Debug, Subcommand)]
 enum OneAlert {
-    /// Show one, with its cause and its timeline.
+    /// Show an alert with its cause and timeline.
     Show {
-        /// Its number.
+        /// Alert ID.
         id: u64,
     },
-    /// Say that you see to it: nobody is reminded of it any more.
+    /// Acknowledge an alert. This stops its reminders.
     #[command(alias = "acknowledge")]
     Ack {
-        /// Its number.
+        /// Alert ID.
         id: u64,
-        /// For its timeline.
+        /// Comment for the alert's timeline.
         #[arg(long)]
         comment: Option<String>,
     },
-    /// Keep its rule and group quiet for some time, also if it resolves and fires again.
+    /// Silence the alert's rule and group for a time, even if the alert resolves and fires again.
     Silence {
-        /// Its number.
+        /// Alert ID.
         id: u64,
-        /// How long: 30m, 2h or 7d.
+        /// Duration of the silence, such as 30m, 2h or 7d.
         #[arg(long = "for", value_name = "TIME", default_value = "2h")]
         duration: String,
-        /// Why.
+        /// Reason for the silence.
         #[arg(long)]
         comment: Option<String>,
     },
-    /// End the silence of its rule and group now.
+    /// End the silence of the alert's rule and group.
     Unsilence {
-        /// Its number.
+        /// Alert ID.
         id: u64,
     },
 }
 
-/// What to do with channels.
+/// Subcommands of `umbel ctl channel`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ChannelCommand {
-    /// Send a test message. Exit code 3 if it does not arrive.
+    /// Send a test notification. Exits with code 3 if the delivery fails.
     Test {
-        /// The channel.
+        /// Channel name.
         name: String,
     },
-    /// List who was told what and whether it arrived, the latest first.
+    /// List notifications and their delivery status, newest first.
     Deliveries {
-        /// Only those through this channel.
+        /// Filter by channel.
         name: Option<String>,
-        /// Only those that tell of this alert.
+        /// Filter by alert.
         #[arg(long, value_name = "ID")]
         alert: Option<u64>,
         #[command(flatten)]

@@ -19,15 +19,15 @@ use super::{
     target::Connection,
 };
 
-/// Look at and change a running node through its API.
+/// Inspect and manage a running node through its API.
 ///
-/// Exit codes: 0 done; 1 it could not be done; 2 wrong usage; 3 no such thing, or not in the state asked for.
+/// Exit codes: 0 success; 1 failure; 2 usage error; 3 not found, or not in the expected state.
 #[derive(Clone, Debug, Args)]
 pub struct CtlArgs {
-    /// Where to ask, and as whom.
+    /// Connection and output options.
     #[command(flatten)]
     pub asker: Asker,
-    /// No colors.
+    /// Disable colored output.
     #[arg(
         long,
         global = true,
@@ -38,247 +38,247 @@ pub struct CtlArgs {
         hide_possible_values = true
     )]
     pub no_color: Option<OsString>,
-    /// What to do.
+    /// Subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// Which node is asked, by whom, and for whom.
+/// Connection and output options.
 #[derive(Clone, Debug, Args)]
 pub struct Asker {
-    /// The node, and what says who asks.
+    /// Server address and credentials.
     #[command(flatten)]
     pub connection: Connection,
-    /// For people or for programs.
+    /// Output format.
     #[arg(short, long, global = true, value_enum, default_value_t = Output::Table)]
     pub output: Output,
 }
 
-/// Who comes in, and where.
+/// Arguments of `umbel ctl login`.
 #[derive(Clone, Debug, Args)]
 pub struct Login {
-    /// The API of a node: `https://HOST:8444`.
+    /// API URL of a node: `https://HOST:8444`.
     pub url: String,
-    /// What to call it from now on; the host and port if nothing is given.
+    /// Name of the saved context. Default: the host and port.
     pub name: Option<String>,
-    /// A person. The password is read from standard input; a program has a token: --token.
+    /// User name. The password is read from standard input. To log in with an API token, use --token instead.
     #[arg(long)]
     pub user: Option<String>,
 }
 
-/// How results are printed.
+/// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Output {
-    /// Columns.
+    /// Human-readable table.
     #[default]
     Table,
-    /// The API's JSON.
+    /// JSON as returned by the API.
     Json,
 }
 
-/// What to do.
+/// Subcommands of `umbel ctl`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
-    /// Whether the node can serve, and what is wrong if not.
+    /// Show whether the node is ready and, if not, why.
     Status,
-    /// Say who you are, with a password or a token, and remember it for the commands that follow.
+    /// Log in with a password or an API token, and save the login for later commands.
     Login(Login),
-    /// End the session in use, and forget it.
+    /// End the current login session and remove it from this machine.
     Logout,
-    /// Show the servers that are remembered, or use another one.
+    /// List the saved contexts (servers), or switch to one.
     Context {
-        /// Which; `local` is the node of this machine.
+        /// Context to switch to. `local` is the node on this machine.
         name: Option<String>,
     },
     /// List devices.
     Devices(DeviceFilter),
     /// Show one device.
     Device {
-        /// Which.
+        /// Device ID.
         id: String,
     },
-    /// Forget a device: its shadows stay and wait for it, unless they are to go, too. Or, with a kind and a name, delete what
-    /// people defined.
+    /// Delete a device, or a catalog resource by kind and name. A device's shadows are kept unless you add `--shadows`.
     Delete {
-        /// The device, or the kind, as `umbel ctl get` knows it.
+        /// Device ID, or a resource kind as in `umbel ctl get`.
         #[arg(value_name = "DEVICE|KIND")]
         id: String,
-        /// The name of what people defined.
+        /// Resource name.
         #[arg(conflicts_with = "shadows")]
         name: Option<String>,
-        /// Delete the shadows of the device, also if it is gone itself already.
+        /// Also delete the device's shadows. Works even if the device is already deleted.
         #[arg(long)]
         shadows: bool,
         /// Delete the resource even if resources, devices or certificates depend on it.
         #[arg(long, requires = "name")]
         force: bool,
     },
-    /// Show what people defined: sites, groups, types, configurations, rollouts, commands, profiles, streams, sinks, alert-rules, channels, silences, policies, roles, users, tokens, authorities and templates.
+    /// Show catalog resources: sites, groups, types, configurations, rollouts, commands, profiles, streams, sinks, alert-rules,
+    /// channels, silences, policies, roles, users, tokens, authorities and templates.
     Get(Selection),
-    /// Make the catalog say what these files say. What is not in them stays as it is; the same again changes nothing.
+    /// Create or update catalog resources from files. Other resources are not changed. Idempotent.
     Apply(Files),
-    /// Show what `apply` would change. Exit code 3 if that is anything.
+    /// Show what `apply` would change. Exits with code 3 if there are differences.
     Diff(Files),
     /// Read and write shadows.
     Shadow {
-        /// What to do with it.
+        /// Subcommand to run.
         #[command(subcommand)]
         command: ShadowCommand,
     },
-    /// What devices send: try a payload, or see how streams are doing. They are defined with `apply`.
+    /// Test a stream with a payload, or show stream status. Use `apply` to define streams.
     Stream {
-        /// What to do.
+        /// Subcommand to run.
         #[command(subcommand)]
         command: StreamCommand,
     },
-    /// Devices of somebody else: try a message, apply a profile that comes with the program, or see how profiles are doing.
+    /// Test, apply and monitor profiles, the adapters for third-party devices.
     Profile {
-        /// What to do.
+        /// Subcommand to run.
         #[command(subcommand)]
         command: ProfileCommand,
     },
     /// List MQTT clients.
     Clients {
-        /// Most clients to list.
+        /// Maximum number of clients to list.
         #[arg(long, default_value_t = 100, value_parser = limit)]
         limit: usize,
-        /// List all of them.
+        /// List all results.
         #[arg(long)]
         all: bool,
     },
-    /// The nodes of the cluster: which are there, and what is wrong with those that are not.
+    /// List the cluster's nodes with their status and problems.
     Nodes {
-        /// Show it again and again, every few seconds.
+        /// Refresh the output every few seconds.
         #[arg(long)]
         watch: bool,
     },
-    /// The shards of the cluster: who owns them and who keeps copies. Those that cannot serve come first.
+    /// List the shards with their owners and replicas. Unavailable shards come first.
     Shards {
-        /// Show it again and again, every few seconds.
+        /// Refresh the output every few seconds.
         #[arg(long)]
         watch: bool,
-        /// Only those that are not as they should be.
+        /// List only unhealthy shards.
         #[arg(long)]
         trouble: bool,
     },
-    /// Move shards and clients away from a node, before it is stopped for long or removed. It keeps its copies. For a restart
-    /// no drain is needed: SIGTERM hands everything over within seconds.
+    /// Move shard ownership and clients off a node before a long stop or removal. The node keeps its replicas. A restart needs no
+    /// drain: SIGTERM hands everything over within seconds.
     Drain {
-        /// Its number.
+        /// Node ID.
         node: u64,
-        /// Wait until it owns no shard and has no client.
+        /// Wait until the node owns no shards and has no clients.
         #[arg(long)]
         wait: bool,
     },
-    /// Give a drained node shards and clients again.
+    /// Let a drained node own shards and accept clients again.
     Undrain {
-        /// Its number.
+        /// Node ID.
         node: u64,
     },
-    /// Take a drained node out of the cluster for ever: its copies go to the other nodes first. It cannot come back under its
-    /// number.
+    /// Permanently remove a drained node from the cluster. Its replicas move to other nodes first. The node cannot rejoin with
+    /// the same ID.
     Remove {
-        /// Its number.
+        /// Node ID.
         node: u64,
-        /// At once, for a node that is lost: the other copies of its shards must do.
+        /// Remove a lost node immediately. Its shards rely on their remaining replicas.
         #[arg(long)]
         force: bool,
-        /// Wait until it is out.
+        /// Wait until the node is removed.
         #[arg(long)]
         wait: bool,
     },
-    /// Make another of its replicas the owner of a shard.
+    /// Transfer the ownership of a shard to another of its replicas.
     Transfer {
-        /// The shard's number.
+        /// Shard number.
         shard: u16,
-        /// The node's number.
+        /// ID of the new owner node.
         node: u64,
     },
-    /// Tokens with which new nodes join.
+    /// Manage join tokens for new nodes.
     Token {
-        /// What to do with them.
+        /// Subcommand to run.
         #[command(subcommand)]
         command: TokenCommand,
     },
-    /// Seal gossip between nodes with a new key: now and then, and when somebody may know the old one. Nothing restarts and
-    /// nobody is shut out; a node that is away gets the key when it returns.
+    /// Rotate the gossip encryption key, periodically or after a possible leak. No node restarts or loses access. An offline node
+    /// gets the new key when it returns.
     RotateGossipKey {
-        /// Wait until the old key is refused: some 20 seconds.
+        /// Wait until the nodes reject the old key (about 20 seconds).
         #[arg(long)]
         wait: bool,
-        /// Change nothing: show when the key was made, and whether it is being rotated.
+        /// Only show when the key was created and whether a rotation is in progress.
         #[arg(long, conflicts_with = "wait")]
         dry_run: bool,
     },
-    /// How long a node may be away before other nodes get its copies. Without a time it shows what holds, and changes
-    /// nothing.
+    /// Set how long a node can be down before its replicas move to other nodes. Without a time, show the current setting.
     ReplaceAfter {
-        /// 10m, 6h or 2d; `never`, as it is at first, leaves it to you: `remove --force`.
+        /// A duration such as 10m, 6h or 2d. With `never`, the initial setting, you replace a node manually with `remove
+        /// --force`.
         #[arg(value_name = "TIME", value_parser = replace_after)]
         after: Option<ReplaceAfter>,
     },
-    /// What devices should run, who says so, and how many do: configurations are defined with `apply`.
+    /// Show a device's configuration and its sources, or how many devices are in sync. Use `apply` to define configurations.
     Config(ConfigArgs),
-    /// The lists that the devices of a site hold: faces, badges, number plates.
+    /// Manage the enrollment lists that a site's devices hold, such as faces, badges or license plates.
     #[command(alias = "enrolments")]
     Enrollments(EnrollmentArgs),
-    /// What devices saw and heard, the latest first; and deleting all that is known of a person.
+    /// List device events, newest first. Also download or delete events, or delete all data about a person.
     Events(super::events::EventArgs),
-    /// F2 controllers: which sensor is at which pin, and what its frames mean.
+    /// Manage F2 controller metadata: the sensor on each pin, and how to decode its frames.
     #[command(alias = "controller")]
     Controllers {
-        /// What to do.
+        /// Subcommand to run.
         #[command(subcommand)]
         command: ControllerCommand,
     },
-    /// Sites that run a cluster of their own: how their links are, tokens, joining, conflicts.
+    /// Manage edge sites that run their own cluster: link status, tokens, joining and conflicts.
     Sites(super::sites::SiteArgs),
-    /// The zones of a site, and how many devices are in each.
+    /// List the zones of a site with their device counts.
     Zones {
-        /// The site.
+        /// Site name.
         site: String,
     },
-    /// What a device does on MQTT, as it happens: connects, subscriptions, messages, refusals.
+    /// Trace a device's MQTT activity live: connections, subscriptions, messages and rejections.
     Trace(super::trace::TraceArgs),
     /// Rollouts, commands and bulk edits.
     #[command(flatten)]
     Fleet(FleetCommand),
-    /// The records that the server of a sink refused. `get sinks` shows how sinks are doing.
+    /// Manage a sink's dead letters, the records that its destination rejected. For sink status, use `get sinks`.
     Sink {
-        /// What to do with them.
+        /// Subcommand to run.
         #[command(subcommand)]
         command: super::sinks::SinkCommand,
     },
     /// Alerts and channels.
     #[command(flatten)]
     Alerting(AlertCommand),
-    /// Metrics over time, timelines, and the presence of the past.
+    /// Metric history, timelines and presence history.
     #[command(flatten)]
     History(HistoryCommand),
-    /// Who changed what, and who was refused: the latest first.
+    /// Show the audit log of changes and denied requests, newest first.
     Audit(AuditFilter),
-    /// List the certificates of devices that are known, or count when they end.
+    /// List registered device certificates, or count them by expiry month.
     Certificates(CertificateFilter),
-    /// Look at a certificate, refuse it, or let it in.
+    /// Inspect, register, revoke or activate a certificate.
     Certificate {
-        /// What to do with it.
+        /// Subcommand to run.
         #[command(subcommand)]
         command: CertificateCommand,
     },
-    /// See why new devices were refused, or try a template by which they get their identity.
+    /// Show why provisioning requests failed, or test a provisioning template.
     Provisioning {
-        /// What to do.
+        /// Subcommand to run.
         #[command(subcommand)]
         command: ProvisioningCommand,
     },
-    /// End a client's connection.
+    /// Disconnect an MQTT client.
     Kick {
-        /// Which client.
+        /// Client ID.
         id: String,
-        /// End its session too.
+        /// Also delete the client's session.
         #[arg(long)]
         clean_session: bool,
-        /// Do not publish its will.
+        /// Do not publish the client's will message.
         #[arg(long)]
         prevent_will: bool,
     },
@@ -294,63 +294,64 @@ impl Command {
     }
 }
 
-/// Which resources of the catalog.
+/// Selection of catalog resources.
 #[derive(Clone, Debug, Args)]
 pub struct Selection {
-    /// sites, groups, types, configurations, policies, roles, users, tokens, sessions, authorities or templates.
+    /// Resource kind, such as sites, groups, types, configurations, policies, roles, users, tokens, sessions, authorities or
+    /// templates.
     pub kind: String,
-    /// One of them, as a document that `apply` takes.
+    /// Resource name. Prints that resource as a document that `apply` accepts.
     pub name: Option<String>,
-    /// Most resources to list.
+    /// Maximum number of resources to list.
     #[arg(long, default_value_t = 100, value_parser = limit)]
     pub limit: usize,
-    /// List all of them.
+    /// List all results.
     #[arg(long)]
     pub all: bool,
 }
 
-/// Where resources stand.
+/// Files that contain resources.
 #[derive(Clone, Debug, Args)]
 pub struct Files {
-    /// YAML, JSON or TOML with one or many documents, a folder of such files, or - for standard input. May be repeated.
+    /// A YAML, JSON or TOML file with one or more documents, a directory of such files, or - for standard input. Can be repeated.
     #[arg(short = 'f', long = "file", value_name = "FILE", required = true, num_args = 1..)]
     pub files: Vec<PathBuf>,
 }
 
-/// Which devices.
+/// Device filter.
 #[derive(Clone, Debug, Args)]
 pub struct DeviceFilter {
-    /// Only those that a query wants, like `state:offline AND site:hq AND NOT tags.floor:3`.
+    /// Filter by query, such as `state:offline AND site:hq AND NOT tags.floor:3`.
     #[arg(value_name = "QUERY", conflicts_with = "query")]
     pub wanted: Option<String>,
-    /// The same.
+    /// Same as the QUERY argument.
     #[arg(short, long, value_name = "QUERY")]
     pub query: Option<String>,
-    /// Show only how many they are.
+    /// Print only the number of devices.
     #[arg(long)]
     pub count: bool,
-    /// Show how many have each value of a field: site, type, state, tags.NAME, …
+    /// Count devices by the values of a field, such as site, type, state or tags.NAME.
     #[arg(long, value_name = "FIELD", conflicts_with = "count")]
     pub by: Option<String>,
-    /// Only in this state: never, online, stale, offline. May be repeated.
+    /// Filter by state: never, online, stale or offline. Can be repeated.
     #[arg(long)]
     pub state: Vec<String>,
-    /// Only of this type.
+    /// Filter by device type.
     #[arg(long = "type", value_name = "TYPE")]
     pub kind: Option<String>,
-    /// Only at this site.
+    /// Filter by site.
     #[arg(long)]
     pub site: Option<String>,
-    /// Only in this region.
+    /// Filter by region.
     #[arg(long)]
     pub region: Option<String>,
-    /// Only with this tag, name=value. May be repeated.
+    /// Filter by tag. Can be repeated.
     #[arg(long, value_name = "NAME=VALUE")]
     pub tag: Vec<String>,
-    /// Most devices to list, or values to count.
+    /// Maximum number of devices to list, or of values to count.
     #[arg(long, default_value_t = 100, value_parser = limit)]
     pub limit: usize,
-    /// List all of them.
+    /// List all results.
     #[arg(long)]
     pub all: bool,
 }
@@ -364,56 +365,56 @@ pub enum ReplaceAfter {
     Span(Duration),
 }
 
-/// What to do with tokens.
+/// Subcommands of `umbel ctl token`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Make one, good for one node. It is shown this one time.
+    /// Create a join token for one node. The token is shown only once.
     Create {
-        /// How long it is good: 10m, 1h, 1d.
+        /// Lifetime of the token, such as 10m, 1h or 1d.
         #[arg(long, default_value = "1h", value_parser = span)]
         ttl: Duration,
     },
 }
 
-/// What to do with a shadow.
+/// Subcommands of `umbel ctl shadow`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ShadowCommand {
     /// List the names of a device's shadows.
     List {
-        /// Whose.
+        /// Device ID.
         device: String,
     },
-    /// Delete it.
+    /// Delete a shadow.
     Delete {
-        /// Whose.
+        /// Device ID.
         device: String,
-        /// Its name; the classic shadow if none is given.
+        /// Shadow name. The default is the classic shadow.
         #[arg(default_value = "$classic")]
         name: String,
     },
-    /// Show it.
+    /// Show a shadow.
     Get {
-        /// Whose.
+        /// Device ID.
         device: String,
-        /// Its name; the classic shadow if none is given.
+        /// Shadow name. The default is the classic shadow.
         #[arg(default_value = "$classic")]
         name: String,
     },
-    /// Merge into it.
+    /// Merge an update into a shadow.
     #[command(group = clap::ArgGroup::new("sections").required(true).multiple(true))]
     Set {
-        /// Whose.
+        /// Device ID.
         device: String,
-        /// Its name; the classic shadow if none is given.
+        /// Shadow name. The default is the classic shadow.
         #[arg(default_value = "$classic")]
         name: String,
-        /// What it should be: a JSON object, @FILE, or - for standard input. null clears.
+        /// Desired state: a JSON object, @FILE, or - for standard input. null clears the state.
         #[arg(long, group = "sections", value_name = "JSON")]
         desired: Option<ShadowText>,
-        /// What it is, as a device would report.
+        /// Reported state, as a device would send it.
         #[arg(long, group = "sections", value_name = "JSON")]
         reported: Option<ShadowText>,
-        /// Only if it has this version.
+        /// Update only if the shadow has this version.
         #[arg(long, value_name = "VERSION")]
         if_version: Option<u64>,
         /// Replace the whole shadow instead of merging.

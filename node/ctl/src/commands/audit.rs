@@ -15,31 +15,31 @@ use super::{
 };
 use crate::clock;
 
-/// Which entries of the audit log.
+/// Audit log filter.
 #[derive(Clone, Debug, Args)]
 pub struct AuditFilter {
-    /// Only what this one did: a person, token:NAME, local.
+    /// Filter by actor: a user name, token:NAME or local.
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
-    /// Only what was done to this kind of thing: device, shadow, client, node, site, group …
+    /// Filter by kind of object, such as device, shadow, client, node, site or group.
     #[arg(long)]
     kind: Option<String>,
-    /// Only what was done to something of this name.
+    /// Filter by object name.
     #[arg(long)]
     name: Option<String>,
-    /// Only what was done to this device, and to what belongs to it.
+    /// Filter by device, including the objects that belong to it.
     #[arg(long)]
     device: Option<String>,
-    /// Not before this: 2h or 7d ago, or 2026-11-20T17:14:33Z.
+    /// Start time: an age such as 2h or 7d, or a timestamp such as 2026-11-20T17:14:33Z.
     #[arg(long, value_name = "TIME", value_parser = time)]
     since: Option<Timestamp>,
-    /// Before this.
+    /// End time (exclusive).
     #[arg(long, value_name = "TIME", value_parser = time)]
     until: Option<Timestamp>,
-    /// Most entries to list.
+    /// Maximum number of entries to list.
     #[arg(long, default_value_t = 100, value_parser = args::limit)]
     limit: usize,
-    /// List all of them.
+    /// List all results.
     #[arg(long)]
     all: bool,
 }

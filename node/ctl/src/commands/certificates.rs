@@ -19,106 +19,107 @@ use super::{
 };
 use crate::clock;
 
-/// Which certificates.
+/// Certificate filter.
 #[derive(Clone, Debug, Args)]
 pub struct CertificateFilter {
-    /// Only with this status: active, inactive, revoked, `pending_activation`. May be repeated.
+    /// Filter by status: active, inactive, revoked or `pending_activation`. Can be repeated.
     #[arg(long)]
     status: Vec<String>,
-    /// Only those of this device.
+    /// Filter by device.
     #[arg(long)]
     device: Option<String>,
-    /// Only those that this authority signed: the id of its certificate.
+    /// Filter by the ID of the issuing CA's certificate.
     #[arg(long, value_name = "ID")]
     issuer: Option<String>,
-    /// Only those that end within this time: 30d, or before 2027-03-01.
+    /// List only certificates that expire within a duration (30d) or before a date (2027-03-01).
     #[arg(long, value_name = "TIME", value_parser = later)]
     ends_within: Option<Timestamp>,
-    /// Only those that have this policy.
+    /// Filter by attached policy.
     #[arg(long, value_name = "NAME")]
     policy: Option<String>,
-    /// Count them by the month in which they end.
+    /// Count certificates by expiry month.
     #[arg(long, conflicts_with_all = ["limit", "all"])]
     by_month: bool,
-    /// Most certificates to list.
+    /// Maximum number of certificates to list.
     #[arg(long, default_value_t = 100, value_parser = args::limit)]
     limit: usize,
-    /// List all of them.
+    /// List all results.
     #[arg(long)]
     all: bool,
 }
 
-/// What to do with a certificate.
+/// Subcommands of `umbel ctl certificate`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum CertificateCommand {
-    /// Show what is known of it.
+    /// Show the details of a certificate.
     Show {
-        /// Its id, or a file with it (PEM).
+        /// Certificate ID, or a certificate file (PEM).
         #[arg(value_name = "ID|FILE")]
         id: String,
     },
-    /// Have a certificate be known that was made elsewhere.
+    /// Register a certificate that was issued outside Umbel.
     Add {
-        /// A file with it (PEM).
+        /// Certificate file (PEM).
         file: String,
-        /// The device it is for, if its common name does not say so.
+        /// Device ID, if it differs from the certificate's common name.
         #[arg(long)]
         device: Option<String>,
     },
-    /// Refuse it for ever, on all nodes within a second, and end its connections. Of a device, all that are known.
+    /// Permanently revoke a certificate and close its connections. Takes effect on all nodes within a second. With `--device`,
+    /// revoke all known certificates of the device.
     Revoke {
-        /// What.
+        /// One certificate, or the certificates of a device.
         #[command(flatten)]
         which: Which,
-        /// Refuse the device until then with whatever certificate that was made before now, also if nobody has it: 30d, or
-        /// 2027-03-01.
+        /// Until this time, also reject every certificate of the device that was issued before now, even an unregistered one.
+        /// Examples: 30d, 2027-03-01.
         #[arg(long, value_name = "TIME", value_parser = later, requires = "device")]
         until: Option<Timestamp>,
     },
-    /// Refuse it until it is activated again, and end its connections.
+    /// Reject a certificate until it is activated again, and close its connections.
     Deactivate {
-        /// Its id, or a file with it (PEM).
+        /// Certificate ID, or a certificate file (PEM).
         #[arg(value_name = "ID|FILE")]
         id: String,
     },
-    /// Let its device in, for the first time or again. Of a device that was refused until a time, end that.
+    /// Activate a pending or inactive certificate. With `--device`, lift a block set by `revoke --until`.
     Activate {
-        /// What.
+        /// One certificate, or the certificates of a device.
         #[command(flatten)]
         which: Which,
     },
-    /// Give it a policy: its device may do what its policies allow together, and nothing else.
+    /// Attach a policy to a certificate. The device then has only the combined permissions of the attached policies.
     Attach {
-        /// Its id, or a file with it (PEM).
+        /// Certificate ID, or a certificate file (PEM).
         #[arg(value_name = "ID|FILE")]
         id: String,
-        /// The name of the policy.
+        /// Policy name.
         policy: String,
     },
-    /// Take a policy from it. Without any its device may do what all devices may.
+    /// Detach a policy from a certificate. With no policy attached, the default device policy applies.
     Detach {
-        /// Its id, or a file with it (PEM).
+        /// Certificate ID, or a certificate file (PEM).
         #[arg(value_name = "ID|FILE")]
         id: String,
-        /// The name of the policy.
+        /// Policy name.
         policy: String,
     },
-    /// Forget one that is not active. Until its end it stays refused.
+    /// Delete the record of a certificate that is not active. Umbel still rejects the certificate until it expires.
     Delete {
-        /// Its id, or a file with it (PEM).
+        /// Certificate ID, or a certificate file (PEM).
         #[arg(value_name = "ID|FILE")]
         id: String,
     },
 }
 
-/// One certificate, or what a device has.
+/// One certificate, or the certificates of a device.
 #[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct Which {
-    /// Its id, or a file with it (PEM).
+    /// Certificate ID, or a certificate file (PEM).
     #[arg(value_name = "ID|FILE")]
     id: Option<String>,
-    /// A device.
+    /// Select a device instead of one certificate.
     #[arg(long, value_name = "NAME")]
     device: Option<String>,
 }

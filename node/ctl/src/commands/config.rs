@@ -15,34 +15,34 @@ use super::{
 /// What the API adds to what a device should run.
 const ADDED: [&str; 4] = ["config_version", "updated_at", "origin", "reported"];
 
-/// Which device, or what else.
+/// Arguments of `umbel ctl config`.
 #[derive(Clone, Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct ConfigArgs {
-    /// Whose configuration to show; without a device, how many follow theirs.
+    /// Device whose configuration to show. Without a device, show how many devices are in sync.
     pub device: Option<String>,
-    /// What to do with a configuration.
+    /// Subcommand to run.
     #[command(subcommand)]
     pub command: Option<ConfigCommand>,
 }
 
-/// What to do with a configuration.
+/// Subcommands of `umbel ctl config`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Show what is different in two versions.
+    /// Show the differences between two versions of a configuration.
     Diff {
-        /// The configuration.
+        /// Configuration name.
         name: String,
-        /// One version, like v2.3.
+        /// First version, such as v2.3.
         old: String,
-        /// The other.
+        /// Second version.
         new: String,
     },
-    /// Have devices run this version from now on; an older one to go back.
+    /// Make a version the active one for devices. To roll back, activate an older version.
     Activate {
-        /// The configuration.
+        /// Configuration name.
         name: String,
-        /// The version, like v2.3.
+        /// Version to activate, such as v2.3.
         version: String,
     },
 }

@@ -28,55 +28,55 @@ const BATCH_ROWS: usize = 2_000;
 const WARNINGS_ENOUGH: usize = 100;
 const COUNTS: [&str; 3] = ["created", "updated", "unchanged"];
 
-/// What to do with the metadata.
+/// Subcommands of `umbel ctl controllers`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ControllerCommand {
-    /// Show what is at the pins of a controller, with the latest values.
+    /// Show the sensors on a controller's pins, with their latest values.
     Show {
-        /// Its MAC address, in any spelling.
+        /// MAC address of the controller, in any notation.
         #[arg(value_parser = mac)]
         mac: Mac,
     },
-    /// Add the rows of files, or replace those with the same ids. With one fault nothing is changed.
+    /// Import rows from files, replacing rows with the same IDs. If there is any error, nothing changes.
     Import {
-        /// JSON with all tables, or a CSV file for each; `-` is standard input.
+        /// A JSON file with all tables, or one CSV file per table. `-` is standard input.
         #[arg(required = true)]
         files: Vec<PathBuf>,
-        /// Only check, and say what would change.
+        /// Only validate the files and show what would change.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Print all tables as JSON, as `import` takes them.
+    /// Print all tables as JSON, in the format that `import` accepts.
     Export {
-        /// Only this table, as CSV.
+        /// Print only this table, as CSV.
         #[arg(long, value_name = "TABLE", value_parser = table)]
         csv: Option<Table>,
     },
     /// List the rows of a table.
     Get {
-        /// devicetypes, devicetemplates, datapoints, devices, connectors or pins.
+        /// Table name: devicetypes, devicetemplates, datapoints, devices, connectors or pins.
         #[arg(value_parser = table)]
         table: Table,
-        /// Only the row with this id.
+        /// Show only the row with this ID.
         id: Option<u32>,
     },
-    /// Change some columns of a row, or make it.
+    /// Update columns of a row, or create the row.
     Set {
-        /// The table.
+        /// Table name.
         #[arg(value_parser = table)]
         table: Table,
-        /// The id of the row.
+        /// Row ID.
         id: u32,
-        /// Such as `position=2`; nothing behind `=` empties the column.
+        /// Column values, such as `position=2`. An empty value clears the column.
         #[arg(required = true, value_name = "COLUMN=VALUE")]
         columns: Vec<String>,
     },
     /// Delete a row, with the data points, connectors and pins that belong to it.
     Delete {
-        /// The table.
+        /// Table name.
         #[arg(value_parser = table)]
         table: Table,
-        /// The id of the row.
+        /// Row ID.
         id: u32,
     },
 }

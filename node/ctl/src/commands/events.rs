@@ -14,35 +14,35 @@ use super::{
     wanted,
 };
 
-/// Which events; or what to do with one.
+/// Arguments of `umbel ctl events`.
 #[derive(Clone, Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct EventArgs {
-    /// Only those of this device.
+    /// Filter by device.
     #[arg(long)]
     device: Option<String>,
-    /// Only those about this person.
+    /// Filter by person.
     #[arg(long, value_name = "ID")]
     person: Option<String>,
-    /// Only those of this kind.
+    /// Filter by event kind.
     #[arg(long)]
     kind: Option<String>,
-    /// Only those with this id.
+    /// Filter by event ID.
     #[arg(long)]
     id: Option<String>,
-    /// Only those of the devices that a query finds: site:hq.
+    /// Filter by device query, such as site:hq.
     #[arg(long, short)]
     query: Option<String>,
-    /// From then on: 2h or 7d ago, today, or 2026-11-20T17:14:33Z.
+    /// Start time: an age such as 2h or 7d, today, or a timestamp such as 2026-11-20T17:14:33Z.
     #[arg(long, alias = "since", value_name = "TIME", allow_hyphen_values = true)]
     from: Option<String>,
-    /// Before then.
+    /// End time (exclusive).
     #[arg(long, alias = "until", value_name = "TIME", allow_hyphen_values = true)]
     to: Option<String>,
-    /// Most events to list.
+    /// Maximum number of events to list.
     #[arg(long, default_value_t = 100, value_parser = args::limit)]
     limit: usize,
-    /// List all of them.
+    /// List all results.
     #[arg(long)]
     all: bool,
     #[command(subcommand)]
@@ -53,36 +53,36 @@ pub struct EventArgs {
 enum EventCommand {
     /// Show one event with its data, as JSON.
     Get {
-        /// Its device.
+        /// Device ID.
         device: String,
-        /// Its id.
+        /// Event ID.
         event: String,
     },
-    /// Write a picture or a recording to standard output.
+    /// Write an attachment, such as a picture or recording, to standard output.
     Download {
-        /// Its device.
+        /// Device ID.
         device: String,
-        /// The id of its event.
+        /// Event ID.
         event: String,
-        /// Its name.
+        /// Attachment name.
         #[arg(default_value = "image")]
         name: String,
     },
-    /// Delete one event with its files.
+    /// Delete an event and its attachments.
     Delete {
-        /// Its device.
+        /// Device ID.
         device: String,
-        /// Its id.
+        /// Event ID.
         event: String,
     },
-    /// Delete the events, pictures and enrolments of a person. This cannot be undone.
+    /// Delete a person's events, pictures and enrollments. This cannot be undone.
     DeletePerson {
-        /// The id of the person.
+        /// Person ID.
         person: String,
-        /// Leave the person on the enrolment lists.
+        /// Keep the person on the enrollment lists.
         #[arg(long)]
         keep_enrollments: bool,
-        /// Only count.
+        /// Only count what would be deleted.
         #[arg(long)]
         dry_run: bool,
     },

@@ -17,84 +17,84 @@ use super::{
 
 type Query = Vec<(&'static str, String)>;
 
-/// Commands about the past.
+/// Metric history, timelines and presence history.
 #[derive(Clone, Debug, Subcommand)]
 pub enum HistoryCommand {
-    /// A metric over time, of a device, a site or a query; without a metric, which ones there are.
+    /// Show the history of a metric for a device, a site or a query. Without a metric, list the available metrics.
     History(HistoryArgs),
-    /// What happened to a device, the latest first.
+    /// Show the timeline of a device, newest first.
     Timeline {
-        /// Which device.
+        /// Device ID.
         device: String,
-        /// Only these: presence, configuration, execution, error, registry, event.
+        /// Filter by kind: presence, configuration, execution, error, registry or event.
         #[arg(long)]
         kind: Vec<String>,
-        /// When.
+        /// Time range.
         #[command(flatten)]
         during: During,
-        /// How many.
+        /// Pagination options.
         #[command(flatten)]
         most: Most,
     },
-    /// Who was online at some time, and why not.
+    /// Show which devices were online at a given time, and why the others were offline.
     Presence {
-        /// One device.
+        /// Device ID, to select a single device.
         #[arg(conflicts_with_all = ["site", "query", "was"])]
         device: Option<String>,
-        /// When: -3h, 2026-11-20 03:00, 2026-11-20T03:00:00+01:00.
+        /// Point in time, such as -3h, 2026-11-20 03:00 or 2026-11-20T03:00:00+01:00.
         #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
         at: Option<String>,
-        /// Only those that had this state then.
+        /// List only devices that were in this state at that time.
         #[arg(long, value_name = "STATE")]
         was: Option<String>,
-        /// Of whom.
+        /// Device filter.
         #[command(flatten)]
         fleet: Fleet,
-        /// How many.
+        /// Pagination options.
         #[command(flatten)]
         most: Most,
     },
-    /// How many devices were offline, over time.
+    /// Show the number of offline devices over time.
     Outages {
-        /// Like 5m, 1h or 1d.
+        /// Interval between data points, such as 5m, 1h or 1d.
         #[arg(long, default_value = "1h")]
         step: String,
-        /// Of whom.
+        /// Device filter.
         #[command(flatten)]
         fleet: Fleet,
-        /// When.
+        /// Time range.
         #[command(flatten)]
         during: During,
     },
-    /// The heartbeats of a device, with their numbers.
+    /// List a device's heartbeats with their metrics.
     Heartbeats {
-        /// Which device.
+        /// Device ID.
         device: String,
-        /// One line for each day, with averages.
+        /// Print one line per day, with averages.
         #[arg(long)]
         daily: bool,
-        /// When.
+        /// Time range.
         #[command(flatten)]
         during: During,
     },
 }
 
-/// Which samples.
+/// Arguments of `umbel ctl history`.
 #[derive(Clone, Debug, Args)]
 pub struct HistoryArgs {
-    /// One device.
+    /// Device ID, to select a single device.
     #[arg(conflicts_with_all = ["site", "query"])]
     device: Option<String>,
-    /// Its metric.
+    /// Metric of the device.
     #[arg(value_name = "METRIC")]
     name: Option<String>,
-    /// The metric of a site or query; an export takes several.
+    /// Metric of the site or query. Can be repeated with `--export`.
     #[arg(long, short)]
     metric: Vec<String>,
-    /// Like 5m, 1h or 1d, or `auto`. Without it, one device shows each sample.
+    /// Aggregation interval, such as 5m, 1h, 1d or `auto`. Without it, the history of a single device shows every sample.
     #[arg(long)]
     step: Option<String>,
-    /// Write a file of any size to standard output.
+    /// Export to standard output in this format, with no size limit.
     #[arg(long, value_name = "FORMAT", ignore_case = true)]
     export: Option<Format>,
     #[command(flatten)]
@@ -109,38 +109,38 @@ enum Format {
     Ndjson,
 }
 
-/// Which devices.
+/// Device filter.
 #[derive(Clone, Debug, Args)]
 pub struct Fleet {
-    /// The devices of this site.
+    /// Select the devices of this site.
     #[arg(long)]
     site: Option<String>,
-    /// Those that a query wants, like 'type:camera AND region:eu'.
+    /// Select devices by query, such as 'type:camera AND region:eu'.
     #[arg(long, short)]
     query: Option<String>,
 }
 
-/// Which time.
+/// Time range.
 #[derive(Clone, Debug, Args)]
 pub struct During {
-    /// From when: -24h, 2026-11-20, 2026-11-20 03:00 (UTC), 2026-11-20T03:00:00+01:00.
+    /// Start time, such as -24h, 2026-11-20, 2026-11-20 03:00 (UTC) or 2026-11-20T03:00:00+01:00.
     #[arg(long, alias = "since", value_name = "TIME", allow_hyphen_values = true)]
     from: Option<String>,
-    /// Up to when, not included.
+    /// End time (exclusive).
     #[arg(long, alias = "until", value_name = "TIME", allow_hyphen_values = true)]
     to: Option<String>,
-    /// The time zone of times without an offset, and of days and weeks as steps, such as Europe/Berlin [default: UTC].
+    /// Time zone for times without an offset and for steps of days or weeks, such as Europe/Berlin [default: UTC].
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
 }
 
-/// How many entries.
+/// Pagination options.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Most {
-    /// Most entries to list.
+    /// Maximum number of entries to list.
     #[arg(long, default_value_t = 100, value_parser = args::limit)]
     limit: usize,
-    /// List all of them.
+    /// List all results.
     #[arg(long)]
     all: bool,
 }

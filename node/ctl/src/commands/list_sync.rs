@@ -20,10 +20,10 @@ const BATCH_BYTES: usize = 192 << 10;
 const BATCH_VALUES: usize = 12_000;
 const BATCH_ENTRIES: usize = 500;
 
-/// Which list, and what to do with it.
+/// Arguments of `umbel ctl enrollments`.
 #[derive(Clone, Debug, Args)]
 pub struct EnrollmentArgs {
-    /// Which of the site's lists.
+    /// Name of the site's enrollment list.
     #[arg(long, global = true, default_value = FACES)]
     list: String,
     #[command(subcommand)]
@@ -32,28 +32,28 @@ pub struct EnrollmentArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum EnrollmentCommand {
-    /// List the entries, without what they hold.
+    /// List the entries without their data.
     List {
-        /// The site.
+        /// Site name.
         site: String,
     },
-    /// Add or replace the entries of a file. Others stay; the same again changes nothing.
+    /// Add or replace entries from a file. Other entries are kept. Idempotent.
     Import {
-        /// The site.
+        /// Site name.
         site: String,
-        /// A JSON array of entries, or one on each line; `-` is standard input.
+        /// File with a JSON array of entries, or one JSON entry per line. `-` is standard input.
         file: PathBuf,
     },
     /// Remove an entry.
     Remove {
-        /// The site.
+        /// Site name.
         site: String,
-        /// The entry.
+        /// User ID of the entry.
         user_id: String,
     },
-    /// Show how far each device of a site is.
+    /// Show the sync status of each device at a site.
     Status {
-        /// The site.
+        /// Site name.
         site: String,
     },
 }

@@ -20,89 +20,89 @@ use super::{
 };
 use crate::{Exit, clock, output, terminal::plain_lines};
 
-/// `umbel user`: who may log in.
+/// Subcommands of `umbel user` that call the API.
 #[derive(Clone, Debug, Subcommand)]
 pub enum UserCommand {
-    /// Make a user. The password is read from standard input.
+    /// Create a user. The password is read from standard input.
     Add {
-        /// The name to log in with.
+        /// User name.
         name: String,
-        /// `viewer`, `operator`, `admin`, or a role of your own. May be repeated.
+        /// Role: `viewer`, `operator`, `admin` or a custom role. Can be repeated.
         #[arg(long = "role", value_name = "ROLE", default_value = "viewer")]
         roles: Vec<String>,
-        /// What others call them.
+        /// Full name of the user.
         #[arg(long, value_name = "TEXT")]
         full_name: Option<String>,
-        /// Where mail reaches them.
+        /// E-mail address of the user.
         #[arg(long, value_name = "ADDRESS")]
         email: Option<String>,
     },
-    /// Show all users.
+    /// List users.
     List,
-    /// Give a user another password, read from standard input. Their sessions end.
+    /// Set a user's password and end their login sessions. The password is read from standard input.
     Password {
-        /// Whose.
+        /// User name.
         name: String,
     },
-    /// Keep a user out: their sessions and tokens, too.
+    /// Disable a user. Their login sessions and API tokens also stop working.
     Disable {
-        /// Whom.
+        /// User name.
         name: String,
     },
-    /// Let a user in again.
+    /// Enable a disabled user.
     Enable {
-        /// Whom.
+        /// User name.
         name: String,
     },
-    /// Take a user away, with their sessions and tokens.
+    /// Delete a user with their login sessions and API tokens.
     Delete {
-        /// Whom.
+        /// User name.
         name: String,
     },
 }
 
-/// `umbel token`: what programs show.
+/// Arguments of `umbel token`.
 #[derive(Clone, Debug, Args)]
 pub struct TokenArgs {
-    /// Where to ask, and as whom.
+    /// Connection and output options.
     #[command(flatten)]
     pub asker: Asker,
-    /// What to do.
+    /// Subcommand to run.
     #[command(subcommand)]
     pub command: TokenCommand,
 }
 
-/// What can be done with tokens.
+/// Subcommands of `umbel token`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Make a token. It is printed once, and nobody can read it again.
+    /// Create an API token. The secret is printed once and cannot be retrieved later.
     Create {
-        /// What to call it: `changed_by` says `token:NAME`.
+        /// Token name. It appears in `changed_by` as `token:NAME`.
         name: String,
-        /// For whom it acts.
+        /// User that the token acts for.
         #[arg(long, default_value = "admin")]
         user: String,
-        /// Only what this role gives. May be repeated; without it, all that the user may do.
+        /// Limit the token to the permissions of this role. Can be repeated. Default: all permissions of the user.
         #[arg(long = "role", value_name = "ROLE")]
         roles: Vec<String>,
-        /// Only these devices, such as `site:hq`.
+        /// Limit the token to the devices that match a query, such as `site:hq`.
         #[arg(long, value_name = "QUERY")]
         devices: Option<String>,
-        /// How long it is good, such as `90d`; for ever if nothing is said.
+        /// Lifetime of the token, such as `90d`. Default: no expiry.
         #[arg(long, value_name = "SPAN", value_parser = lasts)]
         expires: Option<Duration>,
-        /// It also signs requests of AWS clients (`boto3`, `aws`), with NAME as the access key id.
+        /// Also allow the token to sign requests of AWS clients (`boto3`, `aws`). NAME is the access key ID.
         #[arg(long)]
         aws: bool,
-        /// For people.
+        /// Free-text description.
         #[arg(long, value_name = "TEXT")]
         description: Option<String>,
     },
-    /// Show all tokens, without what they are.
+    /// List API tokens without their secrets.
     List,
-    /// Take a token away: it is worth nothing from now on.
+    /// Revoke an API token immediately.
     Revoke {
-        /// Which.
+        /// Token name.
         name: String,
     },
 }

@@ -28,39 +28,39 @@ use super::{
 };
 use crate::clock;
 
-/// What to do with profiles.
+/// Subcommands of `umbel ctl profile`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ProfileCommand {
-    /// Say what a profile makes of the payload on standard input, as JSON. Nothing is published or kept. Exit code 3 if it
-    /// makes nothing of it.
+    /// Decode a payload from standard input with a profile and print the result as JSON. Nothing is published or stored. Exits
+    /// with code 3 if there is no result.
     Test {
-        /// The profile: one that is applied, or a shipped one.
+        /// Name of an applied or built-in profile.
         #[arg(required_unless_present = "file")]
         name: Option<String>,
-        /// The topic of the message.
+        /// Topic of the message.
         #[arg(long)]
         topic: String,
-        /// Who publishes it.
+        /// Client ID of the publisher.
         #[arg(long, value_name = "ID")]
         client: Option<ClientId>,
-        /// Take the profile from this file, and ask no server.
+        /// Read the profile from this file and do not contact a server.
         #[arg(short, long, value_name = "FILE")]
         file: Option<PathBuf>,
     },
-    /// Apply profiles that come with the program: hive-cam, f2, faces. Your own are applied with `umbel ctl apply -f`.
+    /// Apply built-in profiles: hive-cam, f2 or faces. For your own profiles, use `umbel ctl apply -f`.
     Apply {
-        /// Which.
+        /// Profile names.
         #[arg(required = true)]
         names: Vec<String>,
     },
-    /// Print the file of a profile that comes with the program, to begin your own with.
+    /// Print a built-in profile, as a starting point for your own.
     Show {
-        /// Which.
+        /// Profile name.
         name: String,
     },
-    /// What each profile took on all nodes together, and what went wrong last.
+    /// Show each profile's cluster-wide message counts and its last error.
     Status {
-        /// Only this one, with a sample of the message that failed.
+        /// Show only this profile, with a sample of the failed message.
         name: Option<String>,
     },
 }

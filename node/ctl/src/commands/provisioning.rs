@@ -16,20 +16,19 @@ use super::{
     table::{Cell, Color, columns, pairs},
 };
 
-/// What to do with provisioning.
+/// Subcommands of `umbel ctl provisioning`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ProvisioningCommand {
-    /// Who asked for a certificate, at which door, and why they got none; the latest first.
+    /// List certificate requests with their provisioning method and the reason for any rejection, newest first.
     Log(AuditFilter),
-    /// Say what a device would become by a template, or everything that is in its way. Nothing is made, and hooks are not
-    /// asked.
+    /// Show what a template would create for a device, or all reasons why it would fail. Creates nothing and calls no hooks.
     Test {
-        /// The template.
+        /// Template name.
         template: String,
-        /// What the device sends of itself. May be repeated.
+        /// A parameter that the device sends. Can be repeated.
         #[arg(short, long = "parameter", value_name = "NAME=VALUE", value_parser = parameter)]
         parameters: Vec<(String, String)>,
-        /// The certificate that it comes with (PEM), for bootstrap or of its maker: whether that would be let in.
+        /// Also check whether Umbel would accept this bootstrap or manufacturer certificate (PEM).
         #[arg(long, value_name = "FILE")]
         certificate: Option<PathBuf>,
     },

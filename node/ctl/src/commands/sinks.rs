@@ -11,25 +11,25 @@ use super::{
     table::{Cell, Color, columns},
 };
 
-/// What can be done with the records that the server of a sink refused.
+/// Subcommands of `umbel ctl sink`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum SinkCommand {
-    /// List the oldest dead letters, each with the reason; `--json` shows the records.
+    /// List the oldest dead letters with the reason for each. `-o json` includes the records.
     DeadLetters {
-        /// The sink.
+        /// Sink name.
         name: String,
-        /// Most to list.
+        /// Maximum number of dead letters to list.
         #[arg(long, default_value_t = 100, value_parser = args::limit)]
         limit: usize,
     },
     /// Send all dead letters again.
     Retry {
-        /// The sink.
+        /// Sink name.
         name: String,
     },
     /// Delete all dead letters.
     Purge {
-        /// The sink.
+        /// Sink name.
         name: String,
     },
 }

@@ -21,7 +21,7 @@ const LINKS: [&str; 3] = ["api", "v1", "site-links"];
 /// Characters of a value in the table of conflicts.
 const VALUE_CHARS: usize = 40;
 
-/// What to do with links; without a command they are listed.
+/// Arguments of `umbel ctl sites`. Without a subcommand, it lists the site links.
 #[derive(Clone, Debug, Args)]
 pub struct SiteArgs {
     #[command(subcommand)]
@@ -30,11 +30,12 @@ pub struct SiteArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum SiteCommand {
-    /// In the cloud: print a token with which a cluster becomes this site.
+    /// In the cloud: create a token with which a cluster joins as this site.
     Token {
-        /// The site.
+        /// Site name.
         name: String,
-        /// Where the site reaches the API with TLS, like `https://cloud.example.com:8444`. Repeat it for several nodes.
+        /// HTTPS URL at which the site reaches the cloud's API, such as `https://cloud.example.com:8444`. Repeat for several
+        /// nodes.
         #[arg(
             long = "cloud",
             value_name = "URL",
@@ -42,55 +43,55 @@ enum SiteCommand {
             value_delimiter = ','
         )]
         urls: Vec<String>,
-        /// How long the site has to join.
+        /// Time within which the site must join.
         #[arg(long, default_value = "1d", value_parser = args::span)]
         ttl: Duration,
-        /// Have the site trust the authorities of its system: for a balancer with a public certificate.
+        /// Make the site trust its system CAs. Use this behind a load balancer with a public certificate.
         #[arg(long)]
         system_roots: bool,
     },
-    /// At the site: join the cloud that made a token.
+    /// At the site: join the cloud that created the token.
     Join {
-        /// The token; `-` reads it from standard input.
+        /// Site token, or `-` to read it from standard input.
         #[arg(id = "site_token", value_name = "TOKEN")]
         token: String,
-        /// Dial here, and not where the token says.
+        /// Connect to this URL instead of the URLs in the token.
         #[arg(long = "cloud", value_name = "URL", value_delimiter = ',')]
         urls: Vec<String>,
         #[command(flatten)]
         pace: PaceArgs,
     },
-    /// At the site: exchange with the cloud now, and wait for the end.
+    /// At the site: sync with the cloud now and wait for the result.
     Sync,
-    /// At the site: say how often it dials.
+    /// At the site: set how often it syncs.
     Set(PaceArgs),
-    /// What was lost where both ends changed the same, the latest first; `--json` shows whole values.
+    /// List the values lost when both ends changed the same item, newest first. `-o json` shows the complete values.
     Conflicts {
-        /// The site; not needed where there is one link.
+        /// Site name. Optional if there is only one link.
         name: Option<String>,
-        /// Only those of this device.
+        /// Filter by device.
         #[arg(long)]
         device: Option<String>,
-        /// Most to list.
+        /// Maximum number of conflicts to list.
         #[arg(long, default_value_t = 100, value_parser = args::limit)]
         limit: usize,
-        /// List all.
+        /// List all results.
         #[arg(long, conflicts_with = "limit")]
         all: bool,
     },
-    /// End a link at this end. In the cloud that throws the site out. Devices and shadows stay.
+    /// Remove a site link at this end. In the cloud, this revokes the site's access. Devices and shadows are kept.
     Unlink {
-        /// The site.
+        /// Site name.
         name: String,
     },
 }
 
 #[derive(Clone, Debug, Args)]
 struct PaceArgs {
-    /// Time between two exchanges; 5m at first.
+    /// Sync interval. Initially 5m.
     #[arg(long, value_parser = args::span)]
     every: Option<Duration>,
-    /// Whether each change begins an exchange at once, too.
+    /// Also sync immediately after each change.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
     live: Option<bool>,
 }

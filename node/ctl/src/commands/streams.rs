@@ -20,24 +20,24 @@ use super::{
 /// In base64 it has to fit a request.
 const PAYLOAD_BYTES_MAX: usize = 128 << 10;
 
-/// What to do with streams.
+/// Subcommands of `umbel ctl stream`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum StreamCommand {
-    /// Say what a stream makes of the payload on standard input, as JSON. Nothing is published or kept. Exit code 3 if it
-    /// makes nothing of it.
+    /// Decode a payload from standard input with a stream and print the result as JSON. Nothing is published or stored. Exits
+    /// with code 3 if there is no result.
     Test {
-        /// The stream.
+        /// Stream name.
         name: String,
-        /// The topic of the message; without it, the first of the stream's.
+        /// Topic of the message. Default: the stream's first topic.
         #[arg(long)]
         topic: Option<String>,
-        /// Who publishes it.
+        /// Client ID of the publisher.
         #[arg(long, value_name = "ID")]
         client: Option<String>,
     },
-    /// What each stream took on all nodes together, and what went wrong last.
+    /// Show each stream's cluster-wide message counts and its last error.
     Status {
-        /// Only this one, with a sample of the message that failed.
+        /// Show only this stream, with a sample of the failed message.
         name: Option<String>,
     },
 }

@@ -16,20 +16,19 @@ use super::failure::Failure;
 /// Where a node of this machine is asked, if nobody says anything else.
 const LOCAL: &str = "http://127.0.0.1:8080";
 
-/// Which node is asked, and what says who asks.
+/// Server address and credentials.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Connection {
-    /// The API of a node: `https://HOST:8444`, or `http://127.0.0.1:8080` on its own machine, which is asked if no context
-    /// is in use.
+    /// API URL of a node, such as `https://HOST:8444`. Default: the current context, or else `http://127.0.0.1:8080`.
     #[arg(long, visible_alias = "url", global = true, env = "UMBEL_SERVER")]
     pub server: Option<String>,
-    /// The token that says who asks.
+    /// API token for authentication.
     #[arg(long, global = true, env = "UMBEL_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
-    /// Who signed the server's certificate (PEM), if the system does not trust it.
+    /// CA certificate (PEM) that verifies the server, if the system does not trust its CA.
     #[arg(long, global = true, env = "UMBEL_CA", value_name = "FILE")]
     pub ca: Option<PathBuf>,
-    /// Where contexts are kept, if not in ~/.config/umbel/contexts.toml.
+    /// File that stores the contexts. Default: ~/.config/umbel/contexts.toml.
     #[arg(long, global = true, env = "UMBEL_CONTEXTS", value_name = "FILE")]
     pub contexts: Option<PathBuf>,
 }

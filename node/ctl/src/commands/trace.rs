@@ -25,15 +25,15 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// `umbel ctl trace`
 #[derive(Clone, Debug, Args)]
 pub struct TraceArgs {
-    /// The device, or the name that it tries to connect with.
+    /// Device ID, or the client ID with which the device tries to connect.
     id: String,
-    /// For how long; an hour at most.
+    /// Duration of the trace, at most one hour.
     #[arg(long = "for", value_name = "TIME", default_value = "5m")]
     duration: String,
-    /// Show the first 256 bytes of each payload, too.
+    /// Also show the first 256 bytes of each payload.
     #[arg(long)]
     payloads: bool,
-    /// Start none: show the trace that runs, or ended within the last hour.
+    /// Show a trace that is running or ended within the last hour, instead of starting one.
     #[arg(long, conflicts_with_all = ["duration", "payloads"])]
     read: bool,
 }

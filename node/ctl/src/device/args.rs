@@ -8,61 +8,60 @@ use umbel_core::certificate::KeyKind;
 /// `umbel device`
 #[derive(Debug, Args)]
 pub struct DeviceArgs {
-    /// Folder of the device, for its key, its certificate and its configuration.
+    /// Directory for the device's key, certificate and configuration.
     #[arg(long, default_value = ".", value_name = "FOLDER", global = true)]
     pub dir: PathBuf,
-    /// What to do.
+    /// Subcommand to run.
     #[command(subcommand)]
     pub command: DeviceCommand,
 }
 
-/// What a device can do for itself, or somebody beside it.
+/// Subcommands of `umbel device`.
 #[derive(Debug, Subcommand)]
 pub enum DeviceCommand {
-    /// Get a certificate for a new device, its configuration and the addresses it goes to. After an interruption the same
-    /// command goes on.
+    /// Provision a new device: get its certificate, configuration and endpoints. If interrupted, run the same command again to
+    /// resume.
     Register(Box<RegisterArgs>),
-    /// Renew the certificate when two thirds of its life are over. Earlier nothing is done, so that a timer can do this each
-    /// day.
+    /// Renew the certificate after two thirds of its lifetime. Does nothing before then, so a daily timer can run it.
     Renew(RenewArgs),
 }
 
 /// `umbel device register`
 #[derive(Debug, Args)]
 pub struct RegisterArgs {
-    /// The device id.
+    /// Device ID.
     pub device: String,
-    /// The server, such as `https://fleet.example.com:8444`.
+    /// Server URL, such as `https://fleet.example.com:8444`.
     #[arg(long, visible_alias = "url", env = "UMBEL_SERVER")]
     pub server: String,
-    /// Who signed the server's certificate (PEM), if the system does not trust it.
+    /// CA certificate (PEM) that verifies the server, if the system does not trust its CA.
     #[arg(long, env = "UMBEL_CA", value_name = "FILE")]
     pub ca: Option<PathBuf>,
-    /// The certificate for bootstrap that the maker put into the device (PEM).
+    /// Bootstrap certificate (PEM) that the manufacturer installed on the device.
     #[arg(long, value_name = "FILE", requires = "key")]
     pub cert: Option<PathBuf>,
-    /// Its key.
+    /// Private key of the bootstrap certificate.
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
-    /// In place of a certificate: the token of somebody who may change devices.
+    /// API token with permission to change devices, as an alternative to a bootstrap certificate.
     #[arg(long, env = "UMBEL_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
-    /// What the device is.
+    /// Device type.
     #[arg(long = "type", value_name = "TYPE")]
     pub kind: Option<String>,
-    /// Where it is.
+    /// Site of the device.
     #[arg(long)]
     pub site: Option<String>,
-    /// Where in the site.
+    /// Zone within the site.
     #[arg(long)]
     pub zone: Option<String>,
-    /// Whatever else it says of itself: a file with a JSON object.
+    /// File with a JSON object of additional facts about the device.
     #[arg(long, value_name = "FILE")]
     pub facts: Option<PathBuf>,
-    /// Register it again although it has a certificate, because that was revoked.
+    /// Register again even though the device has a certificate, for example after a revocation.
     #[arg(long)]
     pub again: bool,
-    /// The key that is made for it: `p-256`, `p-384` or `rsa-2048`.
+    /// Type of the generated key: `p-256`, `p-384` or `rsa-2048`.
     #[arg(long, value_name = "KIND", default_value_t)]
     pub key_type: KeyKind,
 }
@@ -70,10 +69,10 @@ pub struct RegisterArgs {
 /// `umbel device renew`
 #[derive(Debug, Args)]
 pub struct RenewArgs {
-    /// Renew it now.
+    /// Renew now, even if renewal is not due.
     #[arg(long)]
     pub force: bool,
-    /// Who signed the server's certificate (PEM), if the device does not know it yet.
+    /// CA certificate (PEM) that verifies the server, if the device does not have it yet.
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,
 }

@@ -31,88 +31,88 @@ const FAILURES_MAX: u32 = 30;
 /// Executions whose reasons are summed up below a status.
 const REASONS_OF: usize = 1_000;
 
-/// What is done to devices.
+/// Subcommands for rollouts, commands and bulk edits.
 #[derive(Clone, Debug, Subcommand)]
 pub enum FleetCommand {
-    /// List rollouts, and how far they are. They are defined with `apply`.
+    /// List rollouts and their progress. Use `apply` to define rollouts.
     Rollouts(Length),
-    /// Watch or steer one rollout.
+    /// Monitor or control a rollout.
     #[command(subcommand)]
     Rollout(RolloutCommand),
-    /// Send a command to one device, or to those of a query. A device that sleeps gets it when it comes.
+    /// Send a command to one device, or to all devices that match a query. An offline device gets it when it reconnects.
     Command(CommandArgs),
-    /// List the commands that were sent to one device, or call one off.
+    /// List the commands sent to a device, or cancel one.
     Commands {
-        /// Whose.
+        /// Device ID.
         device: String,
-        /// Call off the command with this id.
+        /// Cancel the command with this ID.
         #[arg(long, value_name = "ID")]
         cancel: Option<String>,
         #[command(flatten)]
         length: Length,
     },
-    /// Change the records of all devices of a query, as a rollout that can be rolled back.
+    /// Edit the records of all devices that match a query. The edit runs as a rollout that you can roll back.
     Edit(EditArgs),
 }
 
-/// How long a list is.
+/// Pagination options.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Length {
-    /// Most entries to list.
+    /// Maximum number of entries to list.
     #[arg(long, default_value_t = 100, value_parser = limit)]
     limit: usize,
-    /// List all of them.
+    /// List all results.
     #[arg(long)]
     all: bool,
 }
 
-/// What to do with a rollout.
+/// Subcommands of `umbel ctl rollout`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum RolloutCommand {
-    /// Show how far it is, what it waits for, and why devices failed.
+    /// Show a rollout's progress, what it is waiting for, and why devices failed.
     Status {
-        /// The rollout.
+        /// Rollout name.
         name: String,
-        /// Wait until it ends or pauses. Exit code 3 unless it is done, or rolled back, without a failure.
+        /// Wait until the rollout ends or pauses. Exits with code 0 if it completed or rolled back without failures, otherwise 3.
         #[arg(long)]
         wait: bool,
     },
-    /// List what became of it on each device.
+    /// List a rollout's execution on each device.
     Executions {
-        /// The rollout.
+        /// Rollout name.
         name: String,
-        /// Only those with this status, like `failed`; may be repeated.
+        /// Filter by status, such as `failed`. Can be repeated.
         #[arg(long, value_delimiter = ',')]
         status: Vec<String>,
         #[command(flatten)]
         length: Length,
     },
-    /// Start a draft, or a scheduled rollout before its time.
+    /// Start a draft rollout, or start a scheduled rollout early.
     Start(Order),
-    /// Release no more devices.
+    /// Pause a rollout, so that it starts on no more devices.
     Pause(Order),
-    /// Go on; a gate that paused it is judged again.
+    /// Resume a paused rollout. If a gate paused it, the gate is evaluated again.
     Resume(Order),
-    /// Begin the next stage, whatever its gate says: this approves it.
+    /// Approve and start the next stage, regardless of its gate.
     Advance(Order),
-    /// Cancel what devices have not got yet.
+    /// Abort a rollout and cancel the executions that devices have not received yet.
     Abort {
         #[command(flatten)]
         order: Order,
-        /// Also what they work on.
+        /// Also cancel executions in progress.
         #[arg(long)]
         force: bool,
     },
-    /// Give each device back the configuration, shadow or record that it had.
+    /// Restore each device's previous configuration, shadow or record.
     Rollback(Order),
 }
 
-/// What goes with an order.
+/// Arguments of a rollout operation.
 #[derive(Clone, Debug, Args)]
 pub struct Order {
-    /// The rollout.
+    /// Rollout name.
     name: String,
-    /// Why, for its history.
+    /// Reason to record in the rollout's history.
     #[arg(long)]
     reason: Option<String>,
 }

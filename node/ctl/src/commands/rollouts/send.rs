@@ -20,42 +20,44 @@ use crate::{
     },
 };
 
-/// A command, and who gets it.
+/// Arguments of `umbel ctl command`.
 #[derive(Clone, Debug, Args)]
 #[command(
     override_usage = "umbel ctl command [OPTIONS] <DEVICE> <NAME> [PARAMETER=VALUE]...\n       umbel ctl command [OPTIONS] --query <QUERY> <NAME> [PARAMETER=VALUE]..."
 )]
 pub struct CommandArgs {
-    /// The device, unless there is a query; then the name of the command, like `reboot`; then its parameters, like
-    /// `period=3`, which become the texts of a JSON object.
+    /// Device ID (omit it with `--query`), command name such as `reboot`, and parameters such as `period=3`. The parameters
+    /// become string fields of a JSON object.
     #[arg(required = true, num_args = 1.., value_name = "DEVICE NAME")]
     words: Vec<String>,
-    /// All devices of this query get it, as a rollout.
+    /// Send the command to all devices that match this query, as a rollout.
     #[arg(short, long)]
     query: Option<String>,
-    /// What the device gets: a JSON object, @FILE or -. Without it, what the catalog has under the name, or {"command": NAME}.
+    /// Payload: a JSON object, @FILE, or - for standard input. Default: the payload of the catalog command with this name, or
+    /// else {"command": NAME}.
     #[arg(long)]
     payload: Option<ShadowText>,
-    /// How long a device may take to begin.
+    /// Time within which a device must start the command.
     #[arg(long, default_value = "1h")]
     expires: String,
-    /// How long it may take from then on.
+    /// Time within which a device must finish the command after starting it.
     #[arg(long, default_value = "1h")]
     timeout: String,
-    /// Send it only when the device's earlier commands have finished.
+    /// Send the command only after the device's earlier commands have finished.
     #[arg(long)]
     serial: bool,
     #[command(flatten)]
     manner: Manner,
 }
 
-/// A change of many records.
+/// Arguments of `umbel ctl edit`.
 #[derive(Clone, Debug, Args)]
 pub struct EditArgs {
-    /// Which devices.
+    /// Query that selects the devices.
     #[arg(short, long)]
     query: String,
-    /// What is merged into each record, like {"tags": {"ring": "beta"}}; null removes. Or @FILE, or -.
+    /// JSON to merge into each record, such as {"tags": {"ring": "beta"}}, or @FILE, or - for standard input. null removes a
+    /// field.
     patch: ShadowText,
     #[command(flatten)]
     manner: Manner,
@@ -63,13 +65,13 @@ pub struct EditArgs {
 
 #[derive(Clone, Debug, Args)]
 struct Manner {
-    /// Its id, or the name of its rollout: the same again does nothing twice.
+    /// Command ID or rollout name. Repeating a request with the same value is idempotent.
     #[arg(long)]
     id: Option<String>,
-    /// Only count the devices of the query.
+    /// Only count the devices that match the query.
     #[arg(long, requires = "query", conflicts_with = "wait")]
     dry_run: bool,
-    /// Wait until it has finished. Exit code 3 unless it succeeded.
+    /// Wait for the result. Exits with code 3 unless the operation succeeded.
     #[arg(long)]
     wait: bool,
 }
