@@ -38,34 +38,34 @@ const CATCH_UP: Duration = Duration::from_secs(10);
 /// Load after the last fault.
 const HEALED: Duration = Duration::from_secs(2);
 
-/// What to do, and how often.
+/// Options of the test run.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The umbel program.
+    /// Path of the umbel binary.
     #[arg(long, default_value = "target/release/umbel")]
     umbel: PathBuf,
-    /// How often to break the node.
+    /// Number of faults to inject.
     #[arg(long, default_value_t = 20)]
     cycles: u32,
-    /// Seed of every stream of chance; drawn and printed if not given.
+    /// Seed for all random choices. Default: a random seed, which is printed.
     #[arg(long)]
     seed: Option<u64>,
-    /// Clients that update and read shadows.
+    /// Number of clients that update and read shadows.
     #[arg(long, default_value_t = 16)]
     workers: u16,
-    /// Devices they share.
+    /// Number of devices that the workers share.
     #[arg(long, default_value_t = 8)]
     devices: u16,
-    /// Message queues with a persistent reader.
+    /// Number of message queues with a persistent subscriber.
     #[arg(long, default_value_t = 4)]
     queues: u16,
-    /// Cuts of each control before a power-cut campaign.
+    /// Number of power cuts for each control writer before the test. They verify that a power cut loses unsynced data.
     #[arg(long, default_value_t = 5)]
     control_cycles: u32,
-    /// File system of the disk whose power is cut: ext4 or xfs.
+    /// File system of the disk that loses power: ext4 or xfs.
     #[arg(long, default_value = "ext4")]
     file_system: FileSystem,
-    /// Folder for the run's files; a temporary one, kept on failure, if not given.
+    /// Directory for the run's files. Default: a temporary directory, which is kept on failure.
     #[arg(long)]
     folder: Option<PathBuf>,
 }

@@ -25,12 +25,12 @@ const RECORD_BYTES: usize = 8;
 /// Time a control writes before the cut.
 const WRITING: Duration = Duration::from_millis(300);
 
-/// Which writer.
+/// Behavior of the control writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Kind {
-    /// Syncs, then tells.
+    /// Syncs before it acknowledges a write.
     Good,
-    /// Tells without syncing.
+    /// Acknowledges a write without syncing.
     Bad,
 }
 

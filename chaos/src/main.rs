@@ -33,7 +33,7 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
-#[command(name = "umbel-chaos", version, about = "Breaks a node and judges it")]
+#[command(name = "umbel-chaos", version, about = "Fault-injection tests for Umbel")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -41,19 +41,19 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Kill the process (SIGKILL) under load, restart it, and check the history.
+    /// Kill a node (SIGKILL) under load, restart it, and check the history of operations.
     Kill(campaign::Options),
-    /// Cut the power of its disk under load. Needs root, a loop device and `xfs_io`.
+    /// Cut the power of a node's disk under load. Requires root, a loop device and `xfs_io`.
     Powercut(campaign::Options),
-    /// Kill, pause, restart and cut off nodes of a cluster under load, and check the history. Partitions need root.
+    /// Kill, pause, restart and partition cluster nodes under load, and check the history of operations. Partitions require root.
     Cluster(cluster::Options),
-    /// Send malformed packets over many connections, beside a neighbour that must not notice.
+    /// Send malformed packets over many connections, and check that a well-behaved client is not affected.
     Rubbish(rubbish::Options),
-    /// Kill a device (`umbel-edge`) and cut its power while it queues events, and check what the node has.
+    /// Kill a device (`umbel-edge`) and cut its power while it queues events. Then check which events the node received.
     Edge(edge::queue::Options),
-    /// Measure memory and processor time of a device that reports once a second.
+    /// Measure the memory and CPU time of a device that reports once per second.
     EdgeCost(edge::cost::Options),
-    /// A writer whose behaviour is known: proves that the cut cuts and the check checks.
+    /// Run a control writer with known behavior, to verify that the power cut and the checker work.
     #[command(hide = true)]
     Control(control::Options),
 }

@@ -48,22 +48,22 @@ const SETTLE_PATIENCE: Duration = Duration::from_secs(30);
 /// Most rubbish of one connection; the first packet that is malformed ends it.
 const BURST_MAX: usize = 4;
 
-/// What to send, and how much of it.
+/// Options of the malformed-packet test.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The umbel program.
+    /// Path of the umbel binary.
     #[arg(long, default_value = "target/release/umbel")]
     umbel: PathBuf,
-    /// How many spoiled packets to send.
+    /// Number of malformed packets to send.
     #[arg(long, default_value_t = 1_000_000)]
     packets: u64,
-    /// Seed of every stream of chance; drawn and printed if not given.
+    /// Seed for all random choices. Default: a random seed, which is printed.
     #[arg(long)]
     seed: Option<u64>,
-    /// Connections at a time.
+    /// Number of concurrent connections.
     #[arg(long, default_value_t = 32)]
     connections: u16,
-    /// By how much the node's memory may grow after the first tenth, in MiB.
+    /// Maximum growth of the node's memory after the first 10% of the run, in MiB.
     #[arg(long, default_value_t = 64)]
     growth_max: u64,
 }

@@ -39,19 +39,19 @@ const ANSWER_BYTES: usize = 8 << 10;
 /// `umbel-loadtest enrol`
 #[derive(Args)]
 pub(crate) struct EnrolArgs {
-    /// How many devices.
+    /// Number of devices.
     #[arg(long, default_value_t = 10_000)]
     devices: usize,
-    /// How many come at a time.
+    /// Number of devices that enroll concurrently.
     #[arg(long, default_value_t = 64)]
     at_once: usize,
-    /// The umbel program; the one beside this if none is named.
+    /// Path of the umbel binary. Default: next to this program.
     #[arg(long)]
     umbel: Option<PathBuf>,
-    /// Folder for data and logs of the node; a temporary one if not given.
+    /// Directory for the node's data and logs. Default: a temporary directory.
     #[arg(long)]
     folder: Option<PathBuf>,
-    /// Write the result to this file, as JSON.
+    /// Write the result to this file as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }

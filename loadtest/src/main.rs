@@ -50,7 +50,7 @@ use crate::interrupt::until_interrupted;
 #[command(
     name = "umbel-loadtest",
     version,
-    about = "Plays a fleet of devices and measures"
+    about = "Simulate a fleet of devices and measure performance"
 )]
 struct Cli {
     #[command(subcommand)]
@@ -59,31 +59,31 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Load a server that is running: any MQTT broker.
+    /// Run a load test against any running MQTT broker.
     Run(Box<run::RunArgs>),
-    /// List the load shapes, or print one as the beginning of your own.
+    /// List the load shapes, or print one as a starting point for your own.
     Shapes {
-        /// Print this one.
+        /// Load shape to print.
         name: Option<String>,
     },
-    /// Give Umbel and other brokers the same work, and print the ratios.
+    /// Run the same workload on Umbel and other brokers, and print the ratios.
     Compare(Box<compare::CompareArgs>),
-    /// Hold a million devices on this machine, kill nodes, and see what becomes of them.
+    /// Connect a million devices on this machine, kill nodes, and measure the effect on the devices.
     Million(Box<million::MillionArgs>),
-    /// Start a node, and have it give certificates to new devices as fast as it can.
+    /// Start a node and measure how fast it issues certificates to new devices.
     Enrol(enrol::EnrolArgs),
-    /// Play face-recognition boxes against `umbel dev`: heartbeats, enrolment sync, and events with pictures.
+    /// Simulate face-recognition boxes against `umbel dev`: heartbeats, enrollment sync, and events with pictures.
     Faces(faces::FacesArgs),
-    /// Play cameras of the profile hive-cam, or measure a node with a thousand of them.
+    /// Simulate cameras of the hive-cam profile, or benchmark a node with 1,000 of them.
     Cameras(Box<cameras::CamerasArgs>),
-    /// Measure what a report costs from MQTT to history, beside mosquitto and a bare insert.
+    /// Measure the cost of a report from MQTT to history, compared with mosquitto and a plain insert.
     Ingest(compare::ingest::IngestArgs),
-    /// Play F2 door and sensor controllers against `umbel dev --profile f2`.
+    /// Simulate F2 door and sensor controllers against `umbel dev --profile f2`.
     Controllers(controllers::ControllersArgs),
-    /// Start a cluster of three nodes and measure it.
+    /// Start a three-node cluster and benchmark it.
     #[command(subcommand)]
     Cluster(cluster::Verb),
-    /// Play a part of the fleet (started by `run`).
+    /// Simulate a part of the fleet (started by `run`).
     #[command(hide = true)]
     Worker,
 }

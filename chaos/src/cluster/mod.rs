@@ -44,51 +44,51 @@ use crate::{
 /// Load after the last fault.
 const HEALED: Duration = Duration::from_secs(2);
 
-/// What to do, and how often.
+/// Options of the test run.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The umbel program.
+    /// Path of the umbel binary.
     #[arg(long, default_value = "target/release/umbel")]
     umbel: PathBuf,
-    /// How often to break something.
+    /// Number of faults to inject.
     #[arg(long, default_value_t = 20)]
     cycles: u32,
-    /// What to break.
+    /// Kinds of faults to inject.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [
         Kind::KillOwner, Kind::KillFollower, Kind::KillMajority, Kind::PauseOwner, Kind::Restart,
     ])]
     faults: Vec<Kind>,
-    /// Seed of every stream of chance; drawn and printed if not given.
+    /// Seed for all random choices. Default: a random seed, which is printed.
     #[arg(long)]
     seed: Option<u64>,
-    /// Nodes.
+    /// Number of nodes.
     #[arg(long, default_value_t = 3)]
     nodes: usize,
-    /// Shards.
+    /// Number of shards.
     #[arg(long, default_value_t = 8)]
     shards: u16,
-    /// Workers that speak MQTT, and as many that speak HTTP.
+    /// Number of MQTT workers. The same number of HTTP workers also runs.
     #[arg(long, default_value_t = 8)]
     workers: u16,
-    /// Devices they share.
+    /// Number of devices that the workers share.
     #[arg(long, default_value_t = 8)]
     devices: u16,
-    /// Message queues with a persistent reader.
+    /// Number of message queues with a persistent subscriber.
     #[arg(long, default_value_t = 2)]
     queues: u16,
-    /// Devices that get one rollout after the other; none, if not given.
+    /// Number of devices that receive consecutive rollouts. Default: no rollouts.
     #[arg(long, value_parser = clap::value_parser!(u16).range(2..))]
     rollouts: Option<u16>,
-    /// Points of `crash-point`, taken in turn; all, if none is named.
+    /// Crash points that the `crash-point` fault uses in turn. Default: all.
     #[arg(long, value_delimiter = ',', value_parser = points::known)]
     points: Vec<&'static str>,
-    /// How many milliseconds a fault lasts at most; at least 300.
+    /// Maximum duration of a fault in milliseconds, at least 300.
     #[arg(long, default_value_t = 4000)]
     longest_ms: u64,
-    /// How many seconds the cluster may take to be whole again after a fault: 30 is the promise on a machine of its own.
+    /// Time in seconds within which the cluster must recover from a fault. The guarantee on a dedicated machine is 30.
     #[arg(long, default_value_t = 30)]
     heals_within: u64,
-    /// Folder for the run's files; a temporary one, kept on failure, if not given.
+    /// Directory for the run's files. Default: a temporary directory, which is kept on failure.
     #[arg(long)]
     folder: Option<PathBuf>,
 }

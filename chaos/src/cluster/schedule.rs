@@ -10,39 +10,40 @@ use crate::seeds::{Concern, stream};
 /// Kinds of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Kind {
-    /// SIGKILL the owner of a shard.
+    /// Kill a shard owner (SIGKILL).
     KillOwner,
-    /// SIGKILL a node that follows in a shard.
+    /// Kill a follower of a shard (SIGKILL).
     KillFollower,
-    /// SIGKILL all nodes but one: the majority.
+    /// Kill all nodes but one (SIGKILL), so that quorum is lost.
     KillMajority,
-    /// SIGSTOP the owner of a shard for a while.
+    /// Pause a shard owner temporarily (SIGSTOP).
     PauseOwner,
-    /// SIGTERM a node and start it again.
+    /// Stop a node (SIGTERM) and restart it.
     Restart,
-    /// Cut the owner of a shard off from all others.
+    /// Partition a shard owner from all other nodes.
     Isolate,
-    /// The owner of a shard does not hear one other node, or is not heard by it.
+    /// Drop the traffic in one direction between a shard owner and one other node.
     OneWay,
-    /// All nodes lose their power at once: what the disks were not told to keep is gone.
+    /// Cut the power of all nodes at once. Unsynced data is lost.
     PowerCut,
-    /// Between all nodes up to 5 % of the packets are lost, delayed by up to 100 ms, some twice: nobody may fail over.
+    /// Degrade all links with up to 5% packet loss, up to 100 ms delay and duplicates. No failover may occur.
     MildNetwork,
-    /// Up to 30 % lost, up to 500 ms late, out of order, some twice, or 1 Mbit/s: slow, never wrong.
+    /// Up to 30% packet loss, up to 500 ms delay, reordering and duplicates, or 1 Mbit/s. The cluster may be slow but must stay
+    /// correct.
     BadNetwork,
-    /// The owner of a shard gets a tenth of one processor.
+    /// Limit a shard owner to 10% of one CPU.
     Starve,
-    /// The wall clock of one node or of all jumps, by an hour or by ten years, or to and fro.
+    /// Make the wall clock of one node or all nodes jump by an hour, by ten years, or back and forth.
     Clock,
-    /// A node dies at a named point of its code.
+    /// Crash a node at a named point in its code.
     CrashPoint,
-    /// Every sync of the owner of a shard takes from a tenth of a second to several.
+    /// Delay each disk sync of a shard owner by 0.1 to several seconds.
     SlowDisk,
-    /// The disk of the owner of a shard is full to the last byte, then has room again.
+    /// Fill the disk of a shard owner completely, then free the space.
     FullDisk,
-    /// The same for the disks of all nodes at once.
+    /// Fill the disks of all nodes at once, then free the space.
     FullDisks,
-    /// The same for the disks of all nodes but the owner of a shard: it leads, and nobody stores what it sends.
+    /// Fill the disks of all nodes except a shard owner, so that no follower can store its entries. Then free the space.
     FullFollowers,
 }
 

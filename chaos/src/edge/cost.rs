@@ -15,15 +15,15 @@ use crate::campaign::folder;
 const RESIDENT_BYTES_GOAL: u64 = 10_000_000;
 const CORE_SHARE_GOAL: f64 = 0.01;
 
-/// What to measure, and for how long.
+/// Options of the measurement.
 #[derive(Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     programs: Programs,
-    /// Reports to send, one a second.
+    /// Number of reports to send, one per second.
     #[arg(long, default_value_t = 120)]
     seconds: u64,
-    /// What a report is.
+    /// Kind of report to send.
     #[arg(long, default_value = "telemetry", value_parser = ["telemetry", "event", "report"])]
     kind: String,
 }

@@ -21,16 +21,16 @@ const DEVICE: &str = "chaos-edge";
 /// How long any state may take to come, with nothing broken.
 const PATIENCE: Duration = Duration::from_mins(2);
 
-/// Which programs, and where.
+/// Paths of the binaries and the working directory.
 #[derive(Args)]
 pub(crate) struct Programs {
-    /// The umbel program.
+    /// Path of the umbel binary.
     #[arg(long, default_value = "target/release/umbel")]
     umbel: PathBuf,
-    /// The umbel-edge program; the one beside umbel if not given.
+    /// Path of the umbel-edge binary. Default: next to the umbel binary.
     #[arg(long)]
     edge: Option<PathBuf>,
-    /// Folder for the run's files; a temporary one, kept on failure, if not given.
+    /// Directory for the run's files. Default: a temporary directory, which is kept on failure.
     #[arg(long)]
     folder: Option<PathBuf>,
 }

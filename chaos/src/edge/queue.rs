@@ -33,27 +33,27 @@ use crate::{
 const STEPS: u64 = 40;
 const STEP: Duration = Duration::from_millis(10);
 
-/// What to do, and how often.
+/// Options of the test run.
 #[derive(Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     programs: Programs,
-    /// Events to queue.
+    /// Number of events to queue.
     #[arg(long, default_value_t = 100_000)]
     events: u64,
-    /// How often the device's processes are killed.
+    /// Number of times to kill the device's processes.
     #[arg(long, default_value_t = 200)]
     kills: usize,
-    /// How often its disk loses power. Needs root, a loop device and `xfs_io`, unless it is 0.
+    /// Number of power cuts of the device's disk. Any value above 0 requires root, a loop device and `xfs_io`.
     #[arg(long, default_value_t = 50)]
     power_cuts: usize,
-    /// Cuts of each control before, which prove that the cut cuts.
+    /// Number of power cuts for each control writer before the test. They verify that a power cut loses unsynced data.
     #[arg(long, default_value_t = 5)]
     control_cycles: u32,
-    /// File system of that disk: ext4 or xfs.
+    /// File system of the disk that loses power: ext4 or xfs.
     #[arg(long, default_value = "ext4")]
     file_system: FileSystem,
-    /// Seed of every stream of chance; drawn and printed if not given.
+    /// Seed for all random choices. Default: a random seed, which is printed.
     #[arg(long)]
     seed: Option<u64>,
 }

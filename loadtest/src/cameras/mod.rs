@@ -31,37 +31,37 @@ const BENCHMARK: (usize, Duration, usize) = (1000, Duration::from_mins(1), 2_000
 /// `umbel-loadtest cameras`
 #[derive(Args)]
 pub(crate) struct CamerasArgs {
-    /// The camera port, as `host:port`; that of `umbel dev --profile hive-cam` if not given.
+    /// Address of the camera listener, as `host:port`. Default: the address used by `umbel dev --profile hive-cam`.
     #[arg(long, conflicts_with_all = ["ports_file", "benchmark"])]
     server: Option<String>,
-    /// Who signed its certificate; `umbel-data/ca/ca.pem` if not given.
+    /// CA certificate that verifies the server. Default: `umbel-data/ca/ca.pem`.
     #[arg(long, value_name = "FILE", conflicts_with = "benchmark")]
     ca: Option<PathBuf>,
-    /// Take both from what `umbel dev --ports-file` wrote.
+    /// Read the address and the CA from the file written by `umbel dev --ports-file`.
     #[arg(long, value_name = "FILE", conflicts_with = "benchmark")]
     ports_file: Option<PathBuf>,
-    /// How many cameras: 4, or 1000 in a benchmark.
+    /// Number of cameras. Default: 4, or 1000 in a benchmark.
     #[arg(long)]
     cameras: Option<usize>,
-    /// Between two events of a camera: 20s, or 1m in a benchmark.
+    /// Interval between the events of a camera. Default: 20s, or 1m in a benchmark.
     #[arg(long, value_parser = span, value_name = "TIME")]
     every: Option<Duration>,
-    /// Fill recordings up to this size: not at all, or to 2MB in a benchmark.
+    /// Pad recordings to this size. Default: no padding, or 2MB in a benchmark.
     #[arg(long, value_parser = size)]
     size: Option<usize>,
-    /// How long to play: until interrupted, or 3m in a benchmark.
+    /// Duration of the simulation. Default: until interrupted, or 3m in a benchmark.
     #[arg(long, value_parser = span, value_name = "TIME")]
     duration: Option<Duration>,
-    /// Start a node, and measure its memory, its disk, and how uploads slow the MQTT of others.
+    /// Start a node and measure its memory, its disk usage, and how much uploads slow other MQTT clients.
     #[arg(long)]
     benchmark: bool,
-    /// The node's `media.keep` in a benchmark, which bounds its disk.
+    /// The node's `media.keep` in a benchmark. It limits disk usage.
     #[arg(long, value_parser = span, default_value = "30s", value_name = "TIME")]
     keep: Duration,
-    /// The umbel program; the one beside this if none is named.
+    /// Path of the umbel binary. Default: next to this program.
     #[arg(long, requires = "benchmark")]
     umbel: Option<PathBuf>,
-    /// Write the result of the benchmark to this file, as JSON.
+    /// Write the benchmark result to this file as JSON.
     #[arg(long, value_name = "FILE", requires = "benchmark")]
     json: Option<PathBuf>,
 }

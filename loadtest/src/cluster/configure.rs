@@ -43,22 +43,22 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// `umbel-loadtest cluster configure`
 #[derive(Args)]
 pub(crate) struct ConfigureArgs {
-    /// Connected devices in all.
+    /// Total number of connected devices.
     #[arg(long, default_value = "100000")]
     devices: NonZeroUsize,
-    /// Shards.
+    /// Number of shards.
     #[arg(long, default_value_t = 64)]
     shards: u16,
-    /// Connections opened each second, in all.
+    /// Total number of connections opened per second.
     #[arg(long, default_value = "2000")]
     connect_rate: NonZeroUsize,
-    /// `configurations.devices_per_second` of each node; 0 is no limit.
+    /// `configurations.devices_per_second` of each node. 0 means unlimited.
     #[arg(long, default_value_t = 0)]
     devices_per_second: u32,
-    /// How long heartbeats are timed before anything changes.
+    /// Seconds for which to measure heartbeat latency before the first change.
     #[arg(long, default_value_t = 10)]
     rest_seconds: u64,
-    /// The second version goes out as a rollout, which has an execution for each device.
+    /// Deliver the second version as a rollout, with one execution per device.
     #[arg(long)]
     rollout: bool,
     #[command(flatten)]

@@ -30,25 +30,25 @@ const KEEP_ALIVE: Duration = Duration::from_mins(15);
 /// `umbel-loadtest cluster cross`
 #[derive(Args)]
 pub(crate) struct CrossArgs {
-    /// Nodes.
+    /// Number of nodes.
     #[arg(long, default_value_t = 3)]
     nodes: usize,
-    /// Shards.
+    /// Number of shards.
     #[arg(long, default_value_t = 64)]
     shards: u16,
-    /// Pairs of a publisher and a subscriber; each has one message under way at most.
+    /// Number of publisher-subscriber pairs. Each pair has at most one message in flight.
     #[arg(long, default_value_t = 100)]
     pairs: usize,
-    /// Messages offered per second in the measurement at a rate, by all pairs together.
+    /// Total messages per second in the fixed-rate measurement.
     #[arg(long, default_value_t = 500)]
     rate: u32,
-    /// Length of each measurement; there are four in a round.
+    /// Duration of each measurement in seconds. A round has four measurements.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Rounds: near and far take turns, so that what else the machine does hits both.
+    /// Number of rounds. Same-node and cross-node measurements alternate, so that background load affects both.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Bytes of a message.
+    /// Message size in bytes.
     #[arg(long, default_value_t = 512)]
     bytes: usize,
     #[command(flatten)]

@@ -42,28 +42,28 @@ pub(super) const WILLS: &str = "reconnect/will";
 /// `umbel-loadtest cluster devices`
 #[derive(Args)]
 pub(crate) struct DevicesArgs {
-    /// Where the devices connect first.
+    /// Address for the first connection.
     #[arg(long)]
     server: SocketAddr,
-    /// Where they connect once they have lost a connection.
+    /// Addresses for reconnecting after a lost connection.
     #[arg(long, value_delimiter = ',')]
     others: Vec<SocketAddr>,
-    /// How many.
+    /// Number of devices.
     #[arg(long)]
     devices: usize,
-    /// Beginning of their names.
+    /// Prefix of the device IDs.
     #[arg(long)]
     prefix: String,
-    /// Connections opened each second at first.
+    /// Initial connections opened per second.
     #[arg(long)]
     connect_rate: f64,
-    /// Keep-alive in seconds.
+    /// Keep-alive of the devices in seconds.
     #[arg(long)]
     keep_alive: u64,
-    /// Second part of the source addresses: 127.here.x.y.
+    /// Second octet of the source addresses: 127.SOURCE.x.y.
     #[arg(long)]
     source: u8,
-    /// They take their configuration, and report it.
+    /// Make the devices apply and report their configuration.
     #[arg(long)]
     follow: bool,
 }

@@ -18,19 +18,19 @@ const MIB: f64 = 1_048_576.0;
 /// `umbel-loadtest cluster idle`
 #[derive(Args)]
 pub(crate) struct IdleArgs {
-    /// Shards; each number given is a cluster of its own.
+    /// Number of shards. Each value is measured on a separate cluster.
     #[arg(long, value_delimiter = ',', default_values_t = [16, 64, 256])]
     shards: Vec<u16>,
-    /// Nodes.
+    /// Number of nodes.
     #[arg(long, default_value_t = 3)]
     nodes: usize,
-    /// Further nodes, which keep no shards.
+    /// Number of additional nodes that store no shards.
     #[arg(long, default_value_t = 0)]
     gateways: usize,
-    /// Rest after the cluster is whole, so that its beginning is not measured.
+    /// Seconds to wait after the cluster is ready, to exclude start-up from the measurement.
     #[arg(long, default_value_t = 15)]
     rest_seconds: u64,
-    /// How long to measure.
+    /// Duration of the measurement in seconds.
     #[arg(long, default_value_t = 30)]
     seconds: u64,
     #[command(flatten)]

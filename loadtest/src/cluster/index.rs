@@ -30,16 +30,16 @@ const PAGE: usize = 100;
 /// `umbel-loadtest cluster index`
 #[derive(Args)]
 pub(crate) struct IndexArgs {
-    /// Devices in all, each with an id of 20 bytes and five attributes, and every other one with a position.
+    /// Total number of devices. Each has a 20-byte ID and five attributes, and half of them have a position.
     #[arg(long, default_value = "1000000")]
     devices: std::num::NonZeroUsize,
-    /// Shards.
+    /// Number of shards.
     #[arg(long, default_value_t = 64)]
     shards: u16,
-    /// Requests of each kind that are timed, one after the other.
+    /// Number of sequential requests to time for each kind of request.
     #[arg(long, default_value_t = 500)]
     requests: usize,
-    /// Rest after the devices are registered, so that their snapshots are not measured.
+    /// Seconds to wait after registering the devices, to exclude snapshots from the measurement.
     #[arg(long, default_value_t = 15)]
     rest_seconds: u64,
     #[command(flatten)]

@@ -22,36 +22,36 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use tempfile::TempDir;
 
-/// What to measure.
+/// Cluster benchmarks.
 #[derive(Subcommand)]
 pub(crate) enum Verb {
-    /// CPU and memory of nodes that have nothing to do.
+    /// Measure the CPU and memory usage of idle nodes.
     Idle(idle::IdleArgs),
-    /// Shadow updates, durable on every replica, beside a cluster of one.
+    /// Measure shadow updates that are durable on every replica, compared with a single node.
     Write(write::WriteArgs),
-    /// What it adds to a message when its subscriber is on another node.
+    /// Measure the overhead of a message whose subscriber is on another node.
     Cross(cross::CrossArgs),
-    /// A node is killed, and its devices come back to the others.
+    /// Kill a node and measure how its devices reconnect to the other nodes.
     Reconnect(reconnect::ReconnectArgs),
-    /// A registry of many devices: memory of the index, lists, counts, and the time to start.
+    /// Measure a large registry: index memory, list and count queries, and start-up time.
     Index(index::IndexArgs),
-    /// A configuration reaches connected devices and comes back reported.
+    /// Measure how long connected devices take to receive and report a configuration.
     Configure(configure::ConfigureArgs),
-    /// The devices of one node, played by a process of their own (used by `reconnect` and `configure`).
+    /// Simulate the devices of one node in a separate process (used by `reconnect` and `configure`).
     #[command(hide = true)]
     Devices(devices::DevicesArgs),
 }
 
-/// What all measurements need.
+/// Options shared by all cluster benchmarks.
 #[derive(Args)]
 pub(crate) struct Common {
-    /// The umbel program.
+    /// Path of the umbel binary.
     #[arg(long, default_value = "target/release/umbel")]
     umbel: PathBuf,
-    /// Folder for data and logs of the nodes; a temporary one if not given.
+    /// Directory for the nodes' data and logs. Default: a temporary directory.
     #[arg(long)]
     folder: Option<PathBuf>,
-    /// Write the result to this file, as JSON.
+    /// Write the result to this file as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }

@@ -45,25 +45,25 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// `umbel-loadtest cluster reconnect`
 #[derive(Args)]
 pub(crate) struct ReconnectArgs {
-    /// Devices on each node, each with a will.
+    /// Number of devices per node. Each has a will message.
     #[arg(long, default_value_t = 10_000)]
     devices: usize,
-    /// Devices on the node that is killed which do not come back: each is offline once, with one will.
+    /// Number of devices on the killed node that do not reconnect. Each must go offline once and have its will published once.
     #[arg(long, default_value_t = 20)]
     leavers: usize,
-    /// Shards.
+    /// Number of shards.
     #[arg(long, default_value_t = 64)]
     shards: u16,
-    /// Connections opened each second on each node at first.
+    /// Initial connections opened per second on each node.
     #[arg(long, default_value_t = 400.0)]
     connect_rate: f64,
     /// Keep-alive of the devices in seconds.
     #[arg(long, default_value_t = 300)]
     keep_alive: u64,
-    /// Longest wait for all devices to be back.
+    /// Timeout in seconds for all devices to reconnect.
     #[arg(long, default_value_t = 120)]
     back_within: u64,
-    /// How long to listen for what should not come, after all are back and the grace is over.
+    /// Seconds to listen for unexpected messages after all devices have reconnected and the grace period has ended.
     #[arg(long, default_value_t = 20)]
     listen_seconds: u64,
     /// `actors.reconnect_grace` of the nodes, in seconds.

@@ -37,25 +37,25 @@ const FLUSHES: &str = "umbel_log_flushes_total";
 /// `umbel-loadtest cluster write`
 #[derive(Args)]
 pub(crate) struct WriteArgs {
-    /// Sizes of the clusters, measured one after the other.
+    /// Cluster sizes to measure, one after another.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 3])]
     nodes: Vec<usize>,
-    /// Shards.
+    /// Number of shards.
     #[arg(long, default_value_t = 64)]
     shards: u16,
-    /// Devices, spread over the nodes; each has one update under way at most.
+    /// Number of devices, spread over the nodes. Each has at most one update in flight.
     #[arg(long, default_value_t = 1500)]
     devices: usize,
-    /// Updates offered per second in the second part, by all devices together.
+    /// Total updates per second in the second phase.
     #[arg(long, default_value_t = 500)]
     rate: u32,
-    /// Length of each part.
+    /// Duration of each phase in seconds.
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// Updates flat out before anything is measured, so that every device is known and awake.
+    /// Seconds of warm-up at full speed, so that every device is registered and its actor is awake.
     #[arg(long, default_value_t = 5)]
     warm_seconds: u64,
-    /// Bytes of the reported value.
+    /// Size of the reported value in bytes.
     #[arg(long, default_value_t = 200)]
     report_bytes: usize,
     #[command(flatten)]

@@ -32,26 +32,26 @@ const CONNECTING_MAX: usize = 128;
 const KEEP_ALIVE: Duration = Duration::from_mins(20);
 const PAYLOAD: usize = 512;
 
-/// How much of it.
+/// Size of the workload that runs without load shapes.
 #[derive(Args)]
 #[command(next_help_heading = "Without shapes")]
 pub(super) struct Basics {
-    /// Idle connections.
+    /// Number of idle connections.
     #[arg(long, default_value_t = 15_000)]
     connections: usize,
-    /// QoS 1 publishes in all.
+    /// Total number of QoS 1 publishes.
     #[arg(long, default_value_t = 500_000)]
     publishes: usize,
-    /// Clients that publish, each waiting for its PUBACK.
+    /// Number of publishers. Each waits for its PUBACK.
     #[arg(long, default_value_t = 1000)]
     publishers: usize,
-    /// Publishes offered per second, by all publishers together; without it each publishes as soon as it may.
+    /// Total publishes per second. Default: as fast as possible.
     #[arg(long)]
     rate: Option<u32>,
-    /// Rest before memory is read, so that what connecting needed is given back.
+    /// Seconds to wait before measuring memory, so that the broker can free what it used for connection setup.
     #[arg(long, default_value_t = 15)]
     rest_seconds: u64,
-    /// All of it over mutual TLS, each connection with a full handshake.
+    /// Use mutual TLS, with a full handshake for each connection.
     #[arg(long, conflicts_with = "shapes")]
     pub(super) tls: bool,
 }

@@ -24,29 +24,29 @@ use crate::programs;
 pub(crate) enum Peer {
     Umbel,
     Mosquitto,
-    /// NATS with the storage that its MQTT needs.
+    /// NATS with the storage that its MQTT support requires.
     Nats,
-    /// With its MQTT plugin.
+    /// Runs with its MQTT plugin.
     Rabbitmq,
     Rumqttd,
 }
 
-/// Where the programs are, if not where they are looked for.
+/// Paths of the brokers, to override the default locations.
 #[derive(Args)]
 pub(crate) struct Programs {
-    /// The umbel program; the one beside this program if not given.
+    /// Path of the umbel binary. Default: next to this program.
     #[arg(long)]
     umbel: Option<PathBuf>,
-    /// The mosquitto program.
+    /// Path of the mosquitto binary.
     #[arg(long)]
     mosquitto: Option<PathBuf>,
-    /// The nats-server program.
+    /// Path of the nats-server binary.
     #[arg(long)]
     nats: Option<PathBuf>,
-    /// The rabbitmq-server program, itself and not the wrapper that changes the user.
+    /// Path of rabbitmq-server itself, not of the wrapper that switches the user.
     #[arg(long)]
     rabbitmq: Option<PathBuf>,
-    /// The rumqttd program.
+    /// Path of the rumqttd binary.
     #[arg(long)]
     rumqttd: Option<PathBuf>,
 }

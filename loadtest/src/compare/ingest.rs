@@ -50,28 +50,28 @@ const LEVELS: [&str; 3] = ["unclaimed", "no-record", "telemetry"];
 /// `umbel-loadtest ingest`
 #[derive(Args)]
 pub(crate) struct IngestArgs {
-    /// Devices, each with a connection.
+    /// Number of devices, each with its own connection.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     devices: u32,
-    /// Reports of each device for each stage and round, with QoS 1.
+    /// Number of QoS 1 reports per device in each stage and round.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     each: u32,
-    /// Reports offered in a second by all devices together.
+    /// Total reports per second.
     #[arg(long, default_value_t = 33_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// Numbers in a report; texts fill it up to 512 bytes.
+    /// Number of metrics per report. Text fields pad the report to 512 bytes.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=24))]
     metrics: u32,
-    /// How often everything is measured; the middle values are shown.
+    /// Number of rounds. The result shows the medians.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Write the result to this file, as JSON.
+    /// Write the result to this file as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// The umbel program; the one beside this program if not given.
+    /// Path of the umbel binary. Default: next to this program.
     #[arg(long)]
     umbel: Option<PathBuf>,
-    /// The mosquitto program.
+    /// Path of the mosquitto binary.
     #[arg(long)]
     mosquitto: Option<PathBuf>,
 }

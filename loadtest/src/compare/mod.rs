@@ -31,16 +31,16 @@ use crate::{run::Changes, shape::Shape};
 /// `umbel-loadtest compare`
 #[derive(Args)]
 pub(crate) struct CompareArgs {
-    /// Load shapes to play, shipped ones or files. Without any: idle connections, and QoS 1 publishes as fast as they are
-    /// acknowledged.
+    /// Load shapes to run: built-in names or files. Default: idle connections, and QoS 1 publishes as fast as the broker
+    /// acknowledges them.
     shapes: Vec<String>,
-    /// How often each broker gets the work.
+    /// Number of rounds per broker.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Only these brokers.
+    /// Compare only these brokers.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Peer>,
-    /// Write the values of all rounds to this file, as JSON.
+    /// Write the results of all rounds to this file as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
     #[command(flatten)]

@@ -36,19 +36,19 @@ const TALKATIVE_MAX: u32 = 16;
 /// `umbel-loadtest controllers`
 #[derive(Args)]
 pub(crate) struct ControllersArgs {
-    /// What `umbel dev --profile f2 --ports-file` wrote; without it, the usual ports of `umbel dev`.
+    /// File written by `umbel dev --profile f2 --ports-file`. Default: use the standard ports of `umbel dev`.
     #[arg(long, value_name = "FILE")]
     ports_file: Option<PathBuf>,
-    /// How many controllers; their addresses begin at aa:bb:cc:dd:ee:01.
+    /// Number of controllers. Their MAC addresses start at aa:bb:cc:dd:ee:01.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     controllers: u32,
-    /// Between two frames of a sensor. Real ones take 30s.
+    /// Interval between the frames of a sensor. Real sensors use 30s.
     #[arg(long, value_parser = span, default_value = "5s", value_name = "TIME")]
     every: Duration,
-    /// How long to play once all have their certificates; until interrupted if not given.
+    /// Duration of the simulation after all controllers have their certificates. Default: until interrupted.
     #[arg(long, value_parser = span, value_name = "TIME")]
     duration: Option<Duration>,
-    /// Only import their metadata, and say how long that took.
+    /// Only import the controllers' metadata and print how long it took.
     #[arg(long)]
     import_only: bool,
 }

@@ -36,22 +36,22 @@ const PAUSES: [u64; 3] = [0, 1, 2];
 /// `umbel-loadtest faces`
 #[derive(Args)]
 pub(crate) struct FacesArgs {
-    /// The API without TLS of a node on this machine.
+    /// Address of the plain HTTP API of a node on this machine.
     #[arg(long, default_value = "127.0.0.1:8080")]
     server: SocketAddr,
-    /// Take it from what `umbel dev --ports-file` wrote.
+    /// Read the address from the file written by `umbel dev --ports-file`.
     #[arg(long, value_name = "FILE", conflicts_with = "server")]
     ports_file: Option<PathBuf>,
-    /// How many boxes.
+    /// Number of face-recognition boxes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     boxes: u16,
-    /// Between two requests of a box with events; with 0s it sends as fast as it is answered.
+    /// Interval between the event requests of a box. With 0s, a box sends as fast as the node responds.
     #[arg(long, default_value = "5s", value_parser = span, value_name = "TIME")]
     every: Duration,
-    /// Events in a request, each with a picture.
+    /// Number of events per request, each with a picture.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
     batch: u16,
-    /// How long to play; until interrupted if not given.
+    /// Duration of the simulation. Default: until interrupted.
     #[arg(long, value_parser = span, value_name = "TIME")]
     duration: Option<Duration>,
 }

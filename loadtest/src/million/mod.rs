@@ -37,28 +37,29 @@ use crate::{
 /// `umbel-loadtest million`
 #[derive(Args)]
 pub(crate) struct MillionArgs {
-    /// Part of the million: 0.1 and 0.01 try the same with fewer devices and gateways.
+    /// Fraction of one million devices. 0.1 and 0.01 run the same test with fewer devices and gateways.
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
-    /// How long all devices are held.
+    /// Time for which all devices stay connected.
     #[arg(long, default_value = "10m")]
     hold: Span,
-    /// Time between two heartbeats (PINGREQ) of a device; its keep-alive is twice that.
+    /// Interval between the heartbeats (PINGREQ) of a device. The keep-alive is twice this value.
     #[arg(long, default_value = "30s")]
     heartbeat: Span,
-    /// How long the devices of the killed gateway may take to come back before they are offline (`actors.reconnect_grace`).
+    /// Grace period in which the devices of the killed gateway can reconnect before they count as offline
+    /// (`actors.reconnect_grace`).
     #[arg(long, default_value = "30s")]
     grace: Span,
-    /// Connections opened each second, if the cluster is as fast.
+    /// Target number of connections opened per second.
     #[arg(long, default_value_t = 3000.0)]
     connect_rate: f64,
-    /// Shards. Their owners share this machine: with more, each log entry holds fewer connects.
+    /// Number of shards. All owners share this machine, so more shards mean fewer connects per log entry.
     #[arg(long, default_value_t = 12)]
     shards: u16,
-    /// The umbel program; the one beside this program if not given.
+    /// Path of the umbel binary. Default: next to this program.
     #[arg(long)]
     umbel: Option<PathBuf>,
-    /// Folder for data and logs of the nodes; a temporary one if not given.
+    /// Directory for the nodes' data and logs. Default: a temporary directory.
     #[arg(long)]
     folder: Option<PathBuf>,
     #[command(flatten)]

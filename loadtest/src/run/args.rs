@@ -16,13 +16,13 @@ const HOUR: f64 = 3600.0;
 
 #[derive(Args)]
 pub(crate) struct RunArgs {
-    /// A shape that comes with the program (see `umbel-loadtest shapes`), or the path of a TOML file.
+    /// A built-in load shape (see `umbel-loadtest shapes`), or the path of a TOML file.
     pub(super) shape: Option<String>,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
     changes: Changes,
-    /// Process ids of the server, to report its memory and CPU time.
+    /// Process IDs of the server, to report its memory and CPU time.
     #[arg(long, value_delimiter = ',')]
     pub(super) pid: Vec<u32>,
     #[command(flatten)]
@@ -31,58 +31,58 @@ pub(crate) struct RunArgs {
 
 #[derive(Args)]
 struct Target {
-    /// Address of the server; devices spread over several, separated by commas.
+    /// Server address. To spread the devices over several servers, separate the addresses with commas.
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:1883")]
     server: Vec<SocketAddr>,
-    /// Address of the HTTP server for shapes in which devices post their messages.
+    /// Address of the HTTP server, for load shapes in which devices post their messages.
     #[arg(long, value_name = "ADDRESS")]
     http: Option<SocketAddr>,
-    /// Certificate of the authority that signed the server's (PEM): turns TLS on.
+    /// CA certificate (PEM) that verifies the server. Enables TLS.
     #[arg(long)]
     ca: Option<PathBuf>,
-    /// Client certificate for all devices (PEM); the listener must take shared certificates.
+    /// Client certificate (PEM) for all devices. The listener must accept shared certificates.
     #[arg(long, requires = "key")]
     certificate: Option<PathBuf>,
-    /// Its key (PEM).
+    /// Private key (PEM) of the client certificate.
     #[arg(long)]
     key: Option<PathBuf>,
-    /// Name in the server's certificate.
+    /// Name to expect in the server's certificate.
     #[arg(long, default_value = "localhost")]
     server_name: String,
-    /// User name of all devices.
+    /// User name for all devices.
     #[arg(long)]
     username: Option<String>,
-    /// Password of all devices.
+    /// Password for all devices.
     #[arg(long, requires = "username")]
     password: Option<String>,
-    /// Beginning of every device id.
+    /// Prefix of the device IDs.
     #[arg(long, default_value = "load-")]
     prefix: String,
 }
 
-/// What to do differently than the shape says.
+/// Overrides of the load shape.
 #[derive(Args, Clone, Copy)]
 #[command(next_help_heading = "Changes to the shape")]
 pub(crate) struct Changes {
-    /// How many devices (default: 100).
+    /// Number of devices (default: 100).
     #[arg(long)]
     devices: Option<u32>,
-    /// Connections opened each second (default: 500).
+    /// Connections opened per second (default: 500).
     #[arg(long)]
     connect_rate: Option<f64>,
-    /// Time between heartbeats (default: 30s).
+    /// Interval between heartbeats (default: 30s).
     #[arg(long)]
     heartbeat: Option<Span>,
-    /// Keep-alive told to the server (default: 60s).
+    /// Keep-alive sent to the server (default: 60s).
     #[arg(long)]
     keep_alive: Option<Span>,
-    /// Shadow updates of each device in an hour (default: 0).
+    /// Shadow updates per device per hour (default: 0).
     #[arg(long)]
     updates_per_hour: Option<f64>,
-    /// Bytes of the reported value (default: 200).
+    /// Size of the reported value in bytes (default: 200).
     #[arg(long)]
     report_bytes: Option<usize>,
-    /// How long to measure once all devices are connected (default: 30s).
+    /// Duration of the measurement after all devices have connected (default: 30s).
     #[arg(long)]
     duration: Option<Span>,
 }

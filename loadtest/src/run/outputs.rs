@@ -16,16 +16,16 @@ use super::{
     report::{Report, Second},
 };
 
-/// Files that a run writes.
+/// Output files of a run.
 #[derive(Args)]
 pub(crate) struct Outputs {
-    /// Write the result to this file, as JSON.
+    /// Write the result to this file as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Write the result with charts to this file, as one HTML page.
+    /// Write the result with charts to this file as one HTML page.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
-    /// Write a line of JSON each second to this file; `-` is the standard output.
+    /// Write one JSON line per second to this file. `-` is standard output.
     #[arg(long, value_name = "FILE")]
     lines: Option<PathBuf>,
 }
