@@ -62,67 +62,70 @@ const fn kib(n: u64) -> Size {
 }
 
 section!(
-    /// This process.
+    /// Settings of this node's process.
     Node {
-        /// This node's number, if it is alone. In a cluster `umbel cluster init` and `join` decide it, once.
+        /// ID of a standalone node. In a cluster, `umbel cluster init` or `join` assigns the ID once.
         id: Option<u64> = None,
-        /// Where the log, the state and what `umbel dev` makes are kept.
+        /// Data directory for the Raft log, the state and the files that `umbel dev` creates.
         data_dir: PathBuf = PathBuf::from("/var/lib/umbel"),
-        /// The file that the password of the first user is written to, instead of to the log.
+        /// File to which the node writes the first user's password, instead of logging it.
         admin_password_file: Option<PathBuf> = None,
-        /// If this file is not there, a token `aws` of the first user is made and written to it, as `~/.aws/credentials` has keys.
+        /// If this file does not exist, the node creates the API token `aws` for the first user and writes it there, in the
+        /// format of `~/.aws/credentials`.
         aws_credentials_file: Option<PathBuf> = None,
-        /// Longest time from SIGTERM to the end.
+        /// Shutdown timeout: the maximum time from SIGTERM to exit.
         drain: Span = seconds(30),
-        /// Sessions sent to other nodes in a second, when an operator drains this node.
+        /// Sessions moved to other nodes per second while an operator drains this node.
         drain_rate: u32 = 500,
     }
 );
 
 choices! {
-    /// What a node does for its cluster.
+    /// Role of a node in its cluster.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
     #[serde(rename_all = "kebab-case")]
     pub enum NodeRole {
-        /// It may vote on who belongs to the cluster and who keeps which shard.
+        /// The node can vote on cluster membership and shard placement.
         Voter,
-        /// It keeps copies of shards and owns some.
+        /// The node stores shard replicas and can own shards.
         Shards,
-        /// It takes connections of clients.
+        /// The node accepts client connections.
         Gateway,
     }
 }
 
 section!(
-    /// The other nodes, and how they are spoken to.
+    /// Cluster membership and communication between nodes.
     Cluster {
-        /// Number of shards; fixed when the cluster is created.
+        /// Number of shards. It cannot change after the cluster is created.
         shards: u16 = 64,
-        /// Where other nodes reach this one (TCP, mutual TLS); none = a cluster of one that listens for nobody.
+        /// Listen address for other nodes (TCP, mutual TLS). If not set, the node runs standalone and opens no cluster port.
         bind: Option<SocketAddr> = None,
-        /// Address of `bind` as others see it, if it is another one: `host:port` or `host`.
+        /// Address at which other nodes reach `bind`, if it differs: `host:port` or `host`.
         advertise: Option<String> = None,
-        /// Where gossip of other nodes arrives (UDP); none = the address and port of `bind`.
+        /// Listen address for gossip (UDP). Default: the address and port of `bind`.
         gossip_bind: Option<SocketAddr> = None,
-        /// Nodes to ask first for all others: `host:port` of their `bind`. A name may stand for many addresses.
+        /// Nodes to contact first to discover the cluster, as `host:port` of their `bind`. A name can resolve to several
+        /// addresses.
         seeds: Vec<String> = Vec::new(),
-        /// Failure domain: copies of a shard are spread over zones.
+        /// Failure domain of this node. Umbel spreads the replicas of a shard over zones.
         zone: String = String::new(),
-        /// What this node does: any of voter, shards, gateway.
+        /// Roles of this node: any of voter, shards and gateway.
         roles: Vec<NodeRole> = vec![NodeRole::Voter, NodeRole::Shards, NodeRole::Gateway],
-        /// `host:port` that clients are pointed to when another node sends them here (MQTT 5 server reference).
+        /// `host:port` to which other nodes redirect clients to reach this node (MQTT 5 server reference).
         gateway_address: Option<String> = None,
-        /// How often the owner of a shard says that it is there.
+        /// Interval of a shard owner's Raft heartbeats.
         heartbeat: Span = Span(std::time::Duration::from_millis(150)),
-        /// A silent owner is replaced after a random time from here …
+        /// Minimum election timeout. After a silent owner's lease expires, an election starts after a random time between this
+        /// and `election_max`.
         election_min: Span = Span(std::time::Duration::from_millis(450)),
-        /// … to here, once its lease is over. The same on all nodes: a lease lasts no longer than the shortest.
+        /// Maximum election timeout. Use the same election timeouts on all nodes: a lease lasts no longer than the shortest one.
         election_max: Span = Span(std::time::Duration::from_millis(900)),
-        /// Entries of a shard's log after which a snapshot replaces it.
+        /// Number of entries in a shard's log that triggers a snapshot.
         snapshot_entries: u64 = 20_000,
-        /// Bytes of a shard's log after which a snapshot replaces it: bounds what a restart may have to replay.
+        /// Size of a shard's log that triggers a snapshot. It limits how much a restart must replay.
         snapshot_bytes: Size = kib(32 << 10),
-        /// Shards that may move at the same time.
+        /// Maximum number of shards that move at the same time.
         transfers_max: usize = 4,
         /// How long a node keeps accepting clients while the meta group has no leader but shards do.
         leaderless_max: Span = seconds(24 * 3600),
@@ -132,47 +135,47 @@ section!(
 section!(
     /// Limits of MQTT connections and sessions.
     Mqtt {
-        /// Largest packet accepted and announced.
+        /// Maximum packet size that the node accepts and announces to clients.
         max_packet_size: Size = kib(160),
-        /// Largest CONNECT accepted: client id, will, user name, password or token, and properties together.
+        /// Maximum size of a CONNECT packet, including client ID, will, user name, password or token, and properties.
         max_connect_size: Size = kib(64),
-        /// Most connections of this node.
+        /// Maximum number of connections to this node.
         max_connections: usize = 18_000,
-        /// Most connections without a CONNECT so far, all clients together.
+        /// Maximum total number of connections that have not sent a CONNECT yet.
         half_open_max: usize = 4096,
-        /// Most connections without a CONNECT so far from one address.
+        /// Maximum number of connections from one IP address that have not sent a CONNECT yet.
         half_open_per_address_max: usize = 1024,
-        /// Longest PROXY header, TLS handshake and WebSocket handshake, each. Small devices need 30 s for TLS.
+        /// Timeout for each of the PROXY header, the TLS handshake and the WebSocket handshake. Small devices need 30 s for TLS.
         handshake_timeout: Span = seconds(60),
-        /// Longest time from there to a complete CONNECT.
+        /// Timeout for receiving a complete CONNECT after the handshakes.
         connect_timeout: Span = seconds(30),
-        /// How long a client may take nothing of what waits for it before it is disconnected.
+        /// The node disconnects a client that reads none of its pending data for this long.
         write_timeout: Span = seconds(20),
-        /// Longest keep-alive; 0 from a client means this. `0s`: whatever clients ask for.
+        /// Maximum keep-alive. A client that requests 0 gets this value. `0s` accepts any keep-alive.
         keep_alive_max: Span = seconds(1200),
-        /// Longest session expiry.
+        /// Maximum session expiry interval.
         session_expiry_max: Span = seconds(7 * 24 * 3600),
-        /// QoS 1 and 2 messages a client may have unacknowledged.
+        /// Maximum number of unacknowledged QoS 1 and 2 messages per client.
         receive_maximum: u16 = 100,
-        /// Topic aliases a client may use.
+        /// Maximum number of topic aliases per client.
         topic_alias_maximum: u16 = 16,
-        /// Subscriptions of one session.
+        /// Maximum number of subscriptions per session.
         subscriptions_max: usize = 10_000,
-        /// Sessions kept by this node, connected or not.
+        /// Maximum number of sessions on this node, connected or not.
         sessions_max: usize = 200_000,
-        /// Longest topic or filter, in bytes.
+        /// Maximum length of a topic or topic filter, in bytes.
         topic_bytes_max: usize = 1024,
-        /// Levels of a topic or filter, 128 at most.
+        /// Maximum number of levels in a topic or topic filter, up to 128.
         topic_levels_max: usize = 32,
-        /// How often the numbers below `$SYS/broker` are published to those who subscribe; `0s`: never.
+        /// Interval for publishing the `$SYS/broker` statistics to subscribers. `0s` disables them.
         sys_interval: Span = seconds(10),
-        /// Messages waiting in one session.
+        /// Maximum number of queued messages per session.
         queue_messages_max: usize = 10_000,
-        /// Bytes waiting in one session.
+        /// Maximum size of the queued messages per session.
         queue_bytes_max: Size = kib(1024),
-        /// Retained messages of this node.
+        /// Maximum number of retained messages on this node.
         retained_messages_max: usize = 1_000_000,
-        /// Bytes of retained messages of this node.
+        /// Maximum total size of the retained messages on this node.
         retained_bytes_max: Size = kib(256 << 10),
     }
 );
@@ -180,9 +183,9 @@ section!(
 section!(
     /// Limits of shadow documents.
     Shadow {
-        /// Largest merged document: desired and reported together, minified.
+        /// Maximum size of a shadow after a merge: `desired` and `reported` together, as minified JSON.
         max_document_size: Size = kib(8),
-        /// Deepest nesting below a section.
+        /// Maximum nesting depth within a section.
         max_depth: usize = 8,
         /// Whether a device gets its current delta when it subscribes to its own delta topic. AWS IoT Core does not send it.
         delta_on_subscribe: bool = false,
@@ -190,63 +193,63 @@ section!(
 );
 
 section!(
-    /// Device actors.
+    /// Device actors, which hold the state of active devices in memory.
     Actors {
-        /// How long an idle actor keeps its shadow hot; `0s` = for ever.
+        /// Time for which an idle actor keeps its shadow in memory. `0s` means forever.
         sleep_after: Span = seconds(30),
-        /// Most actors awake at once.
+        /// Maximum number of actors that are awake at the same time.
         awake_max: usize = 10_000,
-        /// How long the devices of a lost gateway stay `stale` before they are `offline`.
+        /// Grace period in which the devices of a failed gateway are `stale` before they become `offline`.
         reconnect_grace: Span = seconds(30),
     }
 );
 
 choices! {
-    /// Which devices may connect.
+    /// Which devices can connect.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(rename_all = "kebab-case")]
     pub enum Admission {
-        /// A device record is made at the first accepted connection.
+        /// Umbel registers a device at its first accepted connection.
         #[default]
         Open,
-        /// Only devices that were registered before.
+        /// Only registered devices can connect.
         Listed,
     }
 }
 
 section!(
-    /// The registry.
+    /// The device registry.
     Devices {
-        /// Which devices may connect.
+        /// Which devices can connect.
         admission: Admission = Admission::Open,
-        /// How long a device is remembered that never proved who it is and of which nothing else is left: no shadow,
-        /// attribute, session or will, and nobody registered it. `0s` = for ever.
+        /// Time after which Umbel deletes a device that never authenticated, was never registered, and has no shadow, attribute,
+        /// session or will. `0s` means never.
         forget_unproven_after: Span = seconds(30 * 24 * 3600),
-        /// How often devices without MQTT say that they are there (`POST /api/v1/devices/ID/heartbeat`), 1s to 6h. Who misses three
-        /// is `offline`. All nodes need the same.
+        /// Expected interval of HTTP heartbeats (`POST /api/v1/devices/ID/heartbeat`) from devices without MQTT, 1s to 6h. A
+        /// device that misses three is `offline`. Use the same value on all nodes.
         heartbeat_interval: Span = seconds(30),
-        /// The same for devices of some types: `{ meter = "10m" }`.
+        /// Heartbeat intervals by device type: `{ meter = "10m" }`.
         heartbeat_intervals: BTreeMap<String, Span> = BTreeMap::new(),
-        /// Fields of shadows that queries may ask for, each with all below it: `["shadow.reported.battery"]`. Each change of one
-        /// writes the device's record, too. All nodes need the same.
+        /// Shadow fields that queries can use, including their nested fields: `["shadow.reported.battery"]`. Each change to such
+        /// a field also writes the device's record. Use the same value on all nodes.
         indexed_shadow_fields: Vec<String> = Vec::new(),
     }
 );
 
 section!(
-    /// How devices get what people define for them; the same on all nodes.
+    /// Delivery of configurations to devices. Use the same values on all nodes.
     Configurations {
-        /// The named shadow that carries it; empty = none does.
+        /// Named shadow that carries a device's configuration. If empty, no shadow carries it.
         shadow: String = "config".to_owned(),
-        /// Devices to which this node brings another one in a second; 0 = as many as it can.
+        /// Maximum number of devices per second to which this node delivers a changed configuration. 0 means unlimited.
         devices_per_second: u32 = 200,
     }
 );
 
 section!(
-    /// The log of who changed what.
+    /// The audit log.
     Audit {
-        /// How long entries are kept. `0s` = for ever.
+        /// Retention of audit log entries. `0s` means forever.
         keep: Span = seconds(400 * 24 * 3600),
     }
 );
@@ -254,9 +257,9 @@ section!(
 section!(
     /// Disk and cache.
     Storage {
-        /// Memory the state store may use as cache.
+        /// Maximum memory for the cache of the state store.
         cache: Size = kib(64 << 10),
-        /// Free space below which writes are refused, so that the disk never fills in the middle of one.
+        /// The node rejects writes when free disk space falls below this value, so that the disk never fills during a write.
         reserve: Size = kib(64 << 10),
     }
 );
@@ -264,190 +267,192 @@ section!(
 section!(
     /// Certificates of the TLS listeners.
     Tls {
-        /// Who signs client certificates (PEM).
+        /// CA certificates (PEM) that verify client certificates.
         ca: Option<PathBuf> = None,
-        /// This server's certificate chain (PEM).
+        /// Server certificate chain (PEM).
         certificate: Option<PathBuf> = None,
-        /// This server's key (PEM).
+        /// Server private key (PEM).
         key: Option<PathBuf> = None,
     }
 );
 
 section!(
-    /// Our own API, health and metrics.
+    /// The plain HTTP listener for the API, health checks and metrics.
     Http {
-        /// Address.
+        /// Listen address.
         bind: Bind = Bind(Some(SocketAddr::from(([127, 0, 0, 1], 8080)))),
-        /// Whether others than this machine may reach it, without saying who they are: only behind something that asks them.
-        /// What people define stays with this machine. `[api]` is the way for everybody else.
+        /// Allow unauthenticated access from other machines. Enable this only behind a proxy that authenticates. The catalog
+        /// remains restricted to this machine. For other remote access, use `[api]`.
         open_to_network: bool = false,
     }
 );
 
 section!(
-    /// Our API over HTTPS, for whoever can say who they are: people with a login, programs with a token, devices with their
+    /// The HTTPS listener for the API. Users authenticate with a login, programs with an API token, and devices with a
     /// certificate.
     Api {
-        /// Address; the usual port is 8444.
+        /// Listen address. The usual port is 8444.
         bind: Bind = Bind(None),
-        /// Its certificate chain (PEM), if it is another one than that of `[tls]`: browsers want one that they trust.
+        /// Certificate chain (PEM) to use instead of the one in `[tls]`, for example one that browsers trust.
         certificate: Option<PathBuf> = None,
-        /// The key of that certificate (PEM).
+        /// Private key (PEM) of that certificate.
         key: Option<PathBuf> = None,
-        /// Requests that one person, program or device may send in a minute.
+        /// Rate limit: requests per minute for each user, program or device.
         requests_per_minute: u32 = 3000,
     }
 );
 
 section!(
-    /// An identity provider whose people may log in at `[api]`: Keycloak, Entra ID, Google, Authentik, or any other that speaks
-    /// OpenID Connect. Passwords go on working. It has to know `https://HOST:8444/api/v1/login/oidc/callback` as a redirect URI.
+    /// Single sign-on at `[api]` with an OpenID Connect provider, such as Keycloak, Entra ID, Google or Authentik. Password login
+    /// keeps working. Register `https://HOST:8444/api/v1/login/oidc/callback` as a redirect URI at the provider.
     Oidc {
-        /// The provider's URL, up to `/.well-known/openid-configuration`; none = nobody logs in this way.
+        /// Issuer URL of the provider, without `/.well-known/openid-configuration`. If not set, single sign-on is disabled.
         issuer: Option<String> = None,
-        /// What the provider calls Umbel.
+        /// Umbel's client ID at the provider.
         client_id: Option<String> = None,
-        /// The secret between the two; none for a public client.
+        /// Client secret. Omit it for a public client.
         client_secret: Option<String> = None,
-        /// A file that holds the secret, instead.
+        /// File that contains the client secret, as an alternative to `client_secret`.
         client_secret_file: Option<PathBuf> = None,
-        /// What is asked for besides `openid`.
+        /// Scopes to request in addition to `openid`.
         scopes: Vec<String> = vec!["profile".to_owned(), "email".to_owned()],
-        /// The claim that names somebody's groups; `a.b` is `b` within `a`.
+        /// Claim that lists the user's groups. `a.b` means the field `b` within `a`.
         groups_claim: String = "groups".to_owned(),
-        /// Groups and their roles: `{ fleet-admins = "admin", support = ["viewer", "hq"] }`. Who is in none of them is refused.
+        /// Roles for each group: `{ fleet-admins = "admin", support = ["viewer", "hq"] }`. A user in none of these groups cannot
+        /// log in.
         groups: BTreeMap<String, Words> = BTreeMap::new(),
-        /// The claim that names somebody here. Without one that can be a name, their mail address does, or else the provider's number
-        /// for them.
+        /// Claim that provides the user name. If it is missing or not a valid name, Umbel uses the e-mail address, or else the
+        /// provider's ID for the user.
         name_claim: String = "preferred_username".to_owned(),
-        /// How browsers call `[api]`, if a proxy changes the name: `https://fleet.example.com`.
+        /// External URL of `[api]`, if a proxy changes the host name: `https://fleet.example.com`.
         url: Option<String> = None,
-        /// Who signed the provider's certificate (PEM), if the system does not trust them.
+        /// CA certificate (PEM) that verifies the provider, if the system does not trust its CA.
         ca: Option<PathBuf> = None,
     }
 );
 
 section!(
-    /// The data and control planes of AWS over HTTPS: devices show their certificates, and programs sign with a token.
+    /// The HTTPS listener for the AWS IoT data plane and control plane. Devices authenticate with certificates, and programs sign
+    /// requests with an API token.
     Aws {
-        /// Address.
+        /// Listen address.
         bind: Bind = Bind(None),
     }
 );
 
 section!(
-    /// New devices that get their identity by a template.
+    /// Provisioning of new devices with templates.
     Provisioning {
-        /// Who is asked first, by the name that templates have for them: `{ inventory = "https://erp.example.com/devices" }`;
-        /// `http://` is for this machine. All nodes that devices connect to need the same.
+        /// URLs of pre-provisioning hooks, by the name that templates use: `{ inventory = "https://erp.example.com/devices" }`.
+        /// `http://` is allowed only for this machine. Use the same value on all nodes that devices connect to.
         hooks: BTreeMap<String, String> = BTreeMap::new(),
-        /// Who signed their certificates (PEM), if the system does not trust them.
+        /// CA certificates (PEM) that verify the hooks, if the system does not trust their CAs.
         ca: Option<PathBuf> = None,
     }
 );
 
 section!(
-    /// Policy files, as AWS knows them, that replace the built-in ones.
+    /// Policy files in the AWS IoT format that replace the built-in policies.
     Policy {
-        /// For devices.
+        /// Policy file for devices.
         device: Option<PathBuf> = None,
-        /// For apps.
+        /// Policy file for apps.
         app: Option<PathBuf> = None,
     }
 );
 
 choices! {
-    /// Shape of the log.
+    /// Log format.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(rename_all = "kebab-case")]
     pub enum LogFormat {
-        /// Human on a terminal, JSON elsewhere.
+        /// Human-readable on a terminal, otherwise JSON.
         #[default]
         Auto,
-        /// For people.
+        /// Human-readable text.
         Human,
-        /// One JSON object a line.
+        /// One JSON object per line.
         Json,
     }
 }
 
 section!(
-    /// The log on standard error.
+    /// Logging to standard error.
     Log {
-        /// Filter in the syntax of `RUST_LOG`.
+        /// Log level filter, in the syntax of `RUST_LOG`.
         level: String = "info".to_owned(),
-        /// Shape.
+        /// Log format.
         format: LogFormat = LogFormat::Auto,
     }
 );
 
 choices! {
-    /// What a listener speaks.
+    /// Transport of the listener.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(rename_all = "kebab-case")]
     pub enum ListenerKind {
-        /// MQTT on plain TCP.
+        /// MQTT over plain TCP.
         Tcp,
-        /// MQTT on TLS.
+        /// MQTT over TLS.
         Tls,
-        /// MQTT on WebSocket.
+        /// MQTT over WebSocket.
         Ws,
-        /// MQTT on WebSocket on TLS.
+        /// MQTT over WebSocket with TLS.
         Wss,
     }
 }
 
 choices! {
-    /// How a listener tells who connects.
+    /// Authentication method of the listener.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(rename_all = "kebab-case")]
     pub enum Identity {
-        /// The client certificate's common name is the device, and must be the client id.
+        /// The common name of the client certificate is the device ID. The client ID must match it.
         Certificate,
-        /// Many devices share a certificate; the client id is the device.
+        /// Many devices share one certificate. The client ID is the device ID.
         SharedCertificate,
-        /// The client id is the device, without proof. For networks that are trusted.
+        /// The client ID is the device ID, without authentication. For trusted networks only.
         ClientId,
-        /// User name and password of `[[user]]`: apps.
+        /// Apps authenticate with a user name and password from `[[user]]`.
         Password,
-        /// Anybody, as an app that may do all a client may do. For development.
+        /// No authentication. Every client is an app with all client permissions. For development only.
         Anonymous,
     }
 }
 
 entry! {
-    /// A door for MQTT clients.
+    /// An MQTT listener.
     #[derive(Clone, Debug, Serialize, Deserialize)]
     #[serde(deny_unknown_fields)]
     pub(super) struct Listener {
-        /// Name in logs and metrics.
+        /// Name of the listener in logs and metrics.
         pub(super) name: String,
-        /// What is spoken there.
+        /// Transport of the listener.
         pub(super) kind: ListenerKind,
-        /// Address.
+        /// Listen address.
         pub(super) bind: SocketAddr,
-        /// How it tells who connects.
+        /// Authentication method of the listener.
         pub(super) identity: Identity,
-        /// Common names of the certificates that many devices share (identity `shared-certificate`). Any other certificate
-        /// of the authority is one device's, and must not speak for all.
+        /// Common names of the shared certificates (identity `shared-certificate`). Any other certificate from the CA belongs to
+        /// one device and cannot act for other devices.
         #[serde(default)]
         pub(super) certificates: Vec<String>,
-        /// Whether a load balancer sends a PROXY header first, version 1 or 2.
+        /// Expect a PROXY protocol header (version 1 or 2) from a load balancer.
         #[serde(default)]
         pub(super) proxy_protocol: bool,
-        /// Largest payload of a TLS record sent there, 512B to 16KiB: for devices whose receive buffer is smaller than 16 KiB
-        /// and that do not ask for less themselves.
+        /// Maximum payload of a sent TLS record, 512B to 16KiB. For devices that have a receive buffer below 16 KiB and do not
+        /// negotiate a smaller record size.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pub(super) tls_record_max: Option<Size>,
-        /// Origins a browser may come from (WebSocket only); empty = none but its own, `localhost` = pages
-        /// of this machine, `*` = all.
+        /// Allowed browser origins (WebSocket only). Empty allows only the same origin, `localhost` allows pages from this
+        /// machine, and `*` allows all.
         #[serde(default)]
         pub(super) origins: Vec<String>,
     }
 }
 
 impl Listener {
-    /// What a node without any file listens at.
+    /// The listener of a node that has no configuration file.
     pub(super) fn of_this_machine() -> Self {
         Self {
             name: "mqtt".to_owned(),
@@ -469,9 +474,9 @@ entry! {
     pub(super) struct User {
         /// User name.
         pub(super) name: String,
-        /// Argon2id hash in PHC form, from `umbel user hash`.
+        /// Argon2id hash in PHC format, from `umbel user hash`.
         pub(super) password_hash: String,
-        /// Policy file, or the name of a policy of the catalog; none = the app policy.
+        /// Policy file, or the name of a policy in the catalog. Default: the app policy.
         #[serde(default)]
         pub(super) policy: Option<PathBuf>,
     }
