@@ -105,20 +105,32 @@ pub const CONTROLLER_UNKNOWN: &str = "umbel_controller_unknown_total";
 pub const STREAM_QUEUE_BYTES: &str = "umbel_stream_queue_bytes";
 
 fn describe_streams() {
-    describe_counter!(STREAM_MESSAGES, "Messages that a stream took");
-    describe_counter!(STREAM_REPORTS, "Reports that a stream decoded");
-    describe_counter!(STREAM_FAILURES, "Messages that did not decode wholly");
-    describe_counter!(STREAM_DROPPED, "Reports that no owner took, by reason");
-    describe_counter!(STREAM_EVICTED, "Latest values that made room for others");
+    describe_counter!(STREAM_MESSAGES, "Messages matched by a stream");
+    describe_counter!(STREAM_REPORTS, "Reports decoded by a stream");
+    describe_counter!(
+        STREAM_FAILURES,
+        "Messages that a stream failed to decode, fully or in part"
+    );
+    describe_counter!(
+        STREAM_DROPPED,
+        "Reports dropped before a shard owner accepted them, by reason"
+    );
+    describe_counter!(
+        STREAM_EVICTED,
+        "Latest values evicted because their device has too many metrics"
+    );
     describe_counter!(
         CONTROLLER_UNKNOWN,
-        "Frames whose MAC, pin or data points are unknown"
+        "Controller frames with an unknown MAC address, pin or data point"
     );
-    describe_counter!(STREAM_UNKNOWN_RULE, "Basic ingest that no stream took");
+    describe_counter!(
+        STREAM_UNKNOWN_RULE,
+        "Basic Ingest messages that matched no stream"
+    );
     describe_gauge!(
         STREAM_QUEUE_BYTES,
         Unit::Bytes,
-        "Reports that wait for owners"
+        "Size of the reports queued for shard owners"
     );
 }
 
@@ -129,7 +141,7 @@ fn describe_sites() {
     );
     describe_counter!(
         SITE_SKIPPED,
-        "Items that were too large for the link of a site, and its events for which there was no room"
+        "Items not synced over a site link because they were too large, or events skipped for lack of space"
     );
 }
 
@@ -138,78 +150,75 @@ pub fn describe() {
     describe_quotas();
     describe_streams();
     describe_sites();
-    describe_gauge!(AWAKE, "Device actors awake");
-    describe_counter!(WAKES, "Device actors woken");
+    describe_gauge!(AWAKE, "Device actors that are awake");
+    describe_counter!(WAKES, "Device actor wake-ups");
     describe_counter!(SLEEPS, "Device actors put to sleep");
     describe_counter!(PANICS, "Device actors that panicked");
     describe_gauge!(QUARANTINED, "Devices in quarantine");
     describe_counter!(QUARANTINES, "Devices put in quarantine");
-    describe_counter!(REFUSED, "Commands refused, by reason");
-    describe_gauge!(IN_FLIGHT, "Commands in flight");
-    describe_counter!(
-        SHADOW_REQUESTS,
-        "Shadow requests answered, by verb and result"
-    );
+    describe_counter!(REFUSED, "Rejected device actor commands, by reason");
+    describe_gauge!(IN_FLIGHT, "Commands to device actors that are in flight");
+    describe_counter!(SHADOW_REQUESTS, "Shadow requests, by verb and result");
     describe_histogram!(
         COMMAND_SECONDS,
         Unit::Seconds,
-        "Admission of a command to its answer"
+        "Time from accepting a command for a device actor to its response"
     );
     describe_gauge!(CLIENTS, "Clients by kind and presence");
     describe_counter!(SESSIONS_OPENED, "Sessions opened");
     describe_counter!(TAKEOVERS, "Sessions that took over from a live connection");
-    describe_counter!(WILLS, "Wills published");
-    describe_counter!(EXECUTIONS, "Executions that came into a status");
+    describe_counter!(WILLS, "Will messages published");
+    describe_counter!(EXECUTIONS, "Execution status changes, by new status");
     describe_gauge!(ROLLOUTS, "Rollouts by state");
-    describe_counter!(LOST, "Connections called lost with their gateway");
+    describe_counter!(LOST, "Connections marked as lost with their gateway");
     describe_counter!(
         PHANTOMS,
-        "Sessions ended because their gateway holds no such connection, by who found it"
+        "Sessions ended because their gateway does not have the recorded connection, by detection method"
     );
     describe_gauge!(
         CONNECTS_IN_DOUBT,
-        "Connects given up whose outcome is not known yet"
+        "Abandoned connection attempts that the shard owner may or may not have recorded"
     );
-    describe_counter!(REPEATS, "Commands asked again that had been applied");
-    describe_gauge!(REMEMBERED, "Commands of other nodes that are remembered");
-    describe_counter!(FORWARDED, "Requests sent to owners, by verb and result");
+    describe_counter!(REPEATS, "Retries of commands that were already applied");
+    describe_gauge!(REMEMBERED, "Remote commands kept for deduplication");
+    describe_counter!(FORWARDED, "Requests to shard owners, by verb and result");
     describe_histogram!(
         FORWARD_SECONDS,
         Unit::Seconds,
-        "First sending of a request to an owner to its answer"
+        "Time from first forwarding a request to a shard owner to its response"
     );
-    describe_counter!(FORWARD_RETRIES, "Requests sent to an owner again");
-    describe_gauge!(HELD, "Connections held for their owners");
-    describe_gauge!(ENDS_WAITING, "Ends of connections not recorded yet");
-    describe_counter!(RESYNCS, "Comparisons of connections with their owner");
+    describe_counter!(FORWARD_RETRIES, "Retries of requests to shard owners");
+    describe_gauge!(HELD, "Connections for which this node is the gateway");
+    describe_gauge!(ENDS_WAITING, "Disconnects not yet recorded by the owner");
+    describe_counter!(RESYNCS, "Reconciliations of connections with shard owners");
     describe_gauge!(
         EXPIRED_WAITING,
-        "Expired records and markers of deleted shadows that have yet to be removed"
+        "Expired records and tombstones of deleted shadows that await removal"
     );
     describe_gauge!(
         CERTIFICATES_EXPIRING,
-        "Active certificates of devices that end within a time, of those on record in this node's shards"
+        "Active device certificates in this node's shards that expire within the given period"
     );
     describe_gauge!(
         INDEX_BYTES,
         Unit::Bytes,
-        "Memory of the index in which devices are found, about"
+        "Approximate memory used by the device search index"
     );
     describe_gauge!(
         CONFIGURATIONS,
-        "Devices of this node's shards that follow their configuration, do not yet, or cannot, by state"
+        "Devices in this node's shards, by the sync state of their configuration"
     );
-    describe_counter!(
-        HEARTBEATS,
-        "Heartbeats of devices without a connection, noted by their owner"
-    );
-    describe_counter!(LISTS_FULL, "Changes of enrolment lists that met a bound");
+    describe_counter!(HEARTBEATS, "HTTP heartbeats recorded by the shard owner");
+    describe_counter!(LISTS_FULL, "Changes to enrollment lists that hit a limit");
     describe_events();
-    describe_gauge!(SHARDS_SERVED, "Shards whose devices live here");
+    describe_gauge!(SHARDS_SERVED, "Shards whose devices this node serves");
 }
 
 fn describe_events() {
-    describe_counter!(DEVICE_EVENTS, "Parts of device events, by outcome");
+    describe_counter!(
+        DEVICE_EVENTS,
+        "Parts of device events processed, by outcome"
+    );
     counter!(DEVICE_EVENTS, "outcome" => "full").increment(0);
 }
 

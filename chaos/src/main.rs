@@ -33,7 +33,11 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
-#[command(name = "umbel-chaos", version, about = "Fault-injection tests for Umbel")]
+#[command(
+    name = "umbel-chaos",
+    version,
+    about = "Fault-injection tests for Umbel"
+)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

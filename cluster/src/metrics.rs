@@ -62,73 +62,67 @@ pub fn describe() {
     );
     describe_counter!(
         JOINS,
-        "Newcomers that asked to be let in, by outcome (admitted, refused, limited)"
+        "Join requests from new nodes, by outcome (admitted, refused, limited)"
     );
     // Somebody who watches it wants to see the first refusal rise from 0.
     for outcome in ["admitted", "refused", "limited"] {
         counter!(JOINS, "outcome" => outcome).increment(0);
     }
-    describe_counter!(ORDERS, "Orders of the meta leader to groups, by result");
+    describe_counter!(ORDERS, "Meta leader orders to Raft groups, by outcome");
     describe_gauge!(
         MOVING,
-        "Shards that are not yet where they are to be, as the meta leader sees it"
+        "Shards that have not reached their target placement, according to the meta group leader"
     );
-    describe_gauge!(NODES, "Nodes of the cluster map, by state");
+    describe_gauge!(NODES, "Nodes in the cluster map, by state");
     crate::gossip::metrics::describe();
     crate::link::metrics::describe();
     describe_gauge!(
         GROUPS,
-        "Shard groups of this node by state (owned, other, quarantined)"
+        "Shard Raft groups on this node, by state (owned, other, quarantined)"
     );
-    describe_counter!(PROPOSALS, "Commands answered, by outcome");
-    describe_histogram!(BATCH_COMMANDS, "Commands in one log entry");
-    describe_gauge!(QUEUED, "Commands waiting to be proposed, over all shards");
+    describe_counter!(PROPOSALS, "Raft proposals completed, by outcome");
+    describe_histogram!(BATCH_COMMANDS, "Commands per Raft log entry");
+    describe_gauge!(QUEUED, "Commands waiting to be proposed, across all shards");
     describe_histogram!(
         COMMIT,
         Unit::Seconds,
-        "Time to commit and apply one log entry"
+        "Time to commit and apply one Raft log entry"
     );
     describe_histogram!(
         PROPOSAL,
         Unit::Seconds,
-        "Time from proposing a command to its answer"
+        "Time from proposing a command to its response"
     );
     describe_counter!(SNAPSHOTS, "Shard snapshots, by result");
     describe_histogram!(SNAPSHOT, Unit::Seconds, "Time to take one shard snapshot");
     describe_counter!(
         ELECTIONS,
-        "Times this node stood for election of a shard, by outcome (won, lost, denied)"
+        "Shard elections in which this node was a candidate, by outcome (won, lost, denied)"
     );
     describe_counter!(
         STEP_DOWNS,
-        "Times this node gave up a shard because no majority answered"
+        "Times this node stepped down as shard owner because no quorum responded"
     );
     describe_counter!(
         LEASES_LOST,
-        "Times this node had to stop speaking for a shard it owned, because no majority answered in time"
+        "Times this node's lease as shard owner expired because no quorum responded in time"
     );
     describe_histogram!(
         LOOK_DELAY,
         Unit::Seconds,
-        "How late the look at all groups came that beats their hearts"
+        "Delay of the periodic tick that sends the heartbeats of all Raft groups"
     );
     describe_gauge!(
         LOCAL_HEALTH,
-        "How many times as long as usual this node waits for silent nodes, because it is late itself (1 to 6)"
+        "Factor (1 to 6) by which this node extends its failure-detection timeouts because it is running slowly itself"
     );
-    describe_counter!(
-        TRANSFERS,
-        "Times this node handed a shard to another, by result"
-    );
-    describe_counter!(SNAPSHOTS_SENT, "Snapshots sent to other members, by result");
+    describe_counter!(TRANSFERS, "Outgoing shard ownership transfers, by result");
+    describe_counter!(SNAPSHOTS_SENT, "Snapshots sent to replicas, by result");
     describe_gauge!(
         PROBATION,
-        "Replicas that may not vote because they may have forgotten something"
+        "Replicas that cannot vote because they may have lost data"
     );
-    describe_counter!(
-        REBUILDS,
-        "Shards whose damaged state was rebuilt while the node ran"
-    );
+    describe_counter!(REBUILDS, "Corrupt shards rebuilt without a restart");
 }
 
 /// The handles.

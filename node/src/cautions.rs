@@ -30,7 +30,7 @@ static SHOWN: Mutex<BTreeSet<(&'static str, String)>> = Mutex::new(BTreeSet::new
 pub(crate) fn describe() {
     describe_gauge!(
         EXPIRY,
-        "When a certificate of this node or of an authority it trusts ends, by certificate and subject"
+        "Expiry time of this node's certificates and of the CAs that it trusts, by certificate and subject"
     );
 }
 

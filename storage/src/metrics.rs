@@ -24,16 +24,16 @@ pub mod space {
         describe_gauge!(
             FREE,
             Unit::Bytes,
-            "free space of the file system that holds the data"
+            "Free space on the file system of the data directory"
         );
         describe_gauge!(
             RESERVE,
             Unit::Bytes,
-            "free space that is kept in reserve: with less, writes are refused"
+            "Reserved disk space. The node rejects writes when less is free"
         );
         describe_gauge!(
             FULL,
-            "1 while the disk is full: writes are refused, and go on by themselves when there is room"
+            "1 while the disk is full. The node rejects writes and resumes them automatically when space is free"
         );
     }
 
@@ -69,18 +69,21 @@ pub mod log {
     pub const DISK_SLOW: &str = "umbel_log_disk_slow";
 
     pub(super) fn describe() {
-        describe_counter!(FLUSHES, "flushes of the log, each one write and one sync");
-        describe_counter!(ENTRIES, "entries written to the log");
-        describe_counter!(WRITTEN, Unit::Bytes, "bytes written to the log");
+        describe_counter!(
+            FLUSHES,
+            "Raft log flushes, each with one write and one sync"
+        );
+        describe_counter!(ENTRIES, "Entries written to the Raft log");
+        describe_counter!(WRITTEN, Unit::Bytes, "Bytes written to the Raft log");
         describe_histogram!(
             FLUSH,
             Unit::Seconds,
-            "time of a flush of the log, sync included"
+            "Duration of a Raft log flush, including the sync"
         );
-        describe_gauge!(SIZE, Unit::Bytes, "size of the log on disk");
+        describe_gauge!(SIZE, Unit::Bytes, "Size of the Raft log on disk");
         describe_gauge!(
             DISK_SLOW,
-            "1 while syncs of the log are slow: this node gives its shards away"
+            "1 while Raft log syncs are slow. The node then transfers its shards to other nodes"
         );
         // Somebody who watches it wants to see that it is 0.
         metrics::gauge!(DISK_SLOW).set(0.0);
@@ -129,13 +132,13 @@ pub mod state {
     pub const SIZE: &str = "umbel_state_size_bytes";
 
     pub(super) fn describe() {
-        describe_counter!(WRITES, "row changes applied to the state");
-        describe_counter!(SCRUBBED, "rows read and checked by the background scrub");
+        describe_counter!(WRITES, "Row changes applied to the state store");
+        describe_counter!(SCRUBBED, "Rows read and verified by the background scrub");
         describe_gauge!(
             DAMAGED,
-            "shards that serve nothing because they are damaged"
+            "Shards that are unavailable because their state is corrupt"
         );
-        describe_gauge!(SIZE, Unit::Bytes, "size of the state on disk");
+        describe_gauge!(SIZE, Unit::Bytes, "Size of the state store on disk");
     }
 
     pub(crate) fn applied(rows: usize) {

@@ -17,12 +17,9 @@ pub const NOTICES: &str = "umbel_gossip_notices_total";
 /// Says what each metric means.
 pub fn describe() {
     describe_counter!(PACKETS, "Gossip packets, by direction");
-    describe_counter!(
-        REFUSED,
-        "Gossip packets that were refused and changed nothing, by reason"
-    );
-    describe_gauge!(MEMBERS, "Other nodes as gossip sees them, by state");
-    describe_counter!(NOTICES, "Changes of membership seen by gossip, by kind");
+    describe_counter!(REFUSED, "Gossip packets rejected, by reason");
+    describe_gauge!(MEMBERS, "Other nodes known through gossip, by state");
+    describe_counter!(NOTICES, "Membership changes detected by gossip, by kind");
 }
 
 /// The handles.

@@ -28,21 +28,27 @@ pub const REFUSED: &str = "umbel_link_refused_total";
 
 /// Says what each metric means.
 pub fn describe() {
-    describe_gauge!(CONNECTED, "Peers this node can speak to");
-    describe_counter!(BYTES, "Bytes between nodes before encryption, by direction");
-    describe_counter!(FRAMES, "Frames between nodes, by direction");
+    describe_gauge!(CONNECTED, "Peer nodes connected to this node");
+    describe_counter!(
+        BYTES,
+        "Bytes exchanged with other nodes before encryption, by direction"
+    );
+    describe_counter!(FRAMES, "Frames exchanged with other nodes, by direction");
     describe_counter!(WRITES, "Writes to connections between nodes");
     describe_gauge!(QUEUED, "Messages waiting to be sent to other nodes");
-    describe_counter!(BUSY, "Messages to other nodes refused for load, by service");
-    describe_counter!(UPS, "Links to other nodes that came up");
-    describe_counter!(DOWNS, "Links to other nodes that broke, by reason");
+    describe_counter!(
+        BUSY,
+        "Messages to other nodes rejected because of overload, by service"
+    );
+    describe_counter!(UPS, "Links to other nodes that were established");
+    describe_counter!(DOWNS, "Links to other nodes that were lost, by reason");
     // What appears with its first break has not risen for those who ask by how much it has.
     for reason in ["closed", "reset", "silent", "protocol", "cut"] {
         counter!(DOWNS, "reason" => reason).increment(0);
     }
     describe_counter!(
         REFUSED,
-        "Connections between nodes that were refused, by reason"
+        "Connections between nodes that were rejected, by reason"
     );
 }
 

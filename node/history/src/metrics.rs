@@ -23,13 +23,16 @@ pub(crate) const WRITE_FAILED: &str = "write_failed";
 /// Tells the recorder what the names mean. Call once.
 pub fn describe() {
     describe_counter!(WRITTEN, "Reports and events written to the history");
-    describe_counter!(DROPPED, "Reports and events that the history did not keep");
+    describe_counter!(
+        DROPPED,
+        "Reports and events dropped instead of being written to the history, by reason"
+    );
     describe_gauge!(BYTES, Unit::Bytes, "Size of the history on disk");
     describe_counter!(
         EVICTED,
-        "History files deleted before their time to make room"
+        "History files deleted before the end of their retention to free space"
     );
-    describe_counter!(DAMAGED, "History files in which damage was found");
+    describe_counter!(DAMAGED, "History files found to be corrupt");
     for reason in [QUEUE_FULL, NO_ROOM, WRITE_FAILED] {
         counter!(DROPPED, "reason" => reason).increment(0);
     }

@@ -31,23 +31,23 @@ pub const REASON_PROTOCOL: &str = "protocol";
 
 /// Tells the recorder what the names mean. Call once.
 pub fn describe() {
-    describe_counter!(REQUESTS, "Requests answered by the HTTP edge");
+    describe_counter!(REQUESTS, "HTTP requests answered");
     describe_histogram!(
         REQUEST_SECONDS,
         Unit::Seconds,
-        "Time to the head of the answer"
+        "Time until the response headers are ready"
     );
-    describe_gauge!(CONNECTIONS, "HTTP connections open");
+    describe_gauge!(CONNECTIONS, "Open HTTP connections");
     describe_counter!(
         CONNECTIONS_REFUSED,
-        "HTTP connections closed before their time"
+        "HTTP connections rejected or closed early by the node, by reason"
     );
-    describe_gauge!(STREAMS, "Event streams open");
+    describe_gauge!(STREAMS, "Open event streams");
     describe_counter!(
         STREAM_LAGS,
-        "Times an event stream lost events to a slow reader"
+        "Times an event stream dropped events because its client read too slowly"
     );
-    describe_counter!(AUDIT_ENTRIES, "Entries of the audit log, by result");
+    describe_counter!(AUDIT_ENTRIES, "Audit log entries, by result");
     describe_counter!(PANICS, "HTTP handlers that panicked");
     // An alert adds it to others, and a sum with something that is not there is nothing.
     metrics::counter!(PANICS).increment(0);

@@ -13,13 +13,16 @@ pub const BUCKET_FAILURES: &str = "umbel_media_s3_failures_total";
 
 /// Says what they mean.
 pub fn describe() {
-    describe_gauge!(BYTES, "Bytes of pictures and recordings on this node");
-    describe_counter!(STORED, "Media files that were stored");
-    describe_counter!(FULL, "Media files refused for the quota or a full disk");
-    describe_counter!(
-        BUCKET_FAILURES,
-        "Requests that the S3 store of media failed"
+    describe_gauge!(
+        BYTES,
+        "Size of the pictures and recordings stored on this node"
     );
+    describe_counter!(STORED, "Media files stored");
+    describe_counter!(
+        FULL,
+        "Media files rejected because the quota was reached or the disk was full"
+    );
+    describe_counter!(BUCKET_FAILURES, "Failed requests to the S3 media store");
     counter!(FULL).increment(0);
     counter!(BUCKET_FAILURES).increment(0);
 }

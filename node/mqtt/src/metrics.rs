@@ -38,21 +38,33 @@ pub fn describe() {
         "Connections by transport and state"
     );
     describe_counter!(OPENED, Unit::Count, "Connections opened by transport");
-    describe_counter!(CLOSED, Unit::Count, "Open connections closed by cause");
+    describe_counter!(
+        CLOSED,
+        Unit::Count,
+        "Established connections that were closed, by cause"
+    );
     describe_counter!(
         REFUSED,
         Unit::Count,
-        "Connections refused before they were open by cause"
+        "Connections rejected before they were established, by cause"
     );
     describe_counter!(MALFORMED, Unit::Count, "Malformed packets by cause");
     describe_counter!(PACKETS_IN, Unit::Count, "Packets received by type");
     describe_counter!(PACKETS_OUT, Unit::Count, "Packets sent by type");
-    describe_counter!(BYTES_IN, Unit::Bytes, "Bytes received on open connections");
-    describe_counter!(BYTES_OUT, Unit::Bytes, "Bytes sent on open connections");
+    describe_counter!(
+        BYTES_IN,
+        Unit::Bytes,
+        "Bytes received on established connections"
+    );
+    describe_counter!(
+        BYTES_OUT,
+        Unit::Bytes,
+        "Bytes sent on established connections"
+    );
     describe_counter!(
         ACCEPT_EXHAUSTED,
         Unit::Count,
-        "Times no file was left for a connection"
+        "Times a connection could not be accepted because no file descriptor was available"
     );
 }
 

@@ -9,7 +9,7 @@ const TYPES: [&str; 5] = ["webhook", "slack", "telegram", "email", "mqtt"];
 pub fn describe() {
     describe_counter!(
         ATTEMPTS,
-        "Attempts to send a notification, by type of channel and outcome: delivered or failed"
+        "Attempts to send a notification, by channel type and outcome (delivered, failed)"
     );
     for kind in TYPES {
         for outcome in ["delivered", "failed"] {

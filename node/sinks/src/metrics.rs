@@ -31,23 +31,26 @@ pub const LAST_ERROR: &str = "umbel_sink_last_error_timestamp_seconds";
 
 /// Registers every name with its description.
 pub fn describe() {
-    describe_counter!(DELIVERED, "Records that the server of a sink took");
-    describe_counter!(RECEIVED, "Messages that came in over a bridge");
-    describe_counter!(RETRIES, "Tries of a sink to connect or deliver that failed");
-    describe_counter!(DROPPED, "Records that a sink lost, by reason");
+    describe_counter!(DELIVERED, "Records accepted by a sink's destination");
+    describe_counter!(RECEIVED, "Messages received over a bridge");
+    describe_counter!(RETRIES, "Failed connection or delivery attempts of a sink");
+    describe_counter!(DROPPED, "Records dropped by a sink, by reason");
     describe_counter!(
         SKIPPED,
-        "Records that a sink left out: expired, come in a circle, or nothing in its format"
+        "Records skipped by a sink because they expired, would loop, or have no content in the sink's format"
     );
-    describe_gauge!(FAILING, "1 while the last try of a sink failed");
+    describe_gauge!(FAILING, "1 if the sink's last attempt failed");
     describe_gauge!(PAUSED, "1 while a sink is paused");
-    describe_gauge!(LAG, "How long the oldest record in a spool has waited");
-    describe_gauge!(WAITING, "Records that wait in a spool");
-    describe_gauge!(WAITING_BYTES, "Bytes of the records that wait in a spool");
-    describe_gauge!(SPOOL_MAX, "Bytes that a spool may have");
+    describe_gauge!(LAG, "Age of the oldest record in a sink's spool");
+    describe_gauge!(WAITING, "Records waiting in a sink's spool");
+    describe_gauge!(
+        WAITING_BYTES,
+        "Size of the records waiting in a sink's spool"
+    );
+    describe_gauge!(SPOOL_MAX, "Maximum size of a sink's spool");
     describe_gauge!(
         DEAD_LETTERS,
-        "Records that a server refused, and that are kept"
+        "Stored dead letters: records that a sink's destination rejected"
     );
-    describe_gauge!(LAST_ERROR, "When something went wrong last with a sink");
+    describe_gauge!(LAST_ERROR, "Time of a sink's last error");
 }

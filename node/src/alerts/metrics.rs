@@ -26,17 +26,20 @@ pub(crate) fn describe() {
     describe_gauge!(ALERTS, "Open alerts by state and severity");
     describe_gauge!(
         EVALUATOR,
-        "1 on the node that evaluates alert rules and has stored the last outcome"
+        "1 on the node that evaluates alert rules and has stored the latest result"
     );
     describe_gauge!(
         INCOMPLETE,
-        "Alert rules whose last evaluation could not see everything"
+        "Alert rules whose last evaluation had incomplete data"
     );
-    describe_gauge!(FAILING, "Channels whose last notification has not arrived");
-    describe_gauge!(DEVICES, "Devices that an alert rule counts in a group");
+    describe_gauge!(
+        FAILING,
+        "Channels whose last notification was not delivered"
+    );
+    describe_gauge!(DEVICES, "Devices that an alert rule evaluates in a group");
     describe_gauge!(
         AFFECTED,
-        "Devices of a group that an alert rule finds concerned"
+        "Devices in a group that match the condition of an alert rule"
     );
     show(None);
     umbel_notify::metrics::describe();

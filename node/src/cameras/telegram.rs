@@ -98,7 +98,7 @@ pub(crate) fn start(
 ) -> AbortOnDropHandle<()> {
     describe_counter!(
         DROPPED,
-        "Messages about cameras that were given up, or found too many waiting"
+        "Camera notifications dropped because delivery failed or the queue was full"
     );
     counter!(DROPPED).increment(0);
     let (tell, news) = mpsc::channel(WAITING_MAX);

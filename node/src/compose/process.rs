@@ -11,13 +11,16 @@ const OPEN_FILES: &str = "umbel_process_open_files";
 const OPEN_FILES_MAX: &str = "umbel_process_open_files_max";
 
 pub(super) fn describe() {
-    describe_gauge!(BUILD_INFO, "Version of the program; always 1");
-    describe_gauge!(RESIDENT, Unit::Bytes, "Memory of the process");
+    describe_gauge!(
+        BUILD_INFO,
+        "Umbel version, as a label. The value is always 1"
+    );
+    describe_gauge!(RESIDENT, Unit::Bytes, "Resident memory of the process");
     describe_gauge!(OPEN_FILES, Unit::Count, "Open files and sockets");
     describe_gauge!(
         OPEN_FILES_MAX,
         Unit::Count,
-        "Most files and sockets the process may open"
+        "Maximum number of files and sockets that the process can open"
     );
 }
 

@@ -26,18 +26,18 @@ pub(super) fn describe() {
     describe_gauge!(
         CLOCK_OFFSET,
         Unit::Seconds,
-        "How far the clock that differs most from this node's is ahead of it; below zero it is behind"
+        "Largest clock offset of another node from this node. Positive if the other clock is ahead, negative if behind"
     );
-    describe_gauge!(OWNED, Unit::Count, "Shards this node owns");
+    describe_gauge!(OWNED, Unit::Count, "Shards owned by this node");
     describe_gauge!(
         WITHOUT_OWNER,
         Unit::Count,
-        "Shards of which this node knows no owner that it can speak to"
+        "Shards for which this node knows no reachable owner"
     );
     describe_gauge!(
         PEERS,
         Unit::Count,
-        "Other nodes of the cluster, by reach: connected, unreachable or gone"
+        "Other nodes of the cluster, by reachability: connected, unreachable or gone"
     );
 }
 

@@ -25,11 +25,11 @@ const ENDED: &str = "umbel_certificates_revoked_connections_total";
 pub(super) fn describe() {
     describe_gauge!(
         REFUSED,
-        "Certificates that are revoked or inactive, and have not ended yet"
+        "Revoked or inactive certificates that have not expired yet"
     );
     describe_counter!(
         ENDED,
-        "Connections that ended because their certificate was revoked"
+        "Connections closed because their certificate was revoked"
     );
     counter!(ENDED).increment(0);
 }

@@ -27,11 +27,11 @@ const RELOAD_FAILED: &str = "umbel_tls_reload_failed";
 pub(super) fn describe() {
     describe_counter!(
         RELOADS,
-        "Times the certificates of the listeners were read again, by outcome (done, failed)"
+        "Reloads of the listeners' certificates, by outcome (done, failed)"
     );
     describe_gauge!(
         RELOAD_FAILED,
-        "1 while listeners offer older certificates, because those in the files cannot be used"
+        "1 while the listeners use the previous certificates because the certificate files cannot be loaded"
     );
     // Somebody who watches them wants to see the first one rise from 0.
     for outcome in ["done", "failed"] {

@@ -37,7 +37,7 @@ const TEMPLATE: &str = "arn:aws:iot:local:000000000000:provisioningtemplate";
 pub(super) fn describe() {
     describe_counter!(
         CALLS,
-        "Questions to hooks whether a device may have its identity, by outcome (allowed, denied, invalid, failed)"
+        "Calls to pre-provisioning hooks, by outcome (allowed, denied, invalid, failed)"
     );
     for outcome in ["allowed", "denied", "invalid", "failed"] {
         counter!(CALLS, "outcome" => outcome).increment(0);

@@ -32,7 +32,7 @@ const SUM_AFTER: Duration = Duration::from_secs(61);
 pub(crate) fn describe() {
     describe_counter!(
         REQUESTS,
-        "Requests of devices for an identity, at all doors, by outcome (accepted, waiting, or the code of the refusal)"
+        "Provisioning requests across all methods, by outcome (accepted, waiting, or the error code)"
     );
     counter!(REQUESTS, "outcome" => "accepted").increment(0);
 }

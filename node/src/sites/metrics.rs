@@ -21,36 +21,33 @@ const EXCHANGES: &str = "umbel_site_exchanges_total";
 pub(crate) fn describe() {
     describe_gauge!(
         UNSENT,
-        "Changes that the other end of a site's link has not acknowledged"
+        "Changes that the other end of a site link has not acknowledged"
     );
     describe_gauge!(
         LAG,
-        "Age of the oldest change that waits for the other end of a site's link"
+        "Age of the oldest change waiting to be synced over a site link"
     );
-    describe_gauge!(SILENCE, "Time since the last exchange of a site's link");
-    describe_gauge!(
-        SILENT,
-        "1 while three exchanges of a site's link have not come"
-    );
+    describe_gauge!(SILENCE, "Time since the last exchange over a site link");
+    describe_gauge!(SILENT, "1 while a site link has missed three exchanges");
     describe_gauge!(
         INTERVAL,
-        "Longest time between two exchanges of a site's link"
+        "Maximum interval between exchanges over a site link"
     );
     describe_gauge!(
         CLOCK_OFFSET,
-        "How far the clock at the other end of a site's link was ahead at the last exchange; negative if behind"
+        "Clock offset of the other end of a site link at the last exchange. Positive if ahead, negative if behind"
     );
     describe_counter!(
         CHANGES,
-        "Changes and events that went over a site's link, by direction (sent, received)"
+        "Changes and events transferred over a site link, by direction (sent, received)"
     );
     describe_counter!(
         BYTES,
-        "Bytes of the bodies that went over a site's link, by direction (sent, received)"
+        "Body bytes transferred over a site link, by direction (sent, received)"
     );
     describe_counter!(
         EXCHANGES,
-        "Exchanges that this site began, by outcome (done, failed)"
+        "Exchanges started by this site, by outcome (done, failed)"
     );
 }
 

@@ -10,7 +10,7 @@ const UPLOADS: &str = "umbel_camera_uploads_total";
 pub fn describe() {
     describe_counter!(
         UPLOADS,
-        "Uploads of cameras, by outcome: stored, refused (for what they are), failed (by a fault or a bound of ours)"
+        "Camera uploads, by outcome: stored, refused (invalid upload) or failed (server error or limit)"
     );
     for outcome in ["stored", "refused", "failed"] {
         counter!(UPLOADS, "outcome" => outcome).increment(0);

@@ -47,52 +47,52 @@ pub const LEFT: &str = "umbel_mqtt_messages_waiting_for_member";
 
 /// Registers every name with its description.
 pub fn describe() {
+    describe_counter!(PUBLISHED, "Messages received from clients, by QoS");
+    describe_counter!(DELIVERED, "Messages sent to clients, by QoS");
     describe_counter!(
-        PUBLISHED,
-        "Messages received from clients, by quality of service"
+        DROPPED,
+        "Messages dropped instead of being delivered to a client, by reason"
     );
-    describe_counter!(DELIVERED, "Messages sent to clients, by quality of service");
-    describe_counter!(DROPPED, "Messages not delivered to one client, by reason");
     // A rate needs a value to rise from.
     for reason in Drop::ALL {
         counter!(DROPPED, "reason" => reason.label()).increment(0);
     }
-    describe_counter!(REFUSED, "Requests of clients refused by policy, by action");
+    describe_counter!(REFUSED, "Client requests denied by a policy, by action");
     describe_counter!(
         REJECTED,
-        "Requests of clients that were refused in part or as a whole, by request and reason"
+        "Client requests rejected fully or in part, by request and reason"
     );
     describe_counter!(TAKEN_OVER, "Sessions taken over by a newer connection");
     describe_gauge!(SESSIONS, "Sessions, by state: connected or offline");
     describe_gauge!(SUBSCRIPTIONS, "Subscriptions of all sessions");
-    describe_gauge!(INFLIGHT, "Messages sent to clients and not acknowledged");
     describe_gauge!(
-        QUEUED,
-        "Messages waiting for clients, in memory and storage"
+        INFLIGHT,
+        "Messages sent to clients and not yet acknowledged"
     );
+    describe_gauge!(QUEUED, "Messages queued for clients, in memory and on disk");
     describe_gauge!(
         FILTERS,
-        "Filters that nodes tell each other, by where their sessions are: here or elsewhere"
+        "Topic filters advertised between nodes, by the location of their sessions: here or elsewhere"
     );
     describe_gauge!(
         BLIND,
-        "Nodes and shards that get every message because it is not known what they want"
+        "Nodes and shards that receive every message because their subscriptions are unknown"
     );
-    describe_gauge!(WAITING, "Messages that wait for the owner of a shard");
+    describe_gauge!(WAITING, "Messages waiting for a shard owner");
     describe_gauge!(
         EXPIRED,
-        "Queues with expired messages, and expired retained messages, that wait to be swept"
+        "Queues with expired messages, and expired retained messages, that await cleanup"
     );
     describe_gauge!(
         LEFT,
-        "Messages of ended sessions that wait for another member of their shared subscription"
+        "Messages from ended sessions that are waiting for another member of their shared subscription"
     );
     describe_counter!(
         FORWARDED,
-        "Messages handed to another node, by result: done, refused, lost or untold"
+        "Messages forwarded to another node, by result: done, refused, lost or untold (no response requested)"
     );
     describe_gauge!(RETAINED, "Retained messages");
-    describe_gauge!(RETAINED_BYTES, "Bytes of retained messages");
+    describe_gauge!(RETAINED_BYTES, "Size of the retained messages");
 }
 
 /// Why a message did not reach one client.
