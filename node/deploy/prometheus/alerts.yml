@@ -1,9 +1,9 @@
-# What somebody should know, and when. `severity: page` is for now, `ticket` for today.
+# Alert rules for Umbel. `severity: page` needs action immediately, and `ticket` within the day.
 # `promtool test rules alerts_test.yml` runs the tests beside this file.
 groups:
   - name: umbel-fleet
     rules:
-      # Every node knows the devices of the shards it owns: the sum is the fleet.
+      # Each node counts the devices of the shards that it owns, so the sum covers the fleet.
       - record: umbel:fleet_devices:sum
         expr: sum by (presence) (umbel_fleet_clients{kind="device"})
       - record: umbel:fleet_offline:ratio
@@ -11,7 +11,7 @@ groups:
           sum(umbel_fleet_clients{kind="device", presence=~"offline|stale"})
           / (sum(umbel_fleet_clients{kind="device", presence!="never"}) > 0)
       - alert: UmbelFleetOffline
-        # "They, not we": a node that is gone takes its devices' connections along and has its own alert.
+        # Detects problems on the device side. A failed node also drops connections, but it has its own alert.
         expr: >-
           umbel:fleet_offline:ratio > 0.10
           and sum(umbel_fleet_clients{kind="device", presence!="never"}) >= 20
@@ -46,7 +46,7 @@ groups:
           summary: '{{ $value | humanize }} clients a second cannot prove who they are'
           action: 'see the log for names and addresses; look for expired certificates and changed passwords'
       - alert: UmbelCertificateEnds
-        # The same span as the warnings of a node at start. Those of devices have an alert of their own.
+        # Same period as a node's start-up warnings. Device certificates have their own alert.
         expr: 0 < umbel_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         for: 5m
         labels: { severity: ticket }
@@ -68,7 +68,8 @@ groups:
             {{- else if eq $labels.certificate "link" }}the other nodes refuse this one: `umbel ctl remove --force`, then join with an empty data folder
             {{- else }}the nodes refuse each other: restore the newest backup into a new cluster{{ end }}
       - alert: UmbelDeviceCertificatesExpire
-        # Every node knows those on record in its shards: the sum is the fleet. A device that renews by itself does so much earlier.
+        # Each node counts the certificates registered in its shards, so the sum covers the fleet. Devices that renew
+        # automatically do so much earlier.
         expr: sum by (within) (umbel_certificates_expiring) > 0
         for: 15m
         labels: { severity: ticket }
@@ -91,18 +92,18 @@ groups:
 
   - name: umbel-alerts
     rules:
-      # One node evaluates Umbel's own rules, and the others show zeros.
+      # One node evaluates Umbel's own alert rules. The other nodes report zero.
       - record: umbel:region_devices:max
         expr: max by (group) (umbel_alert_group_devices{rule="region-offline"})
       - record: umbel:region_offline:ratio
         expr: max by (group) (umbel_alert_group_affected{rule="region-offline"}) / (umbel:region_devices:max >= 20)
       - alert: UmbelRegionOffline
-        # As the built-in rule, from its counts: once it fires, it goes on down to 8 %.
+        # Mirrors the built-in rule and uses its counts. Once firing, the alert continues down to 8%.
         expr: >-
           umbel:region_offline:ratio > 0.10
           or (umbel:region_offline:ratio > 0.08 and on (group) ALERTS{alertname="UmbelRegionOffline", alertstate="firing"})
         for: 1m
-        # Outlasts the moment in which another node takes over.
+        # Long enough to cover a failover to another node.
         keep_firing_for: 30s
         labels: { severity: page }
         annotations:
@@ -147,7 +148,7 @@ groups:
           summary: 'node {{ $labels.instance }} does not answer'
           action: 'start it again: nobody is served if it is alone; in a cluster the others serve meanwhile, and a second loss would stop shards'
       - alert: UmbelNodesSeparated
-        # Each is there and cannot speak to another: the network between them is at fault.
+        # The nodes are up but cannot reach each other, which indicates a network problem.
         expr: >-
           sum by (instance) (umbel_cluster_peers{reach!="connected"}) > 0
           and on () (sum(up{job="umbel"}) == count(up{job="umbel"}))
@@ -157,7 +158,7 @@ groups:
           summary: 'node {{ $labels.instance }} cannot speak to {{ $value }} others, though all are there'
           action: 'check TCP and UDP of the cluster port between them, each way'
       - alert: UmbelShardsWithoutOwner
-        # Too few of their copies are there, or the network is cut: clients get 503 and 0x88.
+        # Too few replicas are available, or the network is partitioned. Clients get HTTP 503 and MQTT 0x88.
         expr: max(umbel_cluster_shards_without_owner) > 0
         for: 30s
         labels: { severity: page }

@@ -91,7 +91,7 @@ tests:
             exp_annotations:
               summary: node b does not answer
               action: 'start it again: nobody is served if it is alone; in a cluster the others serve meanwhile, and a second loss would stop shards'
-      # It has its own alert: the others stay silent.
+      # This case has its own alert, so the other alerts do not fire.
       - { alertname: UmbelFleetOffline, eval_time: 9m, exp_alerts: [] }
       - { alertname: UmbelNodesSeparated, eval_time: 9m, exp_alerts: [] }
 
@@ -118,7 +118,7 @@ tests:
       - { series: 'umbel_cluster_shards_without_owner{instance="a"}', values: '0x4 1 0x10 3x25' }
       - { series: 'umbel_cluster_shards_without_owner{instance="b"}', values: '0x40' }
     alert_rule_test:
-      # A failover is over before anybody needs to know.
+      # A failover completes before an alert fires.
       - { alertname: UmbelShardsWithoutOwner, eval_time: 90s, exp_alerts: [] }
       - alertname: UmbelShardsWithoutOwner
         eval_time: 6m

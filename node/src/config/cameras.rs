@@ -16,27 +16,27 @@ use super::{
 };
 
 section!(
-    /// HTTPS for cameras of the profile `hive-cam`, with the certificate of `[tls]`. It gives the key that all of them share to
-    /// whoever names a camera that `devices.admission` lets in.
+    /// The HTTPS listener for cameras of the `hive-cam` profile. It uses the certificate of `[tls]`. It gives the cameras' shared
+    /// key to any client that names a camera accepted by `devices.admission`.
     Cameras {
-        /// Address; cameras expect the port 80.
+        /// Listen address. Cameras expect port 80.
         bind: Bind = Bind(None),
-        /// `host:port` of this port as cameras reach it; none = what each of them asks for.
+        /// `host:port` at which cameras reach this listener. Default: the address in each camera's request.
         address: Option<String> = None,
-        /// `host:port` of MQTT as cameras reach it; none = the same host, and the port of the first TLS listener that takes
-        /// certificates.
+        /// `host:port` at which cameras reach the MQTT broker. Default: the same host, and the port of the first TLS listener
+        /// that accepts certificates.
         broker: Option<String> = None,
-        /// Who signed the server's certificate (PEM), if that is not in `tls.ca`: cameras are told to trust them.
+        /// CA certificate (PEM) that cameras receive to verify the server, if it is not in `tls.ca`.
         ca: Option<PathBuf> = None,
-        /// Where cameras get the time.
+        /// Time server for the cameras.
         time_server: String = "pool.ntp.org".to_owned(),
-        /// Whether TLS 1.3 is not offered: old firmware may stumble over it.
+        /// Disable TLS 1.3, which can fail with old firmware.
         tls12_only: bool = true,
-        /// Largest upload, and most that one may unpack to.
+        /// Maximum size of an upload, both as sent and unpacked.
         max_upload_size: Size = Size(64 << 20),
-        /// Uploads that this node takes at once. One more is 503.
+        /// Maximum number of concurrent uploads to this node. Further uploads get status 503.
         uploads_max: usize = 256,
-        /// Longest upload. One that is silent for 30 s ends before.
+        /// Timeout for a whole upload. An upload also fails after 30 s without data.
         upload_timeout: Span = Span(Duration::from_mins(10)),
     }
 );

@@ -25,41 +25,42 @@ const DAY: Duration = Duration::from_hours(24);
 const HEADROOM: u64 = 64 << 20;
 
 section!(
-    /// [Events of devices](events.md). They are replicated: give all nodes the same values.
+    /// [Device events](events.md). Events are replicated, so use the same values on all nodes.
     Events {
-        /// How long an event is kept after it came.
+        /// Retention of an event, counted from its arrival.
         keep: Span = Span(DAY.saturating_mul(90)),
-        /// Most events of one device. More are refused until old ones go.
+        /// Maximum number of events per device. Umbel rejects further events until old ones are deleted.
         max_per_device: u64 = Limits::default().per_device,
-        /// Most events of the devices of one shard together.
+        /// Maximum total number of events per shard.
         max_per_shard: u64 = Limits::default().per_shard,
     }
 );
 
 section!(
-    /// Pictures and recordings of events. They lie in the folder `media` of the node that took them, or in an S3-compatible store.
+    /// Event attachments, such as pictures and recordings. They are stored in the `media` directory of the node that received
+    /// them, or in an S3-compatible store.
     Media {
-        /// How long a file is kept after it came. Its event stays without it.
+        /// Retention of a file, counted from its arrival. Deleting the file does not delete its event.
         keep: Span = Span(DAY.saturating_mul(30)),
-        /// Most that they take on the disk of this node. More are refused until old ones go.
+        /// Maximum disk space for files on this node. The node rejects further files until old ones are deleted.
         max_size: Size = Size(256 << 30),
-        /// Most that one file takes, or one archive when it is unpacked.
+        /// Maximum size of one file, or of one unpacked archive.
         max_file_size: Size = Size(256 << 20),
-        /// The store, such as `https://s3.eu-central-1.amazonaws.com`. With `http://` pictures cross the network in the clear.
+        /// S3 endpoint, such as `https://s3.eu-central-1.amazonaws.com`. With `http://`, files are sent unencrypted.
         s3_endpoint: Option<String> = None,
-        /// The bucket, which has to be there. With it, new files go to the store; all nodes need the same.
+        /// Name of an existing bucket. If set, new files are stored in S3. Use the same value on all nodes.
         s3_bucket: Option<String> = None,
-        /// The region in signatures.
+        /// Region for request signatures.
         s3_region: String = "us-east-1".to_owned(),
-        /// What the keys of objects begin with.
+        /// Prefix of the object keys.
         s3_prefix: String = "umbel/".to_owned(),
-        /// Whether the bucket is named in the host (`BUCKET.s3.example.com`), and not in the path.
+        /// Use virtual-hosted-style URLs (`BUCKET.s3.example.com`) instead of path-style URLs.
         s3_virtual_host: bool = false,
-        /// The id of an access key that may put, get and delete objects.
+        /// ID of an access key with permission to put, get and delete objects.
         s3_access_key: Option<String> = None,
-        /// A file that holds its secret.
+        /// File that contains the secret access key.
         s3_secret_key_file: Option<PathBuf> = None,
-        /// Who signed the store's certificate, as a PEM file; without it the system's authorities.
+        /// CA certificate (PEM) that verifies the S3 endpoint. Default: the system's CAs.
         s3_ca: Option<PathBuf> = None,
     }
 );
@@ -67,7 +68,7 @@ section!(
 section!(
     /// [Face-recognition boxes](faces.md).
     Faces {
-        /// The path in their `broker_url`. Their routes answer below it, and without it.
+        /// Path in the boxes' `broker_url`. Umbel serves their routes both with and without this prefix.
         path_prefix: String = "/iot-broker/api".to_owned(),
     }
 );

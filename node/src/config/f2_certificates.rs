@@ -14,14 +14,14 @@ use super::{
 const YEAR: Duration = Duration::from_hours(24 * 365);
 
 section!(
-    /// The certificate service of F2 controllers: plain HTTP without a login, which gives whoever names a MAC address the
-    /// certificate and key of that controller.
+    /// The certificate service for F2 controllers. It uses plain HTTP without authentication: any client that sends a MAC address
+    /// gets that controller's certificate and key.
     F2Certificates {
-        /// Where it listens, such as `127.0.0.1:8081`.
+        /// Listen address, such as `127.0.0.1:8081`.
         bind: Bind = Bind(None),
-        /// Allows an address beyond loopback. Whoever reaches it can then act as any controller.
+        /// Allow a non-loopback address. Any client that can reach it can then impersonate any controller.
         open_to_network: bool = false,
-        /// How long a new certificate is valid.
+        /// Validity period of a new certificate.
         valid_for: Span = Span(YEAR),
     }
 );

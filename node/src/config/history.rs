@@ -20,19 +20,21 @@ const MIB: u64 = 1 << 20;
 const HEADROOM: u64 = 64 * MIB;
 
 section!(
-    /// What this node keeps of the devices it owns: metrics, presence and events, in the folder `history` of its data.
+    /// History of the metrics, presence and events of the devices that this node owns. It is stored in `history` in the data
+    /// directory.
     History {
-        /// Whether it keeps any. A node without the role `shards` has none to keep.
+        /// Whether the node records history. A node without the `shards` role has none to record.
         enabled: bool = true,
-        /// How long each sample is kept after it came. Whole days are deleted, so it is up to a day longer.
+        /// Retention of raw samples, counted from their arrival. Umbel deletes whole days, so a sample can stay up to a day
+        /// longer.
         keep_raw: Span = Span(DAY.saturating_mul(7)),
-        /// How long average, minimum, maximum and count of each hour are kept. Whole months are deleted.
+        /// Retention of the hourly average, minimum, maximum and count. Umbel deletes whole months.
         keep_hourly: Span = Span(DAY.saturating_mul(396)),
-        /// How long timelines are kept: presence, commands, errors, and the events of streams.
+        /// Retention of timelines: presence, commands, errors and stream events.
         keep_events: Span = Span(DAY.saturating_mul(30)),
-        /// Most that it takes on disk. Beyond, old files are deleted before their time.
+        /// Maximum disk space. Above this size, the node deletes old files before their retention ends.
         max_size: Size = Size(64 << 30),
-        /// Most memory for samples that wait to be compressed; timelines may take half as much again.
+        /// Maximum memory for samples that are not yet compressed. Timelines can use an additional 50%.
         memory: Size = Size(256 * MIB),
     }
 );
