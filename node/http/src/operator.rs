@@ -144,7 +144,7 @@ pub enum ShardState {
 /// A shard of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Shard {
-    /// Its number.
+    /// The version number.
     pub id: u16,
     /// How well it is served.
     pub state: ShardState,
@@ -177,7 +177,7 @@ pub struct Copy {
     pub damage: Option<String>,
 }
 
-/// The cluster in a few numbers.
+/// Get a summary of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Cluster {
     /// Its id; none for a node that is alone.
@@ -207,7 +207,7 @@ pub struct Cluster {
 /// The key that seals gossip, without the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct GossipKey {
-    /// When it was made.
+    /// When the version was created.
     pub created_at: Moment,
     /// Whether it is still taking the place of the one before, which opens packets, too.
     pub rotating: bool,

@@ -42,42 +42,44 @@ pub(super) fn routes() -> Vec<Route> {
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 struct AlertPath {
-    /// Its number.
+    /// The version number.
     #[param(example = 17)]
     alert: u64,
 }
 
-/// Which alerts.
+/// Alert filters.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `list` reads")]
 struct WhichAlerts {
-    /// In this state; `open` is any but `resolved`.
+    /// Only alerts in this state. `open` matches every state except `resolved`.
     #[param(
         required = false,
         default = "all",
         pattern = "^(all|open|pending|firing|acknowledged|silenced|resolved)$"
     )]
     state: String,
-    /// Of this rule.
+    /// Only alerts of this rule.
     #[param(required = false, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
     rule: String,
 }
 
-/// Which deliveries.
+/// Delivery filters.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `deliveries` reads")]
 struct WhichDeliveries {
-    /// Through this channel.
+    /// Only deliveries through this channel.
     #[param(required = false, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
     channel: String,
-    /// That tell of this alert.
+    /// Only deliveries about this alert.
     #[param(required = false)]
     alert: u64,
 }
 
-/// The alerts that are open and then those that resolved lately, the newest first.
+/// List alerts.
+///
+/// Open alerts come first, then recently resolved ones, each newest first.
 #[utoipa::path(
     get,
     path = "/api/v1/alerts",
@@ -125,7 +127,7 @@ async fn list(
     }))
 }
 
-/// One alert, with its timeline.
+/// Get an alert and its timeline.
 #[utoipa::path(
     get,
     path = "/api/v1/alerts/{alert}",
@@ -142,7 +144,9 @@ async fn get(
     Ok(Json(find(&context, &scope, alert).await?.into()))
 }
 
-/// Says that somebody sees to an alert: no channel is reminded of it any more.
+/// Acknowledge an alert.
+///
+/// Channels receive no more reminders about it.
 #[utoipa::path(
     post,
     path = "/api/v1/alerts/{alert}/acknowledge",
@@ -150,7 +154,7 @@ async fn get(
     tag = "alerts",
     params(AlertPath),
     request_body = Acknowledgement,
-    responses((status = 200, description = "The alert as it is now", body = Alert), OnChange)
+    responses((status = 200, description = "The updated alert", body = Alert), OnChange)
 )]
 async fn acknowledge(
     State(context): State<Context>,
@@ -172,7 +176,9 @@ async fn acknowledge(
     Ok((Extension(change), Json((*done).into())))
 }
 
-/// Keeps the rule and group of an alert quiet for some time, by a silence called `alert-{alert}`.
+/// Silence an alert.
+///
+/// Creates a temporary silence named `alert-{alert}` for the rule and group of the alert.
 #[utoipa::path(
     post,
     path = "/api/v1/alerts/{alert}/silence",
@@ -180,7 +186,7 @@ async fn acknowledge(
     tag = "alerts",
     params(AlertPath),
     request_body = NewSilence,
-    responses((status = 200, description = "The alert as it is now", body = Alert), OnChange)
+    responses((status = 200, description = "The updated alert", body = Alert), OnChange)
 )]
 async fn silence(
     State(context): State<Context>,
@@ -234,14 +240,16 @@ async fn silence(
     Ok((Extension(audited(&spec)), Json(alert.into())))
 }
 
-/// Ends the silence of an alert, if that is for its rule and group and for nothing else.
+/// End the silence of an alert.
+///
+/// The silence must cover only the rule and group of this alert.
 #[utoipa::path(
     delete,
     path = "/api/v1/alerts/{alert}/silence",
     operation_id = "unsilenceAlert",
     tag = "alerts",
     params(AlertPath),
-    responses((status = 204, description = "The silence is gone"), OnChange)
+    responses((status = 204, description = "The silence was deleted"), OnChange)
 )]
 async fn unsilence(
     State(context): State<Context>,
@@ -284,7 +292,9 @@ async fn unsilence(
     }
 }
 
-/// Who was told what, and whether it arrived; the newest first.
+/// List notification deliveries.
+///
+/// Newest first.
 #[utoipa::path(
     get,
     path = "/api/v1/deliveries",
@@ -332,14 +342,16 @@ async fn deliveries(
     }))
 }
 
-/// Sends a test message through a channel, once, from the node that is asked. Whether it arrived stands in `status`.
+/// Send a test message through a channel.
+///
+/// The node that receives the request makes one attempt. `status` shows whether the message was delivered.
 #[utoipa::path(
     post,
     path = "/api/v1/channels/{name}/test",
     operation_id = "testChannel",
     tag = "alerts",
     params(ResourcePath),
-    responses((status = 200, description = "What came of it", body = Delivery), OnOne)
+    responses((status = 200, description = "The result", body = Delivery), OnOne)
 )]
 async fn test(
     State(context): State<Context>,

@@ -40,33 +40,35 @@ const NDJSON: &str = "application/x-ndjson";
 /// Questions for one page: of what is rare much has to be read before anything is found.
 const LOOKS: usize = 20;
 
-/// Which entries.
+/// Timeline filters.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `filter` reads")]
 pub(super) struct Which {
-    /// Done by this one: a person, `token:…`, `local`.
+    /// Only entries by this actor: a user, `token:…` or `local`.
     #[param(required = false, min_length = 1, max_length = 128)]
     by: String,
-    /// Done to this kind of thing: `device`, `shadow`, `client`, `node`, or a kind of the catalog.
+    /// Only entries about this kind of object: `device`, `shadow`, `client`, `node` or a resource kind.
     #[param(required = false, min_length = 1, max_length = 128)]
     kind: String,
-    /// Done to something of this name.
+    /// Only entries about an object with this name.
     #[param(required = false, min_length = 1, max_length = 128)]
     name: String,
-    /// Done to this device, or to what belongs to it.
+    /// Only entries about this device or an object that belongs to it.
     #[param(required = false, min_length = 1, max_length = 128)]
     device: String,
-    /// Not before this time.
+    /// Only entries at or after this time.
     #[param(required = false, value_type = Moment)]
     since: String,
-    /// Before this time.
+    /// Only entries before this time.
     #[param(required = false, value_type = Moment)]
     until: String,
 }
 
-/// Who changed what, and who was refused, the latest first. With `Accept: application/x-ndjson` everything that fits comes as
-/// one stream, an entry a line; shards that could not be read are named in its last line, `{"missing_shards":[…]}`.
+/// List audit log entries.
+///
+/// Lists changes and denied requests, newest first. With `Accept: application/x-ndjson`, the response streams all matching
+/// entries, one per line. The last line then lists any unreadable shards as `{"missing_shards":[…]}`.
 #[utoipa::path(
     get,
     path = "/api/v1/audit",

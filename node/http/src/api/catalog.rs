@@ -47,17 +47,17 @@ const PAGE_BYTES_MAX: usize = 4 << 20;
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct ResourcePath {
-    /// Its name.
+    /// The name.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$", example = "hq")]
     pub(super) name: Name,
 }
 
-/// Whether to change anything.
+/// The dry-run option.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]
 struct Trying {
-    /// Answer as if it were done, and change nothing.
+    /// Return the response without changing anything.
     #[param(required = false, default = false)]
     dry_run: bool,
 }
@@ -72,7 +72,9 @@ struct Forcing {
     force: bool,
 }
 
-/// The resources of this kind, in the order of their names.
+/// List the resources of this kind.
+///
+/// Sorted by name.
 #[utoipa::path(
     get,
     path = "/api/v1/Anys",
@@ -80,7 +82,7 @@ struct Forcing {
     tag = "catalog",
     params(Paging),
     responses(
-        (status = 200, description = "A page of them", body = AnyResources,
+        (status = 200, description = "A page of resources", body = AnyResources,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
         OnDevice
     )
@@ -131,7 +133,9 @@ async fn list(
     }))
 }
 
-/// Makes one that must not be there yet.
+/// Create a resource.
+///
+/// Fails if the resource already exists.
 #[utoipa::path(
     post,
     path = "/api/v1/Anys",
@@ -140,8 +144,8 @@ async fn list(
     params(Trying),
     request_body = AnyDefinition,
     responses(
-        (status = 201, description = "Made", body = AnyResource,
-            headers(("ETag" = String, description = "Its revision"), ("Location" = String, description = "Its path"))),
+        (status = 201, description = "The resource was created", body = AnyResource,
+            headers(("ETag" = String, description = "The revision of the resource"), ("Location" = String, description = "The path of the new resource"))),
         OnWrite
     )
 )]
@@ -162,7 +166,7 @@ async fn create(
     Ok(response)
 }
 
-/// One of them.
+/// Get a resource.
 #[utoipa::path(
     get,
     path = "/api/v1/Anys/{name}",
@@ -171,8 +175,8 @@ async fn create(
     params(ResourcePath, Unless),
     responses(
         (status = 200, description = "The resource", body = AnyResource,
-            headers(("ETag" = String, description = "Its revision"))),
-        (status = 304, description = "It has not changed"),
+            headers(("ETag" = String, description = "The revision of the resource"))),
+        (status = 304, description = "Not modified"),
         OnDevice
     )
 )]
@@ -211,7 +215,7 @@ async fn get(
     Ok(([tag], Json(resource)).into_response())
 }
 
-/// Makes it so, whether it was there or not.
+/// Create or replace a resource.
 #[utoipa::path(
     put,
     path = "/api/v1/Anys/{name}",
@@ -220,10 +224,10 @@ async fn get(
     params(ResourcePath, Trying, Only, Unless),
     request_body = AnyDefinition,
     responses(
-        (status = 200, description = "It is so now, or was already", body = AnyResource,
-            headers(("ETag" = String, description = "Its revision"))),
-        (status = 201, description = "Made", body = AnyResource,
-            headers(("ETag" = String, description = "Its revision"))),
+        (status = 200, description = "The resource was updated, or was already up to date", body = AnyResource,
+            headers(("ETag" = String, description = "The revision of the resource"))),
+        (status = 201, description = "The resource was created", body = AnyResource,
+            headers(("ETag" = String, description = "The revision of the resource"))),
         OnWrite
     )
 )]
@@ -238,7 +242,7 @@ async fn put(
     wish.carry_out(&context).await
 }
 
-/// Merges into what it says.
+/// Update a resource with a JSON merge patch.
 #[utoipa::path(
     patch,
     path = "/api/v1/Anys/{name}",
@@ -247,8 +251,8 @@ async fn put(
     params(ResourcePath, Trying, Only),
     request_body(content = AnyDefinition, content_type = "application/merge-patch+json"),
     responses(
-        (status = 200, description = "Merged", body = AnyResource,
-            headers(("ETag" = String, description = "Its revision"))),
+        (status = 200, description = "The shadow was updated", body = AnyResource,
+            headers(("ETag" = String, description = "The revision of the resource"))),
         OnWrite
     )
 )]
@@ -263,14 +267,16 @@ async fn patch(
     wish.carry_out(&context).await
 }
 
-/// Deletes a resource. Returns 409 and a list of `dependents` if it is in use.
+/// Delete a resource.
+///
+/// Returns 409 and a list of `dependents` if the resource is in use.
 #[utoipa::path(
     delete,
     path = "/api/v1/Anys/{name}",
     operation_id = "deleteAny",
     tag = "catalog",
     params(ResourcePath, Trying, Forcing, Only),
-    responses((status = 204, description = "It is gone"), OnWrite)
+    responses((status = 204, description = "Deleted"), OnWrite)
 )]
 async fn delete(
     State(context): State<Context>,
@@ -287,14 +293,14 @@ async fn delete(
     asked.delete_unused(&context, name, conditions).await
 }
 
-/// What it was before, as far as that is kept.
+/// List the stored revisions of a resource.
 #[utoipa::path(
     get,
     path = "/api/v1/Anys/{name}/revisions",
     operation_id = "listAnyRevisions",
     tag = "catalog",
     params(ResourcePath),
-    responses((status = 200, description = "Its revisions", body = AnyRevisions), OnDevice)
+    responses((status = 200, description = "The revisions", body = AnyRevisions), OnDevice)
 )]
 async fn revisions(
     State(context): State<Context>,

@@ -23,11 +23,11 @@ use crate::{
     problem::Problem,
 };
 
-/// A policy of a certificate.
+/// The path of a policy attachment.
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct AttachmentPath {
-    /// The id of the certificate: SHA-256 of its DER.
+    /// The certificate ID: the SHA-256 hash of its DER encoding.
     #[param(pattern = "^[0-9a-fA-F]{64}$")]
     id: String,
     /// The name of the policy.
@@ -35,8 +35,9 @@ pub(super) struct AttachmentPath {
     policy: Name,
 }
 
-/// Gives a policy to a certificate: its device may do what its policies allow together, and nothing else. Connections that it
-/// opened go on under them.
+/// Attach a policy to a certificate.
+///
+/// The device has only the combined permissions of the attached policies. They also apply to open connections.
 #[utoipa::path(
     put,
     path = "/api/v1/certificates/{id}/policies/{policy}",
@@ -57,7 +58,9 @@ pub(super) async fn attach(
     Ok(told(changed.await?))
 }
 
-/// Takes a policy from a certificate. Without any its device may do what all devices may.
+/// Detach a policy from a certificate.
+///
+/// If no policy remains, the device has the default permissions of devices.
 #[utoipa::path(
     delete,
     path = "/api/v1/certificates/{id}/policies/{policy}",

@@ -41,7 +41,7 @@ const CERTIFICATE: &str = "certificate";
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct CertificatePath {
-    /// Its id: SHA-256 of its DER.
+    /// The certificate ID: the SHA-256 hash of its DER encoding.
     #[param(pattern = "^[0-9a-fA-F]{64}$")]
     pub(super) id: String,
 }
@@ -55,33 +55,35 @@ impl CertificatePath {
     }
 }
 
-/// Which certificates.
+/// Certificate filters.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `filter` reads")]
 struct Which {
-    /// Only with this status. May be repeated.
+    /// Only certificates with this status. Can be repeated.
     #[param(required = false, value_type = Vec<String>, style = Form, explode)]
     status: Vec<String>,
-    /// Only those of this device.
+    /// Only certificates of this device.
     #[param(required = false, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
     device: String,
-    /// Only those that this authority signed: the id of its certificate.
+    /// Only certificates signed by the CA with this certificate ID.
     #[param(required = false, pattern = "^[0-9a-fA-F]{64}$")]
     issuer: String,
-    /// Only those that end at this time or later.
+    /// Only certificates that expire at or after this time.
     #[param(required = false, value_type = Moment)]
     ends_from: String,
-    /// Only those that end before this time.
+    /// Only certificates that expire before this time.
     #[param(required = false, value_type = Moment)]
     ends_before: String,
-    /// Only those that have this policy.
+    /// Only certificates with this policy attached.
     #[param(required = false, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
     policy: String,
 }
 
-/// Certificates that are known, in the order of their ids. One that nobody spoke of may be good all the same. A page may hold
-/// fewer than `limit` and still have a `next`.
+/// List registered certificates.
+///
+/// Sorted by ID. A certificate can be valid without being registered. A page can have fewer than `limit` items and still have a
+/// `next` cursor.
 #[utoipa::path(
     get,
     path = "/api/v1/certificates",
@@ -113,14 +115,14 @@ pub(super) async fn list(
     }))
 }
 
-/// How many certificates end in which month.
+/// Count certificates by month of expiry.
 #[utoipa::path(
     get,
     path = "/api/v1/certificates/expiry",
     operation_id = "countCertificateEnds",
     tag = "certificates",
     params(Which),
-    responses((status = 200, description = "Numbers by month", body = CertificateEnds), Always)
+    responses((status = 200, description = "The number of certificates per month", body = CertificateEnds), Always)
 )]
 pub(super) async fn expiry(
     State(context): State<Context>,
@@ -142,7 +144,7 @@ pub(super) async fn expiry(
     Ok(Json(CertificateEnds { months }))
 }
 
-/// One certificate.
+/// Get a certificate.
 #[utoipa::path(
     get,
     path = "/api/v1/certificates/{id}",
@@ -159,7 +161,9 @@ pub(super) async fn get(
     Ok(Json(known(&context, &scope, &path).await?.into()))
 }
 
-/// Has a certificate be known that was made elsewhere, or shown by a device. The same again changes nothing.
+/// Register a certificate.
+///
+/// Use this for a certificate that was issued elsewhere or presented by a device. Idempotent.
 #[utoipa::path(
     post,
     path = "/api/v1/certificates",
@@ -233,7 +237,9 @@ pub(super) async fn register(
     Ok(([(header::LOCATION, place)], Extension(change), answer).into_response())
 }
 
-/// Refuses a certificate for ever, on all nodes within a second, and ends the connections that it opened.
+/// Revoke a certificate permanently.
+///
+/// All nodes reject the certificate within a second and close the connections that use it.
 #[utoipa::path(
     post,
     path = "/api/v1/certificates/{id}/revoke",
@@ -241,7 +247,7 @@ pub(super) async fn register(
     tag = "certificates",
     params(CertificatePath),
     request_body = Plain,
-    responses((status = 200, description = "Who was thrown out", body = CertificatesChanged), OnChange)
+    responses((status = 200, description = "The changed certificates and the disconnected clients", body = CertificatesChanged), OnChange)
 )]
 pub(super) async fn revoke(
     State(context): State<Context>,
@@ -252,7 +258,9 @@ pub(super) async fn revoke(
     set_status(&context, &scope, &path, Status::Revoked).await
 }
 
-/// Refuses a certificate until it is activated again, and ends the connections that it opened.
+/// Deactivate a certificate.
+///
+/// Closes the connections that use the certificate, and rejects it until you activate it again.
 #[utoipa::path(
     post,
     path = "/api/v1/certificates/{id}/deactivate",
@@ -260,7 +268,7 @@ pub(super) async fn revoke(
     tag = "certificates",
     params(CertificatePath),
     request_body = Plain,
-    responses((status = 200, description = "Who was thrown out", body = CertificatesChanged), OnChange)
+    responses((status = 200, description = "The changed certificates and the disconnected clients", body = CertificatesChanged), OnChange)
 )]
 pub(super) async fn deactivate(
     State(context): State<Context>,
@@ -271,7 +279,7 @@ pub(super) async fn deactivate(
     set_status(&context, &scope, &path, Status::Inactive).await
 }
 
-/// Has a certificate let its device in, for the first time or again.
+/// Activate or reactivate a certificate.
 #[utoipa::path(
     post,
     path = "/api/v1/certificates/{id}/activate",
@@ -290,14 +298,16 @@ pub(super) async fn activate(
     set_status(&context, &scope, &path, Status::Active).await
 }
 
-/// Forgets a certificate that is not active. Until its end it stays refused.
+/// Delete a certificate that is not active.
+///
+/// Umbel continues to reject the certificate until it expires.
 #[utoipa::path(
     delete,
     path = "/api/v1/certificates/{id}",
     operation_id = "deleteCertificate",
     tag = "certificates",
     params(CertificatePath),
-    responses((status = 204, description = "Nothing is known of it any more"), OnChange)
+    responses((status = 204, description = "The certificate was deleted"), OnChange)
 )]
 pub(super) async fn delete(
     State(context): State<Context>,

@@ -26,7 +26,9 @@ use crate::{
 
 const CLIENT: &str = "connected client";
 
-/// Clients in id order. A page may hold fewer than `limit` and still have a `next`.
+/// List MQTT clients.
+///
+/// Sorted by ID. A page can have fewer than `limit` items and still have a `next` cursor.
 #[utoipa::path(
     get,
     path = "/api/v1/clients",
@@ -59,7 +61,7 @@ pub(super) async fn list(
     }))
 }
 
-/// One client.
+/// Get an MQTT client.
 #[utoipa::path(
     get,
     path = "/api/v1/clients/{id}",
@@ -81,8 +83,10 @@ pub(super) async fn get(
         .ok_or_else(|| unknown(&id))
 }
 
-/// Ends the client's connection. Its session stays unless `clean_session`, its will is published unless
-/// `prevent_will`; a client that wants to will connect again.
+/// Disconnect an MQTT client.
+///
+/// Umbel keeps the session unless you set `clean_session`, and publishes the will unless you set `prevent_will`. The client can
+/// reconnect.
 #[utoipa::path(
     delete,
     path = "/api/v1/clients/{id}",
@@ -90,10 +94,10 @@ pub(super) async fn get(
     tag = "clients",
     params(
         ClientPath,
-        ("clean_session" = Option<bool>, Query, description = "End the session too"),
+        ("clean_session" = Option<bool>, Query, description = "Also delete the session"),
         ("prevent_will" = Option<bool>, Query, description = "Do not publish the will")
     ),
-    responses((status = 204, description = "The connection is ended"), OnOne)
+    responses((status = 204, description = "The client was disconnected"), OnOne)
 )]
 pub(super) async fn kick(
     State(context): State<Context>,

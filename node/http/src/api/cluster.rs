@@ -39,7 +39,7 @@ const REPLACE_AFTER_SECONDS: RangeInclusive<u64> = 30..=30 * 24 * 3600;
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct NodePath {
-    /// The node's number.
+    /// The node ID.
     #[param(minimum = 1, example = 2)]
     node: u64,
 }
@@ -48,47 +48,47 @@ pub(super) struct NodePath {
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct ShardPath {
-    /// The shard's number.
+    /// The shard number.
     shard: u16,
 }
 
-/// Nothing to say; the object is there to be sent as `application/json`.
+/// An empty object. It lets the request have the content type `application/json`.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Plain {}
 
-/// How to remove a node.
+/// Options for removing a node.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Removal {
-    /// At once, for a node that is lost: the other copies of its shards must do.
+    /// Remove a lost node immediately. Its shards then rely on their remaining replicas.
     #[serde(default)]
     force: bool,
 }
 
-/// Where a shard goes.
+/// The target of a shard transfer.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Transfer {
-    /// The new owner's number.
+    /// The node ID of the new owner.
     to: u64,
 }
 
-/// A token wanted.
+/// A request for a join token.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TokenWanted {
-    /// How long it is good.
+    /// The lifetime of the token.
     #[serde(default = "default_ttl")]
     #[schema(minimum = 1, maximum = 604_800)]
     ttl_seconds: u64,
 }
 
-/// When a node that is away is replaced.
+/// The delay before an unreachable node is replaced.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Replacement {
-    /// After so long other nodes get its copies; null leaves that to an operator.
+    /// Seconds until the node's replicas move to other nodes. Null disables automatic replacement.
     #[serde(deserialize_with = "Option::deserialize")]
     #[schema(required, minimum = 30, maximum = 2_592_000)]
     seconds: Option<u64>,
@@ -105,7 +105,7 @@ const fn default_ttl() -> u64 {
     TTL_SECONDS_DEFAULT
 }
 
-/// The cluster in a few numbers.
+/// Get a summary of the cluster.
 #[utoipa::path(
     get,
     path = "/api/v1/cluster",
@@ -117,7 +117,9 @@ pub(super) async fn get(State(context): State<Context>) -> Json<Cluster> {
     Json(context.backend.operator().cluster().await)
 }
 
-/// Every node, those in trouble first.
+/// List nodes.
+///
+/// Unhealthy nodes come first.
 #[utoipa::path(
     get,
     path = "/api/v1/cluster/nodes",
@@ -131,7 +133,9 @@ pub(super) async fn nodes(State(context): State<Context>) -> Json<Nodes> {
     Json(Nodes { items })
 }
 
-/// Every shard, those in trouble first.
+/// List shards.
+///
+/// Unhealthy shards come first.
 #[utoipa::path(
     get,
     path = "/api/v1/cluster/shards",
@@ -145,8 +149,10 @@ pub(super) async fn shards(State(context): State<Context>) -> Json<Shards> {
     Json(Shards { items })
 }
 
-/// Moves shards and then clients away from a node, which keeps its copies. It goes on by itself; look at the node to see how
-/// far it is. For a restart no drain is needed: SIGTERM hands everything over.
+/// Drain a node.
+///
+/// Moves shard ownership and then clients to other nodes. The node keeps its replicas. The drain runs in the background, and the
+/// node's state shows the progress. A restart needs no drain, because a node hands everything over on SIGTERM.
 #[utoipa::path(
     post,
     path = "/api/v1/cluster/nodes/{node}/drain",
@@ -154,7 +160,7 @@ pub(super) async fn shards(State(context): State<Context>) -> Json<Shards> {
     tag = "cluster",
     params(NodePath),
     request_body = Plain,
-    responses((status = 204, description = "It is being drained"), OnChange)
+    responses((status = 204, description = "The drain has started"), OnChange)
 )]
 pub(super) async fn drain(
     State(context): State<Context>,
@@ -164,7 +170,7 @@ pub(super) async fn drain(
     set_draining(&context, node, true).await
 }
 
-/// Lets a drained node have shards and clients again.
+/// Return a drained node to service.
 #[utoipa::path(
     post,
     path = "/api/v1/cluster/nodes/{node}/undrain",
@@ -172,7 +178,7 @@ pub(super) async fn drain(
     tag = "cluster",
     params(NodePath),
     request_body = Plain,
-    responses((status = 204, description = "It gets shards and clients again"), OnChange)
+    responses((status = 204, description = "The node accepts shards and clients again"), OnChange)
 )]
 pub(super) async fn undrain(
     State(context): State<Context>,
@@ -193,7 +199,9 @@ async fn set_draining(context: &Context, node: u64, draining: bool) -> Result<St
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Takes a drained node out of the cluster for ever. Its copies go to other nodes first: it is listed until they have them.
+/// Remove a drained node permanently.
+///
+/// The node stays in the list until its replicas have moved to other nodes.
 #[utoipa::path(
     post,
     path = "/api/v1/cluster/nodes/{node}/remove",
@@ -201,7 +209,7 @@ async fn set_draining(context: &Context, node: u64, draining: bool) -> Result<St
     tag = "cluster",
     params(NodePath),
     request_body = Removal,
-    responses((status = 204, description = "It is no part of the cluster any more, or will be when others have its copies"), OnChange)
+    responses((status = 204, description = "The node was removed, or will be after its replicas have moved"), OnChange)
 )]
 pub(super) async fn remove(
     State(context): State<Context>,
@@ -213,7 +221,7 @@ pub(super) async fn remove(
     Ok(changed(Change::of("force", Value::Bool(force))))
 }
 
-/// Makes another of its replicas the owner of a shard.
+/// Transfer the ownership of a shard to another replica.
 #[utoipa::path(
     post,
     path = "/api/v1/cluster/shards/{shard}/transfer",
@@ -221,7 +229,7 @@ pub(super) async fn remove(
     tag = "cluster",
     params(ShardPath),
     request_body = Transfer,
-    responses((status = 204, description = "It has a new owner"), OnChange)
+    responses((status = 204, description = "The shard has a new owner"), OnChange)
 )]
 pub(super) async fn transfer(
     State(context): State<Context>,
@@ -232,7 +240,9 @@ pub(super) async fn transfer(
     Ok(changed(Change::of("to", Value::from(to))))
 }
 
-/// Makes a token with which one new node may join. It is shown this one time.
+/// Create a join token.
+///
+/// One new node can join with the token. Only this response contains it.
 #[utoipa::path(
     post,
     path = "/api/v1/cluster/tokens",
@@ -257,8 +267,10 @@ pub(super) async fn create_token(
     Ok((StatusCode::CREATED, Extension(change), Json(token)))
 }
 
-/// Seals gossip between nodes with a new key. All nodes get it at once, seal with it 10 seconds later, and refuse the old one
-/// after 10 more: `gossip_key.rotating` of the cluster says how far it is. It goes on by itself.
+/// Rotate the gossip encryption key.
+///
+/// All nodes receive the new key immediately, encrypt with it after 10 seconds, and reject the old key after 10 more. The
+/// rotation runs in the background. `gossip_key.rotating` in the cluster summary shows whether it is still running.
 #[utoipa::path(
     post,
     path = "/api/v1/cluster/gossip-key/rotate",
@@ -276,14 +288,16 @@ pub(super) async fn rotate_gossip_key(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Says how long a node may be away before other nodes get its copies.
+/// Set the delay before an unreachable node is replaced.
+///
+/// After this delay, the node's replicas move to other nodes.
 #[utoipa::path(
     post,
     path = "/api/v1/cluster/replace-after",
     operation_id = "setReplaceAfter",
     tag = "cluster",
     request_body = Replacement,
-    responses((status = 204, description = "So it is from now on"), OnChange)
+    responses((status = 204, description = "The delay was set"), OnChange)
 )]
 pub(super) async fn set_replace_after(
     State(context): State<Context>,
@@ -304,7 +318,9 @@ pub(super) async fn set_replace_after(
     Ok(changed(Change::of("seconds", seconds)))
 }
 
-/// Everything the cluster holds, as `umbel restore` reads it. The connection breaks if it cannot be brought to its end.
+/// Download a backup of the cluster.
+///
+/// `umbel restore` reads this format. If the backup cannot be completed, the server aborts the connection.
 #[utoipa::path(
     get,
     path = "/api/v1/cluster/backup",
@@ -323,16 +339,18 @@ pub(super) async fn backup(
     saved(&context, None).await
 }
 
-/// What opens the secrets of a backup.
+/// The passphrase that protects the secrets in a backup.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Passphrase {
-    /// Whoever restores it has to know it.
+    /// The passphrase. You need it to restore the backup.
     #[schema(min_length = 12)]
     passphrase: String,
 }
 
-/// The same with what opens the keys of authorities, under a passphrase.
+/// Download a backup that can restore CA keys.
+///
+/// The backup also contains the key that decrypts the CA keys, protected by a passphrase.
 #[utoipa::path(
     post,
     path = "/api/v1/cluster/backup",

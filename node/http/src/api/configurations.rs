@@ -38,39 +38,41 @@ const ATTEMPTS: usize = 4;
 /// Longest version that is taken down.
 const VERSION_BYTES_MAX: usize = 64;
 
-/// What a device should run: its members, and these beside them.
+/// The desired configuration of a device: its own fields, plus the fields below.
 #[derive(ToSchema)]
 #[expect(dead_code, reason = "describes what is written member by member")]
 pub(crate) struct DeviceConfiguration {
-    /// What to ask with next time. A device reports it as `version` if it speaks MQTT.
+    /// The version to send with the next request. An MQTT device reports it as `version`.
     #[schema(required = false, example = "v2.3")]
     config_version: String,
-    /// Since when it should have this.
+    /// When this became the desired configuration.
     #[schema(required = false)]
     updated_at: Moment,
-    /// With `?origin=true`: the configuration and version that says each value, by its JSON pointer; `device` is its own
+    /// With `?origin=true`: the configuration and version that set each value, by JSON pointer. `device` means the device's own
     /// attribute.
     #[schema(required = false, value_type = Object, example = json!({"/interval": "cameras v2.3"}))]
     origin: serde_json::Value,
-    /// With `?origin=true`: what the device says that it has.
+    /// With `?origin=true`: the configuration that the device reports.
     #[schema(required = false, value_type = Object)]
     reported: serde_json::Value,
 }
 
-/// What is asked.
+/// Parameters of a configuration request.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `get` reads")]
 pub(super) struct Having {
-    /// The `config_version` that the device has. Whoever asks with one says that the device runs it.
+    /// The device's current `config_version`. Sending it reports that the device runs this version.
     #[param(required = false, example = "v2.3")]
     version: String,
-    /// Whether to tell who says each value, and what the device reports.
+    /// Whether to include the origin of each value and the reported configuration.
     #[param(required = false, default = false)]
     origin: bool,
 }
 
-/// What a device should run, unless it has that.
+/// Get the desired configuration of a device.
+///
+/// Returns 304 if the device already has it.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/config",
@@ -78,9 +80,9 @@ pub(super) struct Having {
     tag = "devices",
     params(DevicePath, Having),
     responses(
-        (status = 200, description = "What it should run", body = DeviceConfiguration),
-        (status = 304, description = "It has that"),
-        (status = 409, description = "What is for it cannot be had: the reason is told"),
+        (status = 200, description = "The desired configuration", body = DeviceConfiguration),
+        (status = 304, description = "The device already has this version"),
+        (status = 409, description = "The configuration cannot be applied. The response gives the reason"),
         OnDevice
     )
 )]
@@ -142,14 +144,14 @@ pub(super) async fn first(backend: &dyn Backend, id: &DeviceId) -> Members {
     }
 }
 
-/// How far the devices of the cluster are with their configurations.
+/// Get the progress of configuration delivery.
 #[utoipa::path(
     get,
     path = "/api/v1/cluster/configurations",
     operation_id = "getConfigurationProgress",
     tag = "cluster",
     responses(
-        (status = 200, description = "How many follow, and how many do not yet", body = Following),
+        (status = 200, description = "The numbers of devices that do and do not run their configuration", body = Following),
         Always
     )
 )]

@@ -21,7 +21,7 @@ use crate::{
     time::Moment,
 };
 
-/// The certificates that are known of a device.
+/// List the registered certificates of a device.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/certificates",
@@ -57,8 +57,10 @@ pub(super) async fn list(
     }))
 }
 
-/// Revokes all certificates of a device that are known, with the one it is connected with. With `until`, all others are refused,
-/// too, if they were made before now: for a stolen device whose certificate nobody has.
+/// Revoke all certificates of a device.
+///
+/// Revokes its registered certificates and the certificate of its current connection. With `until`, Umbel also rejects all other
+/// certificates issued for the device before now. Use this for a stolen device whose certificate you do not have.
 #[utoipa::path(
     post,
     path = "/api/v1/devices/{id}/certificates/revoke",
@@ -66,7 +68,7 @@ pub(super) async fn list(
     tag = "certificates",
     params(DevicePath),
     request_body = DeviceRevocation,
-    responses((status = 200, description = "Who was thrown out", body = CertificatesChanged), OnChange)
+    responses((status = 200, description = "The changed certificates and the disconnected clients", body = CertificatesChanged), OnChange)
 )]
 pub(super) async fn revoke(
     State(context): State<Context>,
@@ -89,7 +91,9 @@ pub(super) async fn revoke(
     Ok(told(changed, until.into_iter().collect()))
 }
 
-/// Lets a device in again with those of its certificates that are not revoked themselves.
+/// Readmit a device.
+///
+/// The device can connect again with any certificate that is not itself revoked.
 #[utoipa::path(
     post,
     path = "/api/v1/devices/{id}/certificates/readmit",
@@ -97,7 +101,7 @@ pub(super) async fn revoke(
     tag = "certificates",
     params(DevicePath),
     request_body = Plain,
-    responses((status = 204, description = "It may come"), OnChange)
+    responses((status = 204, description = "The device was readmitted"), OnChange)
 )]
 pub(super) async fn readmit(
     State(context): State<Context>,

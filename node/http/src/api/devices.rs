@@ -47,12 +47,12 @@ use crate::{
 /// How often a write begins anew after somebody else was faster.
 const ATTEMPTS: usize = 3;
 
-/// What else is to go.
+/// Options for deleting a device.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `delete` reads")]
 struct Leftovers {
-    /// Whether the shadows are deleted with the device.
+    /// Whether to delete the device's shadows too.
     #[param(required = false, default = false)]
     shadows: bool,
     /// Whether the retained messages that use the quota of the device are deleted with it.
@@ -60,7 +60,9 @@ struct Leftovers {
     retained: bool,
 }
 
-/// Devices in id order. A page may hold fewer than `limit` and still have a `next`.
+/// List devices.
+///
+/// Sorted by ID. A page can have fewer than `limit` items and still have a `next` cursor.
 #[utoipa::path(
     get,
     path = "/api/v1/devices",
@@ -95,7 +97,7 @@ pub(super) async fn list(
     }))
 }
 
-/// One device with all that is known about its presence.
+/// Get a device and its presence.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}",
@@ -104,8 +106,8 @@ pub(super) async fn list(
     params(DevicePath, Unless),
     responses(
         (status = 200, description = "The device", body = Device,
-            headers(("ETag" = String, description = "Revision of the attributes"))),
-        (status = 304, description = "Its attributes have not changed. Presence has no part in the entity tag"),
+            headers(("ETag" = String, description = "The revision of the attributes"))),
+        (status = 304, description = "The attributes have not changed. The ETag does not cover presence"),
         OnDevice
     )
 )]
@@ -139,7 +141,9 @@ pub(super) async fn get(
     Ok(([tag], Json(shown)).into_response())
 }
 
-/// Creates a device before it first connects, or replaces its attributes.
+/// Create a device or replace its attributes.
+///
+/// You can create a device before it first connects.
 #[utoipa::path(
     put,
     path = "/api/v1/devices/{id}",
@@ -153,9 +157,9 @@ pub(super) async fn get(
     request_body = Registration,
     responses(
         (status = 200, description = "The attributes were replaced", body = Device,
-            headers(("ETag" = String, description = "Revision of the attributes"))),
+            headers(("ETag" = String, description = "The revision of the attributes"))),
         (status = 201, description = "The device was created", body = Device,
-            headers(("ETag" = String, description = "Revision of the attributes"))),
+            headers(("ETag" = String, description = "The revision of the attributes"))),
         OnWrite
     )
 )]
@@ -221,7 +225,9 @@ pub(super) async fn listed(
     }
 }
 
-/// Merges into the attributes (RFC 7396): `null` removes, arrays are replaced whole.
+/// Update the attributes of a device.
+///
+/// The body is a JSON merge patch (RFC 7396): `null` removes a field, and an array replaces the whole array.
 #[utoipa::path(
     patch,
     path = "/api/v1/devices/{id}",
@@ -236,8 +242,8 @@ pub(super) async fn listed(
         content_type = "application/merge-patch+json"
     ),
     responses(
-        (status = 200, description = "The attributes were changed", body = Device,
-            headers(("ETag" = String, description = "Revision of the attributes"))),
+        (status = 200, description = "The attributes were updated", body = Device,
+            headers(("ETag" = String, description = "The revision of the attributes"))),
         OnWrite
     )
 )]
@@ -280,9 +286,11 @@ pub(super) async fn patch(
     Err(outrun())
 }
 
-/// Forgets a device: its record, session and attributes; a connection is ended. It may come back, unless only listed
-/// devices are admitted. Its shadows stay, as with AWS, and wait for it; with `shadows=true` they are deleted, too, also
-/// those that a device left which was deleted before. `retained=true` does the same for its retained messages.
+/// Delete a device.
+///
+/// Deletes its record, session and attributes, and disconnects it. The device can reconnect unless admission is limited to
+/// registered devices. As in AWS, its shadows are kept by default. `shadows=true` deletes them too, even if the device was
+/// deleted earlier. `retained=true` does the same for its retained messages.
 #[utoipa::path(
     delete,
     path = "/api/v1/devices/{id}",
@@ -293,7 +301,7 @@ pub(super) async fn patch(
         Only,
         Leftovers
     ),
-    responses((status = 204, description = "It is forgotten"), OnWrite)
+    responses((status = 204, description = "The device was deleted"), OnWrite)
 )]
 pub(super) async fn delete(
     State(context): State<Context>,

@@ -36,7 +36,7 @@ const LAST_EVENT_ID: &str = "last-event-id";
 /// How long a reader waits before it connects again.
 const RETRY: Duration = Duration::from_secs(3);
 
-/// Which events.
+/// Event filters.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `wanted` reads")]

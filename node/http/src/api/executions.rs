@@ -46,12 +46,12 @@ pub(super) fn routes() -> Vec<Route> {
     routes![commands, send, get, cancel, of_rollouts]
 }
 
-/// Which executions.
+/// Execution filters.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]
 pub(super) struct ByStatus {
-    /// Only those with one of these.
+    /// Only executions with one of these statuses.
     #[param(required = false, example = json!(["failed"]))]
     status: Vec<String>,
 }
@@ -60,15 +60,17 @@ pub(super) struct ByStatus {
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 struct CommandPath {
-    /// The device.
+    /// The device ID.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
     id: DeviceId,
-    /// The id of the command.
+    /// The command ID.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_-]{0,63}$")]
     execution: Name,
 }
 
-/// Sends a command: now if the device is connected, else when it comes.
+/// Send a command to a device.
+///
+/// If the device is offline, Umbel sends the command when it connects.
 #[utoipa::path(
     post,
     path = "/api/v1/devices/{id}/commands",
@@ -77,8 +79,8 @@ struct CommandPath {
     params(DevicePath),
     request_body = NewCommand,
     responses(
-        (status = 201, description = "Its execution, also if there was one with this id", body = Execution,
-            headers(("Location" = String, description = "Its path"))),
+        (status = 201, description = "The new execution, or the existing one with this ID", body = Execution,
+            headers(("Location" = String, description = "The path of the new resource"))),
         OnChange
     )
 )]
@@ -152,7 +154,9 @@ fn limit(member: &str, text: Option<&str>) -> Result<Duration, Problem> {
     })
 }
 
-/// The commands that were sent to this device alone, in the order of their ids. They are kept for seven days.
+/// List the commands sent to a device.
+///
+/// Sorted by ID. Commands from rollouts are not included. Commands are kept for seven days.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/commands",
@@ -175,7 +179,9 @@ async fn commands(
     .await
 }
 
-/// What became of rollouts on this device, the oldest first.
+/// List the rollout executions of a device.
+///
+/// Oldest first.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/executions",
@@ -198,14 +204,14 @@ async fn of_rollouts(
     .await
 }
 
-/// What became of a command.
+/// Get the execution of a command.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/commands/{execution}",
     operation_id = "getDeviceCommand",
     tag = "rollouts",
     params(CommandPath),
-    responses((status = 200, description = "Its execution", body = Execution), OnOne)
+    responses((status = 200, description = "The execution", body = Execution), OnOne)
 )]
 async fn get(
     State(context): State<Context>,
@@ -214,7 +220,9 @@ async fn get(
     ask(&context, id, Request::Get(Source::Command(execution))).await
 }
 
-/// Calls a command off. A device that has it already is not told.
+/// Cancel a command.
+///
+/// Umbel does not notify a device that has already received the command.
 #[utoipa::path(
     post,
     path = "/api/v1/devices/{id}/commands/{execution}/cancel",
@@ -222,7 +230,7 @@ async fn get(
     tag = "rollouts",
     params(CommandPath),
     request_body = Plain,
-    responses((status = 200, description = "Its execution", body = Execution), OnChange)
+    responses((status = 200, description = "The execution", body = Execution), OnChange)
 )]
 async fn cancel(
     State(context): State<Context>,

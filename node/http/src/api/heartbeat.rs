@@ -40,7 +40,7 @@ pub(super) struct Words {}
 /// A heartbeat is noted.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Acknowledged {
-    /// `true`.
+    /// Always `true`.
     ack: bool,
     /// The time here, for devices without a clock of their own.
     server_time: Moment,

@@ -24,7 +24,7 @@ use crate::{
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct DevicePath {
-    /// The device.
+    /// The device ID.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "camera-1")]
     pub(super) id: DeviceId,
 }
@@ -42,7 +42,7 @@ pub(super) struct SitePath {
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct ShadowPath {
-    /// The device.
+    /// The device ID.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "camera-1")]
     pub(super) id: DeviceId,
     /// The shadow; `$classic` is the one without a name.
@@ -126,7 +126,7 @@ pub(super) struct Paging {
     /// Most entries to answer.
     #[param(minimum = 1, maximum = 1000, default = 100, required = false)]
     limit: u16,
-    /// The `next` of the page before, unchanged.
+    /// The `next` value of the previous page, unchanged.
     #[param(required = false)]
     cursor: String,
 }

@@ -35,7 +35,7 @@ pub(super) fn routes() -> Vec<Route> {
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 struct ProfilePath {
-    /// Its name.
+    /// The name.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$", example = "f2")]
     name: Name,
 }
@@ -44,7 +44,7 @@ struct ProfilePath {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct ProfileTrial {
-    /// Its topic.
+    /// The topic.
     #[schema(example = "stat/f2-02005e1000a1/access-control-mode/J2/strike-1")]
     topic: String,
     /// Its payload, if that is text.
@@ -88,7 +88,7 @@ struct ProfileTried {
     tag = "catalog",
     params(ProfilePath),
     request_body = ProfileTrial,
-    responses((status = 200, description = "What came of it", body = ProfileTried), OnChange)
+    responses((status = 200, description = "The result", body = ProfileTried), OnChange)
 )]
 async fn attempt(
     State(context): State<Context>,
@@ -157,18 +157,18 @@ struct DeviceProfile {
 /// A command of a profile.
 #[derive(Serialize, ToSchema)]
 struct ProfileCommand {
-    /// What it is called.
+    /// The command name.
     name: String,
     /// What it does.
     description: Option<String>,
-    /// In the order of their names.
+    /// Sorted by name.
     parameters: Vec<CommandParameter>,
 }
 
 /// A parameter of a command.
 #[derive(Serialize, ToSchema)]
 struct CommandParameter {
-    /// What it is called.
+    /// The command name.
     name: String,
     /// What it has to be, in words.
     #[schema(example = "a whole number from 1 to 255")]

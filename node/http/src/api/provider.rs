@@ -28,7 +28,7 @@ use crate::{
 /// Where somebody goes on who did not say where.
 const AFTERWARDS: &str = "/api/v1/me";
 
-/// Where to go on.
+/// The pagination cursor.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]

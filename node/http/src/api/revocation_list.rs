@@ -24,7 +24,7 @@ use crate::{
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct AuthorityPath {
-    /// Its name.
+    /// The name.
     #[param(example = "default")]
     name: String,
 }

@@ -45,14 +45,14 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// How far a rollout is, and why.
+/// Get the status of a rollout.
 #[utoipa::path(
     get,
     path = "/api/v1/rollouts/{name}/status",
     operation_id = "getRolloutStatus",
     tag = "rollouts",
     params(ResourcePath),
-    responses((status = 200, description = "Its status", body = RolloutStatus), OnOne)
+    responses((status = 200, description = "The status of the rollout", body = RolloutStatus), OnOne)
 )]
 async fn status(
     State(context): State<Context>,
@@ -73,7 +73,9 @@ async fn status(
     )))
 }
 
-/// What became of a rollout on each device, in the order of their ids.
+/// List the executions of a rollout.
+///
+/// Sorted by device ID.
 #[utoipa::path(
     get,
     path = "/api/v1/rollouts/{name}/executions",
@@ -104,7 +106,7 @@ macro_rules! order {
             tag = "rollouts",
             params(ResourcePath),
             request_body = RolloutOrder,
-            responses((status = 200, description = "Its status now", body = RolloutStatus), OnChange)
+            responses((status = 200, description = "The new status of the rollout", body = RolloutStatus), OnChange)
         )]
         async fn $handler(
             State(context): State<Context>,

@@ -60,7 +60,9 @@ fn part(part: Option<Box<RawValue>>) -> Box<RawValue> {
     part.unwrap_or_else(|| RawValue::from_string("{}".to_owned()).expect("an empty object is JSON"))
 }
 
-/// The names of a device's shadows. A device nobody knows has none.
+/// List the shadow names of a device.
+///
+/// The list is empty for an unknown device.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/shadows",
@@ -106,7 +108,7 @@ pub(super) async fn list(
     }))
 }
 
-/// One shadow, with the difference between what it is and should be.
+/// Get a shadow and its delta.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/shadows/{name}",
@@ -119,8 +121,8 @@ pub(super) async fn list(
     ),
     responses(
         (status = 200, description = "The shadow", body = Shadow,
-            headers(("ETag" = String, description = "Its version"))),
-        (status = 304, description = "It has not changed"),
+            headers(("ETag" = String, description = "The shadow version"))),
+        (status = 304, description = "Not modified"),
         OnDevice
     )
 )]
@@ -157,7 +159,9 @@ pub(super) async fn get(
     Ok(([tag], Json(shadow)).into_response())
 }
 
-/// Merges into one or both sections, and creates the shadow if there is none.
+/// Update a shadow.
+///
+/// Merges the body into `desired`, `reported` or both. Creates the shadow if it does not exist.
 #[utoipa::path(
     patch,
     path = "/api/v1/devices/{id}/shadows/{name}",
@@ -169,7 +173,7 @@ pub(super) async fn get(
     ),
     request_body(content = ShadowSections, content_type = "application/merge-patch+json"),
     responses(
-        (status = 200, description = "Merged", body = ShadowWritten,
+        (status = 200, description = "The shadow was updated", body = ShadowWritten,
             headers(("ETag" = String, description = "The new version"))),
         OnWrite
     )
@@ -196,7 +200,9 @@ pub(super) async fn patch(
         .into_response())
 }
 
-/// Replaces both sections. What is not in the body is removed.
+/// Replace a shadow.
+///
+/// Replaces both `desired` and `reported`. Fields that the body omits are removed.
 #[utoipa::path(
     put,
     path = "/api/v1/devices/{id}/shadows/{name}",
@@ -209,9 +215,9 @@ pub(super) async fn patch(
     ),
     request_body = ShadowSections,
     responses(
-        (status = 200, description = "Replaced", body = ShadowWritten,
+        (status = 200, description = "The shadow was replaced", body = ShadowWritten,
             headers(("ETag" = String, description = "The new version"))),
-        (status = 201, description = "Created", body = ShadowWritten,
+        (status = 201, description = "The shadow was created", body = ShadowWritten,
             headers(("ETag" = String, description = "The new version"))),
         OnWrite
     )
@@ -251,7 +257,9 @@ pub(super) async fn put(
         .with_detail("others change this shadow faster than this request"))
 }
 
-/// Deletes a shadow. Its version goes on counting if it is created again within 48 hours.
+/// Delete a shadow.
+///
+/// If the shadow is created again within 48 hours, its version number continues.
 #[utoipa::path(
     delete,
     path = "/api/v1/devices/{id}/shadows/{name}",

@@ -10,7 +10,7 @@ use crate::time::Moment;
 /// One cause that somebody should know of.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Alert {
-    /// Its number.
+    /// The version number.
     id: u64,
     /// Its rule.
     rule: String,
@@ -69,7 +69,7 @@ pub(crate) struct Alert {
 /// One step of an alert.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct AlertStep {
-    /// When.
+    /// The time of occurrence.
     at: Moment,
     /// The state that it led to.
     state: &'static str,
@@ -123,7 +123,7 @@ impl From<alert::Alert> for Alert {
 pub(crate) struct Alerts {
     /// The open ones first, the newest first.
     pub(crate) items: Vec<Alert>,
-    /// Cursor of the next page, absent on the last. The `Link` header has the whole URL.
+    /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) next: Option<String>,
     /// When the `rule` that was asked for, or any, was last evaluated. Absent for a moment after another node took over.
@@ -136,9 +136,9 @@ pub(crate) struct Alerts {
 /// Why a rule may miss something.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct RuleProblem {
-    /// Which.
+    /// The device ID.
     pub(crate) rule: String,
-    /// Why.
+    /// The reason.
     pub(crate) detail: String,
 }
 
@@ -157,7 +157,7 @@ pub(crate) struct NewSilence {
     /// From now.
     #[schema(example = "2h")]
     pub(crate) duration: String,
-    /// Why.
+    /// The reason.
     #[schema(max_length = 1024)]
     pub(crate) comment: Option<String>,
 }
@@ -175,7 +175,7 @@ pub(crate) struct Delivery {
     title: String,
     /// The alerts that it tells of; none if it is a test.
     alerts: Vec<u64>,
-    /// When it was made.
+    /// When the version was created.
     created_at: Moment,
     /// How often it was tried.
     attempts: u32,
@@ -212,7 +212,7 @@ impl From<alert::Delivery> for Delivery {
 pub(crate) struct Deliveries {
     /// The newest first.
     pub(crate) items: Vec<Delivery>,
-    /// Cursor of the next page, absent on the last. The `Link` header has the whole URL.
+    /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) next: Option<String>,
 }
@@ -309,7 +309,7 @@ pub(crate) struct ChannelSpec {
     /// What is at the other end.
     #[schema(pattern = "^(webhook|slack|telegram|email|mqtt)$", example = "webhook")]
     r#type: String,
-    /// For people.
+    /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     description: String,
     /// Where those who read messages reach the console.
@@ -421,7 +421,7 @@ pub(crate) struct SilenceSpec {
     /// When it is over. It is deleted a week later.
     #[schema(format = DateTime, example = "2027-01-31T12:00:00Z")]
     ends_at: String,
-    /// Why.
+    /// The reason.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     comment: String,
 }

@@ -12,7 +12,7 @@ use crate::time::Moment;
 pub struct AuditEntries {
     /// The entries.
     pub items: Vec<AuditEntry>,
-    /// Cursor of the next page, absent on the last. The `Link` header has the whole URL.
+    /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
     /// Shards that nobody could read now: what they hold is not on this page. Ask again when they have an owner.
@@ -46,7 +46,7 @@ pub struct AuditEntry {
     /// To what: `device`, `shadow`, `client`, `node`, or a kind of the catalog.
     #[schema(example = "site")]
     pub kind: String,
-    /// Its name.
+    /// The name.
     #[schema(example = "hq")]
     pub name: Option<String>,
     /// The device it is, or belongs to.

@@ -12,53 +12,53 @@ use crate::time::Moment;
 /// A resource.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct AnyResource {
-    /// What it is.
+    /// The resource kind.
     pub(crate) kind: &'static str,
-    /// Its name.
+    /// The name.
     #[schema(pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
     pub(crate) name: String,
-    /// What it says.
+    /// The definition of the resource.
     #[schema(value_type = AnySpec)]
     pub(crate) spec: Box<RawValue>,
-    /// The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+    /// The revision of the last change, also the ETag. All resources share one increasing sequence.
     pub(crate) revision: u64,
-    /// When that was.
+    /// When the resource was last changed.
     pub(crate) changed_at: Moment,
-    /// Who did it; `local` is a program on the machine of a node, which nobody asks for a name.
+    /// Who made the last change. `local` is a program on a node's machine that did not have to authenticate.
     pub(crate) changed_by: String,
-    /// Only in the answer that made a token, and nowhere ever again: the token itself.
+    /// The secret of an API token. Returned only once, in the response that creates it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) token: Option<String>,
-    /// Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-    /// while not all owners of devices answer.
+    /// For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+    /// unreachable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) device_count: Option<u64>,
-    /// Of a user or a policy: the configuration that defines the same name, and wins over this on its node.
+    /// For a user or a policy: the configuration file that defines the same name and overrides this resource on its node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) hidden_by: Option<Place>,
-    /// Of a token: when it was used last, to the hour. Absent if it never was.
+    /// For a token: when it was last used, to the hour. Omitted if it was never used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_used_at: Option<Moment>,
-    /// Of a sink that is read: how it is doing.
+    /// For a sink, in read responses: its delivery status.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) status: Option<super::SinkStatus>,
 }
 
-/// Where a node's configuration defines something.
+/// The location of a definition in a node's configuration.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Place {
-    /// The number of the node.
+    /// The node ID.
     pub(crate) node: u64,
-    /// The file.
+    /// The configuration file.
     pub(crate) file: String,
 }
 
-/// What is defined in no resource, but in the configuration of a node.
+/// A definition that comes from a node's configuration instead of the catalog.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct FromFile {
-    /// Its name.
+    /// The name.
     pub(crate) name: String,
-    /// Where it stands.
+    /// The location of the definition.
     #[serde(flatten)]
     pub(crate) place: Place,
 }
@@ -86,38 +86,38 @@ impl AnyResource {
 /// A page of resources.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct AnyResources {
-    /// The resources, in the order of their names.
+    /// The resources, sorted by name.
     pub(crate) items: Vec<AnyResource>,
-    /// Cursor of the next page, absent on the last. The `Link` header has the whole URL.
+    /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) next: Option<String>,
-    /// On the first page of users and policies: those that the configuration of the node that was asked defines.
+    /// The users or policies defined in the configuration of the responding node. Only on the first page.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) configured: Vec<FromFile>,
 }
 
-/// The revisions of a resource that are kept.
+/// The stored revisions of a resource.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct AnyRevisions {
-    /// The present one first, then up to ten older ones, newest first.
+    /// The current revision and up to 10 older ones, newest first.
     pub(crate) items: Vec<AnyResource>,
 }
 
-/// A resource as it is to be. What the API adds to one may stay in it and says nothing.
+/// A resource to write. Read-only fields from a response are allowed and ignored.
 #[derive(ToSchema)]
 #[expect(dead_code, reason = "describes what is read member by member")]
 pub(crate) struct AnyDefinition {
-    /// What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace.
+    /// The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced.
     spec: AnySpec,
-    /// Its kind, if it is named: that of the path.
+    /// The resource kind. If given, it must match the path.
     #[schema(required = false)]
     kind: String,
-    /// Its name: needed with POST, and otherwise that of the path.
+    /// The resource name. Required with POST. Otherwise it must match the path.
     #[schema(required = false, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
     name: String,
 }
 
-/// Stands for the spec of each kind.
+/// A placeholder for the spec of each kind.
 #[derive(ToSchema)]
 pub(crate) struct AnySpec {}
 
@@ -126,22 +126,22 @@ pub(crate) struct AnySpec {}
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct SiteSpec {
-    /// For people.
+    /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     description: String,
-    /// Where it is.
+    /// The site of the device.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     address: String,
-    /// Its time zone, by its name in the database of the IANA.
+    /// The IANA name of the time zone.
     #[schema(required = false, example = "Europe/Berlin")]
     time_zone: String,
-    /// Its parts.
+    /// The zones of the site.
     #[schema(required = false, max_items = 500)]
     zones: Vec<Zone>,
-    /// Where a broker of its own is reached.
+    /// The address of the site's own broker.
     #[schema(required = false, example = "mqtts://10.0.0.5:8883")]
     broker: String,
-    /// Where on the earth. On the map its devices stand here, unless they have a position.
+    /// The position of the site. The map shows devices without a position here.
     #[schema(required = false, value_type = super::inventory::Gps)]
     gps: serde_json::Value,
 }
@@ -151,67 +151,67 @@ pub(crate) struct SiteSpec {
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct Zone {
-    /// Its name, which no other zone of the site has.
+    /// The zone name, unique within the site.
     #[schema(min_length = 1, max_length = 1024)]
     name: String,
-    /// The floors it is on: whole numbers, or short texts.
+    /// The floors that the zone covers, as integers or short strings.
     #[schema(required = false, max_items = 500)]
     floors: Vec<serde_json::Value>,
 }
 
-/// Devices that belong together: those that name the group, or those that match its query.
+/// A set of devices, assigned explicitly (static) or selected by a query (dynamic).
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct GroupSpec {
-    /// For people.
+    /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 2028)]
     description: String,
-    /// Which devices, in the query language of AWS fleet indexing. With it, nobody can be put into the group.
+    /// A query in the AWS fleet indexing syntax. It makes the group dynamic, so devices cannot be assigned to it.
     #[schema(required = false, example = "type:camera AND site:hq")]
     query: String,
-    /// The group that it belongs to. Seven levels are the most, and a group with a query has none.
+    /// The parent group. A hierarchy has at most seven levels. A dynamic group cannot have a parent.
     #[schema(required = false, example = "building-7")]
     parent: String,
-    /// What its devices may do, and those of the groups below it, beside the policies of their certificates.
+    /// Policies for the devices of this group and its subgroups, in addition to the policies of their certificates.
     #[schema(required = false, max_items = 2)]
     policies: Vec<String>,
-    /// What is said of the group itself, as on AWS.
+    /// Attributes of the group itself, as in AWS.
     #[schema(required = false)]
     attributes: BTreeMap<String, String>,
-    /// Short facts for scripts, as on AWS.
+    /// Key-value pairs for scripts, as in AWS.
     #[schema(required = false)]
     tags: BTreeMap<String, String>,
 }
 
-/// What devices can be whose `type` is its name.
+/// A device type. It applies to the devices whose `type` is its name.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct TypeSpec {
-    /// For people.
+    /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 2028)]
     description: String,
-    /// Attributes by which devices of the type are looked for.
+    /// The searchable attributes of devices of this type.
     #[schema(required = false, max_items = 3, example = json!(["model"]))]
     searchable: Vec<String>,
-    /// Whether no more devices are to have it. Those that have it keep it.
+    /// Whether the type can no longer be assigned. Devices that already have it keep it.
     #[schema(required = false, default = false)]
     deprecated: bool,
-    /// Short facts for scripts, as on AWS.
+    /// Key-value pairs for scripts, as in AWS.
     #[schema(required = false)]
     tags: BTreeMap<String, String>,
 }
 
-/// What MQTT clients may do: a policy document of AWS `IoT` Core.
+/// MQTT permissions, as a policy document in the AWS format.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, non_snake_case, reason = "describes what core checks")]
 pub(crate) struct PolicySpec {
-    /// The version of the language.
+    /// The version of the policy language.
     #[schema(example = "2012-10-17")]
     Version: String,
-    /// A name of its own, which says nothing.
+    /// An optional identifier. It has no effect.
     #[schema(required = false)]
     Id: String,
     /// One statement or a list of them.
@@ -219,31 +219,31 @@ pub(crate) struct PolicySpec {
     Statement: serde_json::Value,
 }
 
-/// What somebody may do.
+/// A set of API permissions.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct RoleSpec {
-    /// For people.
+    /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     description: String,
-    /// What is allowed; nothing else is.
+    /// The permissions. Everything else is denied.
     #[schema(required = false, max_items = 50)]
     rights: Vec<Right>,
-    /// With which devices, in the query language of AWS fleet indexing; with all, if it is absent.
+    /// The device scope, as a query in the AWS fleet indexing syntax. Default: all devices.
     #[schema(required = false, example = "site:hq")]
     devices: String,
-    /// The policy of their MQTT clients.
+    /// The policy for the MQTT clients of users with this role.
     #[schema(required = false)]
     policy: String,
 }
 
-/// Some verbs for some kinds of things.
+/// A permission: the verbs that are allowed on some kinds of objects.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct Right {
-    /// `devices`, `shadows`, `clients`, `cluster`, a kind of the catalog, or `*` for all.
+    /// `devices`, `shadows`, `clients`, `cluster`, a resource kind, or `*` for all.
     #[schema(min_items = 1)]
     kinds: Vec<String>,
     /// `read`, `write`, `delete`, or `*` for all.
@@ -251,72 +251,72 @@ pub(crate) struct Right {
     verbs: Vec<String>,
 }
 
-/// A person.
+/// A user account.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct UserSpec {
-    /// What others call them.
+    /// The display name.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     full_name: String,
-    /// Where mail reaches them.
+    /// The e-mail address.
     #[schema(required = false, example = "anna@example.com")]
     email: String,
-    /// `viewer`, `operator`, `admin`, or roles of your own: what all of them give.
+    /// `viewer`, `operator`, `admin` or custom roles. The user has the permissions of all listed roles.
     #[schema(required = false, max_items = 50, example = json!(["operator"]))]
     roles: Vec<String>,
-    /// At least 12 characters, and not the name. It is stored as a hash and shown as `set`; `set`, or nothing, keeps the one
-    /// there is, and `null` takes it away. A hash of `umbel user hash` is taken as it is.
+    /// At least 12 characters, and different from the name. Stored as a hash and shown as `set`. Send `set` or omit the field to
+    /// keep the password, or `null` to remove it. A hash from `umbel user hash` is stored unchanged.
     #[schema(required = false, nullable = true, max_length = 1024)]
     password: String,
-    /// Whether they are kept out: their sessions and tokens, too.
+    /// Whether the user is blocked, including their sessions and tokens.
     #[schema(required = false, default = false)]
     disabled: bool,
-    /// The identity provider that lets them in, by its URL. Their roles are those of their groups there.
+    /// The URL of the identity provider that authenticates the user. The user's groups there determine the roles.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     issuer: String,
-    /// Who they are to that provider; there with `issuer`.
+    /// The user's ID at the identity provider. Set together with `issuer`.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     subject: String,
 }
 
-/// What a program shows to act for a user.
+/// An API token, with which a program acts for a user.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct TokenSpec {
-    /// For people.
+    /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     description: String,
-    /// For whom it acts: it never may more than they.
+    /// The user that the token acts for. A token never has more permissions than its user.
     user: String,
-    /// If there are any, it may only what these give.
+    /// If not empty, limits the token to the permissions of these roles.
     #[schema(required = false, max_items = 50)]
     roles: Vec<String>,
-    /// If it is there, it has to do with these devices only; in the query language of AWS fleet indexing.
+    /// If set, limits the token to the devices that match this query, in the AWS fleet indexing syntax.
     #[schema(required = false, example = "site:hq")]
     devices: String,
-    /// When it ends.
+    /// The expiry time.
     #[schema(required = false, format = DateTime, example = "2027-01-31T12:00:00Z")]
     expires_at: String,
-    /// Shown as `set`. The token itself is in the answer that makes it, and nowhere else.
+    /// Shown as `set`. Only the response that creates the secret contains it.
     #[schema(required = false)]
     secret: String,
-    /// Whether it also signs requests of AWS clients: its name is their access key id, and the token itself their secret. Only
-    /// while it is made, or gets another secret.
+    /// Whether AWS clients can sign requests with the token. Its name is the access key ID, and the token is the secret key. Can
+    /// be enabled only when you create the token or replace its secret.
     #[schema(required = false, default = false)]
     aws: bool,
-    /// Shown as `set` if it signs such requests: what signatures are checked with, sealed.
+    /// The encrypted key that verifies AWS signatures. Shown as `set` if the token can sign requests.
     #[schema(required = false)]
     signing_key: String,
 }
 
-/// Somebody who logged in.
+/// A login session.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what nodes write")]
 pub(crate) struct SessionSpec {
-    /// Who.
+    /// The user name.
     user: String,
     /// Shown as `set`.
     secret: String,
@@ -325,21 +325,21 @@ pub(crate) struct SessionSpec {
     previous: String,
     /// Shown as `set`.
     csrf: String,
-    /// Where the login came from.
+    /// The client address at login.
     #[schema(required = false)]
     address: String,
-    /// What the client called itself.
+    /// The user agent of the client.
     #[schema(required = false)]
     agent: String,
-    /// When it began.
+    /// When the session began.
     #[schema(format = DateTime)]
     made_at: String,
-    /// When it ends, unless it is used.
+    /// When the session expires unless it is used.
     #[schema(format = DateTime)]
     ends_at: String,
 }
 
-/// Who signs certificates of devices.
+/// A CA that signs device certificates.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(
@@ -348,97 +348,97 @@ pub(crate) struct SessionSpec {
     reason = "describes what core checks"
 )]
 pub(crate) struct AuthoritySpec {
-    /// For people.
+    /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     description: String,
-    /// The certificate of the authority, as PEM.
+    /// The CA certificate, as PEM.
     #[schema(max_length = 16384)]
     certificate: String,
-    /// Its private key, as PEM: with it every node signs. Shown as `set`.
+    /// The CA's private key, as PEM. With the key, every node can sign certificates. Shown as `set`.
     #[schema(required = false, max_length = 12288)]
     key: String,
-    /// The site whose devices it signs; without one it signs those that no other does.
+    /// The site whose devices this CA signs for. A CA without a site signs for the devices that no other CA covers.
     #[schema(required = false, example = "hq")]
     site: String,
-    /// Whether its certificates open nothing but enrolment.
+    /// Whether the CA's certificates are bootstrap certificates, valid only for provisioning.
     #[schema(required = false, default = false)]
     bootstrap: bool,
-    /// Whether it is trusted only while `tls.ca` has it.
+    /// Whether the CA is trusted only while `tls.ca` contains it.
     #[schema(required = false, default = false)]
     signs_only: bool,
-    /// Whether its certificates are good only for devices that are known to be at `site`.
+    /// Whether the CA's certificates are valid only for devices that are registered at `site`.
     #[schema(required = false, default = false)]
     only_site: bool,
-    /// The keys that are made for devices that ask it for a certificate and have none: `p-256`, `p-384` or `rsa-2048`.
+    /// The type of key to generate for a device that requests a certificate without a key: `p-256`, `p-384` or `rsa-2048`.
     #[schema(required = false, default = "p-256", example = "rsa-2048")]
     device_keys: String,
-    /// What becomes of certificates that nobody has on record: `admit`, `register` or `refuse`.
+    /// How to handle unregistered certificates: `admit`, `register` or `refuse`.
     #[schema(required = false, default = "admit", example = "register")]
     newcomers: String,
-    /// What newcomers get: the name of a template, or a document of AWS as an object or its text. Without it somebody activates
-    /// each.
+    /// The provisioning template for unregistered certificates: a template name, or an AWS document as an object or a string.
+    /// Without a template, an operator must activate each certificate.
     #[schema(required = false, value_type = Object)]
     template: serde_json::Value,
-    /// Newcomers that each node takes in in a minute.
+    /// Maximum number of new certificates that each node registers per minute.
     #[schema(required = false, minimum = 1, maximum = 60000, default = 600)]
     per_minute: u64,
-    /// Whether nobody new is taken in.
+    /// Whether the registration of new certificates is disabled.
     #[schema(required = false, default = false)]
     inactive: bool,
-    /// Kept for AWS's tools.
+    /// Stored for compatibility with AWS tools.
     #[schema(required = false, default = false)]
     sni_only: bool,
-    /// Kept for AWS's tools.
+    /// Stored for compatibility with AWS tools.
     #[schema(required = false, min_length = 1, max_length = 2048)]
     role_arn: String,
 }
 
-/// What some devices should run.
+/// Versioned settings for devices.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct ConfigurationSpec {
-    /// For people.
+    /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     description: String,
-    /// The type of the devices that it is for; `*` for any.
+    /// The device type that the configuration applies to, or `*` for all.
     #[schema(required = false, max_length = 128, default = "*", example = "camera")]
     r#type: String,
-    /// The site where they are; `*` for any.
+    /// The site that the configuration applies to, or `*` for all.
     #[schema(required = false, max_length = 128, default = "*", example = "hq")]
     site: String,
-    /// The version that devices should have; the latest, if none is named.
+    /// The version that devices should run. Default: the latest.
     #[schema(required = false, example = "v2.3")]
     active: String,
-    /// What each version says, by its number. A version never changes; one that is not active can be taken away.
+    /// The content of each version, by version number. Versions are immutable. You can remove an inactive version.
     #[schema(value_type = Object, example = json!({"v2.3": {"interval": 30}}))]
     versions: serde_json::Value,
-    /// A JSON Schema that every version has to fit.
+    /// A JSON Schema that every version must match.
     #[schema(required = false, value_type = Object)]
     schema: serde_json::Value,
 }
 
-/// What a new device gets that asks as AWS's clients do.
+/// A template for AWS-style provisioning of new devices.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct TemplateSpec {
-    /// For people.
+    /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     description: String,
-    /// A provisioning template as AWS has them: an object, or its text.
+    /// An AWS provisioning template, as an object or a string.
     #[schema(value_type = Object)]
     document: serde_json::Value,
-    /// Whether devices may ask for it now.
+    /// Whether devices can use the template.
     #[schema(required = false, default = false)]
     enabled: bool,
-    /// Policies that every device gets beside those of the document.
+    /// Policies that every device gets in addition to those in the document.
     #[schema(required = false, max_items = 10, example = json!(["device"]))]
     policies: Vec<String>,
-    /// Devices that one certificate for bootstrap may bring in a minute, on each node.
+    /// Maximum number of devices that one bootstrap certificate can provision per minute on each node.
     #[schema(required = false, minimum = 1, maximum = 60000, default = 600)]
     per_minute: u64,
-    /// Who is asked before a device gets its identity: a name in `[provisioning] hooks` of the configuration, or an ARN with it.
+    /// The pre-provisioning hook: a name from `[provisioning] hooks` in `umbel.toml`, or an ARN with that name.
     #[schema(
         required = false,
         min_length = 1,
@@ -446,13 +446,13 @@ pub(crate) struct TemplateSpec {
         example = "inventory"
     )]
     hook: String,
-    /// Whether it is for devices that connect with a certificate of their own for the first time, and for no others.
+    /// Whether the template is only for devices that connect for the first time with their own certificate.
     #[schema(required = false, default = false)]
     first_connect: bool,
-    /// What AWS's tools say and want to hear again; it gives nobody anything.
+    /// Stored for compatibility with AWS tools. It grants no permissions.
     #[schema(required = false, min_length = 1, max_length = 2048)]
     role_arn: String,
-    /// Its versions, if AWS's tools made some. Whoever says nothing of them keeps them.
+    /// The versions that AWS tools created. Omit the field to keep them.
     #[schema(required = false, max_items = 5)]
     versions: Vec<TemplateVersion>,
     /// The number of the next version.
@@ -465,13 +465,13 @@ pub(crate) struct TemplateSpec {
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct TemplateVersion {
-    /// Its number.
+    /// The version number.
     #[schema(minimum = 1)]
     number: u64,
-    /// When it was made.
+    /// When the version was created.
     #[schema(required = false, format = DateTime)]
     made_at: String,
-    /// Its document; the version that holds has none here, but that of the template.
+    /// The document. Omitted for the current version, which uses the document of the template.
     #[schema(required = false, value_type = Object)]
     document: serde_json::Value,
 }

@@ -13,45 +13,45 @@ use crate::{certificates::Changed, time::Moment};
 pub struct Certificates {
     /// The certificates.
     pub items: Vec<Certificate>,
-    /// Cursor of the next page, absent on the last. The `Link` header has the whole URL.
+    /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
 
-/// What is known of a certificate.
+/// The record of a certificate.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Certificate {
-    /// SHA-256 of its DER.
+    /// The SHA-256 hash of the DER encoding.
     #[schema(pattern = "^[0-9a-f]{64}$")]
     pub id: String,
     /// `pending_activation`, `active`, `inactive` or `revoked`.
     #[schema(example = "active")]
     pub status: String,
-    /// The device it is for.
+    /// The device that the certificate belongs to.
     pub device: Option<String>,
-    /// The common name of its subject.
+    /// The common name of the subject.
     pub common_name: Option<String>,
-    /// Its serial number in hex.
+    /// The serial number in hex.
     pub serial: Option<String>,
-    /// The id of the certificate of the authority that signed it.
+    /// The certificate ID of the issuing CA.
     pub issuer: Option<String>,
-    /// Since when it is good.
+    /// The start of the validity period.
     pub not_before: Option<Moment>,
-    /// Until when it is good.
+    /// The end of the validity period.
     pub not_after: Option<Moment>,
-    /// Policies that are attached to it.
+    /// The attached policies.
     pub policies: Vec<String>,
-    /// Through which door it came: `ca`, `api` …
+    /// How the certificate was registered, such as `ca` or `api`.
     pub origin: Option<String>,
-    /// Since when it is known.
+    /// When the certificate was registered.
     pub made_at: Moment,
-    /// When anything of this was said last.
+    /// When the record was last changed.
     pub changed_at: Moment,
-    /// The hour in which its device came with it last: connected, or asked something.
+    /// When the device last used the certificate for a connection or a request, to the hour.
     pub last_used: Option<Moment>,
-    /// Rises with each change.
+    /// The revision. It increases with each change.
     pub revision: u64,
-    /// Itself, as PEM, if somebody has shown it. Lists leave it out.
+    /// The certificate as PEM, if Umbel has received it. Omitted in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pem: Option<String>,
 }
@@ -82,32 +82,32 @@ impl From<certificate::Certificate> for Certificate {
     }
 }
 
-/// A certificate that is to be known.
+/// A certificate to register.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewCertificate {
-    /// Itself, as PEM.
+    /// The certificate as PEM.
     #[schema(max_length = 4096)]
     pub pem: String,
-    /// What it is worth: `active` if nothing is said.
+    /// The initial status. Default: `active`.
     #[serde(default)]
     #[schema(required = false, example = "active")]
     pub status: Option<String>,
-    /// The device it is for, if its common name does not say so.
+    /// The device ID, if it differs from the common name.
     #[serde(default)]
     #[schema(required = false)]
     pub device: Option<String>,
-    /// Through which door it came; `api` if nothing is said.
+    /// The origin to record. Default: `api`.
     #[serde(default)]
     #[schema(required = false, max_length = 64)]
     pub origin: Option<String>,
 }
 
-/// Until when a device is refused.
+/// Options for revoking the certificates of a device.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeviceRevocation {
-    /// Until this time all certificates of the device that were made before now are refused, whether they are known or not.
+    /// Until this time, reject all certificates issued for the device before now, including unregistered ones.
     #[serde(default)]
     #[schema(required = false, value_type = Option<Moment>)]
     pub until: Option<String>,
@@ -117,14 +117,15 @@ pub struct DeviceRevocation {
     pub block: bool,
 }
 
-/// What came of a change.
+/// The result of a certificate change.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct CertificatesChanged {
-    /// The certificates as they are now.
+    /// The certificates after the change.
     pub certificates: Vec<Certificate>,
-    /// Clients that were connected with them, and are not any more.
+    /// The clients that used the certificates and were disconnected.
     pub disconnected: Vec<String>,
-    /// Clients that still are: the node that has them did not answer in time. It ends them as soon as it hears of this.
+    /// The clients that are still connected because their node did not respond in time. That node disconnects them when it learns
+    /// of the change.
     pub remaining: Vec<String>,
 }
 
@@ -148,9 +149,9 @@ pub(crate) fn short(certificate: Certificate) -> Certificate {
     }
 }
 
-/// How many certificates end in which month.
+/// Count certificates by month of expiry.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct CertificateEnds {
-    /// By month, like `2027-03`; months in which none ends are left out.
+    /// Counts by month, such as `2027-03`. Months without an expiry are omitted.
     pub months: BTreeMap<String, u64>,
 }

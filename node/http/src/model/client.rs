@@ -71,7 +71,7 @@ pub struct Client {
     pub kind: String,
     /// Whether it is connected to this node.
     pub connected: bool,
-    /// Of its last accepted connection. Rises with each, not by one, and never repeats.
+    /// The epoch of the last accepted connection. It increases with each connection, with gaps, and never repeats.
     pub epoch: u64,
     /// Its session; of a client that left nothing behind, an empty one.
     pub session: Session,
@@ -179,7 +179,7 @@ fn protocol(level: u8) -> String {
 pub struct Clients {
     /// The clients, in id order.
     pub items: Vec<Client>,
-    /// Cursor of the next page, absent on the last. The `Link` header has the whole URL.
+    /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
     /// Shards that nobody could read now: of their clients, only those that are connected are on this page.

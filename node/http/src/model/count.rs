@@ -5,7 +5,7 @@ use umbel_actors::Counted;
 use umbel_core::ids::ShardId;
 use utoipa::ToSchema;
 
-/// How many devices there are.
+/// Count devices.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct DeviceCount {
     /// The number.

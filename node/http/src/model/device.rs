@@ -28,19 +28,19 @@ use super::{
 };
 use crate::time::Moment;
 
-/// Whether a device is there, as its owner knows it.
+/// The presence state of a device, according to its shard owner.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum State {
-    /// Listed, never connected.
+    /// The device is registered but has never connected.
     Never,
-    /// Connected, or heard of by its heartbeats.
+    /// The device is connected, or sends heartbeats.
     Online,
-    /// Its gateway is gone; the grace period is not over.
+    /// The device's gateway failed, and the grace period has not ended.
     Stale,
-    /// Neither.
+    /// The device is disconnected.
     Offline,
 }
 
@@ -67,75 +67,75 @@ pub(crate) fn presence(name: &str) -> Option<Presence> {
     .find(|presence| presence.as_str() == name)
 }
 
-/// A device and what is known about its presence.
+/// A device and its presence.
 #[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 pub struct Device {
-    /// Its name.
+    /// The device ID.
     #[schema(pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "camera-1")]
     pub id: String,
-    /// Whether it is there.
+    /// The presence state.
     pub state: State,
-    /// Why it is in this state, for example `KEEP_ALIVE_TIMEOUT`.
+    /// The reason for the state, such as `MQTT_KEEP_ALIVE_TIMEOUT`.
     pub reason: Option<String>,
-    /// Since when.
+    /// When the state began.
     pub since: Option<Moment>,
-    /// What this rests on, for example `socket closed`.
+    /// The observation that the state is based on, such as `socket closed`.
     pub evidence: Option<String>,
-    /// It came and went too often lately.
+    /// Whether the device recently lost its connection too often.
     pub flapping: bool,
-    /// When something was last heard of it. Exact while connected to this node; kept in memory only.
+    /// When the device was last active. Exact while the device is connected to this node. Kept in memory only.
     pub last_seen: Option<Moment>,
-    /// What it said with its last heartbeat over HTTP, if its owner has heard one. Not in lists.
+    /// The last HTTP heartbeat, if the shard owner has received one. Omitted in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
     pub heartbeat: Option<LastHeartbeat>,
-    /// The latest value of each of its metrics, if its owner has heard any. Not in lists.
+    /// The latest value of each metric, if the shard owner has received any. Omitted in lists.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(required = false)]
     pub metrics: BTreeMap<String, LatestValue>,
-    /// The last thing that went wrong with it.
+    /// The device's most recent error.
     pub last_error: Option<LastError>,
     /// The end of its block. Until then, Umbel rejects all certificates that the device had before the block. Absent if the device
     /// is not blocked, and in the responses to writes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
     pub blocked_until: Option<Moment>,
-    /// Of its last accepted connection. Rises with each, not by one, and never repeats.
+    /// The epoch of the last accepted connection. It increases with each connection, with gaps, and never repeats.
     pub epoch: u64,
-    /// Its MQTT session, if it has one.
+    /// The MQTT session, if the device has one.
     pub session: Option<Session>,
-    /// The version of its configuration that it reported, as a number: `v2.3` is 2000003.
+    /// The configuration version that the device reported, as a number: `v2.3` is 2000003.
     pub config_version: Option<u64>,
-    /// The same, as people write it.
+    /// The reported configuration version as text.
     #[schema(example = "v2.3")]
     pub configuration: Option<String>,
-    /// What it is: camera, controller, …
+    /// The device type, such as `camera` or `controller`.
     pub r#type: Option<String>,
-    /// Where it is.
+    /// The site of the device.
     pub site: Option<String>,
-    /// Where the site is.
+    /// The region of the site.
     pub region: Option<String>,
-    /// The groups that somebody put it into. Those whose query it matches are not among them.
+    /// The static groups of the device. Dynamic groups are not included.
     #[schema(schema_with = groups)]
     pub groups: BTreeSet<Name>,
-    /// Short facts by which devices are chosen.
+    /// Key-value pairs for selecting devices.
     pub tags: BTreeMap<String, String>,
-    /// Anything else that people say about it.
+    /// Custom attributes.
     pub attributes: BTreeMap<String, String>,
-    /// Where in its site people say that it is, or else it itself.
+    /// The location within the site, as set by an operator or else as reported by the device.
     #[serde(skip_serializing_if = "Location::is_empty")]
     #[schema(value_type = DeviceLocation, required = false)]
     pub location: Location,
-    /// Whether somebody has taken it out of service.
+    /// Whether the device is in maintenance.
     pub maintenance: bool,
-    /// What it reports of itself.
+    /// The inventory that the device reports.
     #[serde(flatten)]
     pub inventory: Inventory,
-    /// Counts the changes of what people say about it; the entity tag.
+    /// The revision of the attributes. It increases with each change and serves as the ETag.
     pub revision: u64,
-    /// Whether somebody put it on the list of devices, or it came by itself.
+    /// Whether the device was registered explicitly, rather than by connecting.
     pub listed: bool,
-    /// When it became known.
+    /// When the record was created.
     pub created_at: Option<Moment>,
 }
 
@@ -186,12 +186,12 @@ impl From<&DeviceView> for Device {
     }
 }
 
-/// What a device said with a heartbeat.
+/// The last HTTP heartbeat of a device.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct LastHeartbeat {
-    /// When it came.
+    /// When the heartbeat was received.
     pub at: Moment,
-    /// Its words, with every digit.
+    /// The body of the heartbeat. Numbers keep their full precision.
     #[schema(value_type = Object)]
     pub said: Box<RawValue>,
 }
@@ -211,12 +211,12 @@ impl PartialEq for LastHeartbeat {
     }
 }
 
-/// Something that went wrong.
+/// An error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct LastError {
-    /// When.
+    /// The time of occurrence.
     pub at: Moment,
-    /// What.
+    /// The error message.
     pub message: String,
 }
 
@@ -229,30 +229,30 @@ impl From<&device::LastError> for LastError {
     }
 }
 
-/// How far devices are with their configurations.
+/// The progress of configuration delivery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(clippy::struct_field_names, reason = "the member is called so")]
 pub struct Following {
-    /// They say that they run what they should.
+    /// Number of devices that report their desired configuration.
     pub following: u64,
-    /// They were told, or are about to be, and have not said that they run it.
+    /// Number of devices that have been or will be sent their configuration, and have not reported it yet.
     pub waiting: u64,
-    /// Somebody else made the shadow that would carry it.
+    /// Number of devices that are skipped because another writer created their configuration shadow.
     pub left_alone: u64,
-    /// They cannot have what is for them: `last_error` of the device says why.
+    /// Number of devices whose configuration cannot be applied. The `last_error` of each device has the reason.
     pub misfits: u64,
-    /// Whether all devices were looked at since the last change. Until then numbers are from before it.
+    /// Whether all devices have been checked since the last change. If not, the counts date from before that change.
     pub complete: bool,
-    /// Up to 20 of the misfits and of those that are left alone.
+    /// Up to 20 of the devices counted in `misfits` and `left_alone`.
     pub stuck: Vec<StuckDevice>,
 }
 
-/// A device that does not get its configuration.
+/// A device that does not receive its configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct StuckDevice {
-    /// Its name.
+    /// The device ID.
     pub id: String,
-    /// Why.
+    /// The reason.
     pub reason: Option<String>,
 }
 
@@ -272,47 +272,46 @@ impl From<&ConfigurationProgress> for Following {
 /// A page of devices.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Devices {
-    /// The devices, in id order.
+    /// The devices, sorted by ID.
     pub items: Vec<Device>,
-    /// Cursor of the next page, absent on the last. The `Link` header has the whole URL.
+    /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
 
-/// What people say about a device. With PATCH it is merged (RFC 7396: `null` removes), with PUT what is absent
-/// is removed.
+/// The writable fields of a device. PATCH merges them (RFC 7396: `null` removes a field). PUT removes omitted fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Registration {
-    /// What it is: camera, controller, …
+    /// The device type, such as `camera` or `controller`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(schema_with = fact)]
     pub r#type: Option<String>,
-    /// Where it is.
+    /// The site of the device.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(schema_with = fact)]
     pub site: Option<String>,
-    /// Where the site is.
+    /// The region of the site.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(schema_with = fact)]
     pub region: Option<String>,
-    /// The groups that it is in, at most ten. With PATCH, too, the list takes the place of all of them.
+    /// The static groups of the device, at most 10. The list replaces all groups, even with PATCH.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     #[schema(schema_with = groups, required = false)]
     pub groups: BTreeSet<Name>,
-    /// Short facts by which devices are chosen.
+    /// Key-value pairs for selecting devices.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(schema_with = tags, required = false)]
     pub tags: BTreeMap<String, String>,
-    /// Anything else.
+    /// Custom attributes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(schema_with = attributes, required = false)]
     pub attributes: BTreeMap<String, String>,
-    /// Where in its site it is. It wins over what the device reports.
+    /// The location within the site. It overrides the location that the device reports.
     #[serde(default, skip_serializing_if = "Location::is_empty")]
     #[schema(value_type = Option<DeviceLocation>, required = false)]
     pub location: Location,
-    /// Whether it is taken out of service.
+    /// Whether the device is in maintenance.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub maintenance: Option<bool>,
 }
@@ -384,14 +383,14 @@ fn entries(names: &str, bytes_max: usize) -> Object {
         .build()
 }
 
-/// A device whose actor failed too often.
+/// A device that is quarantined because its actor failed too often.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Quarantined {
-    /// Its name.
+    /// The device ID.
     pub id: String,
-    /// What went wrong.
+    /// A description of the failure.
     pub reason: String,
-    /// Since when.
+    /// When the state began.
     pub since: Option<Moment>,
 }
 
@@ -408,6 +407,6 @@ impl From<umbel_actors::Quarantined> for Quarantined {
 /// All quarantined devices.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Quarantine {
-    /// The devices, in id order.
+    /// The devices, sorted by ID.
     pub items: Vec<Quarantined>,
 }

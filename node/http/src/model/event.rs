@@ -20,7 +20,7 @@ pub struct Event {
     pub at: Moment,
     /// The device or application.
     pub client: String,
-    /// What happened.
+    /// The type of event.
     #[serde(flatten)]
     pub change: Change,
 }
@@ -93,11 +93,11 @@ pub enum Change {
     Presence {
         /// The new state.
         state: State,
-        /// Why.
+        /// The reason.
         reason: Option<String>,
         /// Of which connection.
         epoch: u64,
-        /// It came and went too often lately.
+        /// Whether the device recently lost its connection too often.
         flapping: bool,
     },
     /// A shadow.
@@ -118,23 +118,23 @@ pub enum Change {
     Expiring {
         /// Its id.
         certificate: String,
-        /// When it ends.
+        /// The expiry time.
         ends_at: Moment,
     },
     /// An execution on the device has another status.
     Execution {
-        /// Its rollout, if it has one.
+        /// The rollout, if the execution belongs to one.
         rollout: Option<String>,
         /// Else the id of its command.
         command: Option<String>,
         /// The status.
         status: String,
-        /// Why.
+        /// The reason.
         reason: Option<String>,
     },
     /// The device reported an event: `/api/v1/devices/{id}/events/{event}` has the rest.
     Event {
-        /// As the device calls it.
+        /// The event ID that the device assigned.
         id: String,
         /// Its kind.
         name: String,

@@ -15,7 +15,7 @@ pub(crate) struct StateCounts {
     pub(crate) stale: u64,
     /// Gone.
     pub(crate) offline: u64,
-    /// Listed, never connected.
+    /// The device is registered but has never connected.
     pub(crate) never: u64,
     /// Taken out of service, whatever their state.
     pub(crate) maintenance: u64,
@@ -24,7 +24,7 @@ pub(crate) struct StateCounts {
 /// The devices of a site or a region.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PlaceCounts {
-    /// Its name.
+    /// The name.
     pub(crate) name: String,
     /// How they are.
     pub(crate) devices: StateCounts,

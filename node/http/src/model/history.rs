@@ -11,15 +11,15 @@ use utoipa::ToSchema;
 use super::State;
 use crate::time::Moment;
 
-/// What an answer lacks.
+/// The data that is missing from a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = HistoryGaps)]
 pub(crate) struct Gaps {
-    /// Nodes that did not answer. What they hold is not in this answer.
+    /// Nodes that did not respond. Their data is missing from this response.
     pub(crate) missing_nodes: BTreeSet<u64>,
-    /// Nodes that could not read all of their files; their logs say which.
+    /// Nodes that could not read all of their files. Their logs name the files.
     pub(crate) damaged_nodes: BTreeSet<u64>,
-    /// There, and `true`, if a device has too many different metrics: some are left out, and can be asked for by name.
+    /// Present and `true` if some metrics are omitted because a device has too many. You can request them by name.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub(crate) truncated: bool,
@@ -31,17 +31,17 @@ impl Gaps {
     }
 }
 
-/// Some samples in four numbers.
+/// The average, minimum, maximum and count of some samples.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema)]
 #[schema(as = MetricAggregate)]
 pub(crate) struct Aggregate {
-    /// Their average.
+    /// The average.
     pub(crate) avg: f64,
-    /// The least.
+    /// The minimum.
     pub(crate) min: f64,
-    /// The greatest.
+    /// The maximum.
     pub(crate) max: f64,
-    /// How many there are.
+    /// Total number of stages.
     pub(crate) count: u64,
 }
 
@@ -56,18 +56,18 @@ impl From<Summary> for Aggregate {
     }
 }
 
-/// The samples of one step, or one sample.
+/// The aggregate of one step, or a single sample.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = HistoryPoint)]
 pub(crate) struct Point {
-    /// The beginning of the step, or the time of the sample.
+    /// The start of the step, or the time of the sample.
     pub(crate) at: Moment,
     #[serde(flatten)]
     pub(crate) aggregate: Aggregate,
-    /// Of one sample: its value.
+    /// For a single sample: the value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) value: Option<f64>,
-    /// Of one sample: when it came.
+    /// For a single sample: when it was received.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) received_at: Option<Moment>,
 }
@@ -88,22 +88,22 @@ impl From<&Sample> for Point {
     }
 }
 
-/// One metric over time.
+/// The time series of one metric.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = MetricHistory)]
 pub(crate) struct Series {
-    /// Its name.
+    /// The name.
     pub(crate) metric: String,
-    /// The beginning, at a whole step.
+    /// The start, aligned to a step.
     pub(crate) from: Moment,
-    /// The end, which is not included.
+    /// The end, exclusive.
     pub(crate) to: Moment,
-    /// The length of a step; null for single samples.
+    /// The length of a step. Null for single samples.
     pub(crate) step_seconds: Option<u64>,
-    /// How many devices were asked for, if they were chosen by a filter.
+    /// Number of devices that the filter selected, if a filter was used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) devices: Option<usize>,
-    /// In the order of time. Steps without samples are left out.
+    /// The points, oldest first. Steps without samples are omitted.
     pub(crate) points: Vec<Point>,
     /// The `cursor` of the next page of single samples.
     pub(crate) next: Option<String>,
@@ -115,34 +115,34 @@ pub(crate) struct Series {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = HistoryMetric)]
 pub(crate) struct Metric {
-    /// Its name.
+    /// The name.
     pub(crate) name: String,
     #[serde(flatten)]
     pub(crate) aggregate: Aggregate,
 }
 
-/// The metrics that have samples in some time.
+/// The metrics that have samples in a time range.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = HistoryMetrics)]
 pub(crate) struct Metrics {
-    /// In the order of their names.
+    /// Sorted by name.
     pub(crate) items: Vec<Metric>,
     #[serde(flatten)]
     pub(crate) gaps: Gaps,
 }
 
-/// Something that happened to a device.
+/// An entry in the timeline of a device.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct TimelineEntry {
-    /// When; for an event by the clock of the device, if its message says so.
+    /// The time of the entry. For an event, this is the device's time if the message has one.
     at: Moment,
-    /// When the cluster learned of it.
+    /// When the cluster received the information.
     received_at: Moment,
     /// `presence`, `configuration`, `execution`, `error`, `registry` or `event`.
     kind: &'static str,
-    /// One line of plain text.
+    /// A one-line summary in plain text.
     summary: String,
-    /// The same for programs.
+    /// The details in machine-readable form.
     #[schema(value_type = Object)]
     details: Box<serde_json::value::RawValue>,
 }
@@ -185,7 +185,7 @@ fn change(before: Option<&Standing>, after: Option<&Standing>) -> (String, Value
 /// A page of a timeline.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Timeline {
-    /// The latest first.
+    /// Newest first.
     pub(crate) items: Vec<TimelineEntry>,
     /// The `cursor` of the next page.
     pub(crate) next: Option<String>,
@@ -193,16 +193,16 @@ pub(crate) struct Timeline {
     pub(crate) gaps: Gaps,
 }
 
-/// A device at some time.
+/// The presence of a device at a past time.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PastState {
-    /// Which.
+    /// The device ID.
     id: String,
-    /// Null if it did not exist, or the history does not reach so far.
+    /// The state. Null if the device did not exist, or if the history does not go back that far.
     state: Option<State>,
-    /// Why.
+    /// The reason.
     reason: Option<String>,
-    /// Since when.
+    /// When the state began.
     since: Option<Moment>,
 }
 
@@ -217,10 +217,10 @@ impl PastState {
     }
 }
 
-/// How one device was.
+/// The past presence of one device.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PastDevice {
-    /// When.
+    /// The time of occurrence.
     pub(crate) at: Moment,
     #[serde(flatten)]
     pub(crate) device: PastState,
@@ -228,12 +228,12 @@ pub(crate) struct PastDevice {
     pub(crate) gaps: Gaps,
 }
 
-/// How some devices were.
+/// The past presence of several devices.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PastDevices {
-    /// When.
+    /// The time of occurrence.
     pub(crate) at: Moment,
-    /// In id order.
+    /// Sorted by ID.
     pub(crate) items: Vec<PastState>,
     /// The `cursor` of the next page.
     pub(crate) next: Option<String>,
@@ -241,29 +241,29 @@ pub(crate) struct PastDevices {
     pub(crate) gaps: Gaps,
 }
 
-/// Devices that were offline, in one step of time.
+/// The outage counts of one step.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct OutagePoint {
-    /// The beginning of the step.
+    /// The start of the step.
     pub(crate) at: Moment,
-    /// How many were offline at that moment.
+    /// Number of devices that were offline at the start of the step.
     pub(crate) offline: u64,
-    /// How often one went offline during the step.
+    /// Number of times that a device went offline during the step.
     pub(crate) went_offline: u64,
-    /// How often one came back.
+    /// Number of times that a device came back online during the step.
     pub(crate) came_back: u64,
 }
 
-/// Devices that were offline, over time.
+/// Outage counts over time.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Outages {
-    /// The beginning, at a whole step.
+    /// The start, aligned to a step.
     pub(crate) from: Moment,
-    /// The end, which is not included.
+    /// The end, exclusive.
     pub(crate) to: Moment,
     /// The length of a step.
     pub(crate) step_seconds: u64,
-    /// One for each step that has begun.
+    /// One point for each step that has started.
     pub(crate) points: Vec<OutagePoint>,
     #[serde(flatten)]
     pub(crate) gaps: Gaps,
@@ -272,16 +272,16 @@ pub(crate) struct Outages {
 /// A heartbeat.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PastHeartbeat {
-    /// When it came.
+    /// When the heartbeat was received.
     pub(crate) at: Moment,
-    /// Its numbers.
+    /// The metrics of the heartbeat.
     pub(crate) metrics: BTreeMap<String, f64>,
 }
 
-/// A page of heartbeats. It may be empty and still have a `next`.
+/// A page of heartbeats. It can be empty and still have a `next` cursor.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PastHeartbeats {
-    /// The oldest first.
+    /// Oldest first.
     pub(crate) items: Vec<PastHeartbeat>,
     /// The `cursor` of the next page.
     pub(crate) next: Option<String>,
@@ -289,12 +289,12 @@ pub(crate) struct PastHeartbeats {
     pub(crate) gaps: Gaps,
 }
 
-/// One day of a device.
+/// The heartbeat statistics of a device for one day.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct HeartbeatDay {
-    /// Like `2026-11-20`, in UTC.
+    /// The date in UTC, such as `2026-11-20`.
     pub(crate) date: String,
-    /// How many heartbeats came.
+    /// Number of heartbeats received.
     pub(crate) heartbeats: u64,
     /// All metrics of the device on that day.
     pub(crate) metrics: BTreeMap<String, Aggregate>,
@@ -303,7 +303,7 @@ pub(crate) struct HeartbeatDay {
 /// The days on which a device sent heartbeats.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct HeartbeatDays {
-    /// The oldest first.
+    /// Oldest first.
     pub(crate) items: Vec<HeartbeatDay>,
     #[serde(flatten)]
     pub(crate) gaps: Gaps,

@@ -109,13 +109,13 @@ fn rights(rights: &Rights) -> BTreeMap<String, BTreeMap<String, String>> {
 pub(crate) struct LoginSession {
     /// Its public id.
     id: String,
-    /// Whose it is.
+    /// The device ID.
     user: String,
     /// Where its login came from.
     address: Option<String>,
     /// What its client called itself.
     agent: Option<String>,
-    /// When it began.
+    /// When the session began.
     made_at: Moment,
     /// When it ends by itself.
     ends_at: Moment,
@@ -149,7 +149,7 @@ pub(crate) struct LoginSessions {
 pub(crate) struct UserSessions {
     /// Sessions in the order of their ids.
     pub(crate) items: Vec<LoginSession>,
-    /// Cursor of the next page, absent on the last. The `Link` header has the whole URL.
+    /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) next: Option<String>,
 }

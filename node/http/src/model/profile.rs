@@ -15,7 +15,7 @@ use super::stream::StreamMetric;
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ProfileSpec {
-    /// For people.
+    /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     description: String,
     /// The type that its devices get; the name of the profile if nothing is said.
@@ -102,7 +102,7 @@ pub(crate) struct ProfilePolicy {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ProfileMessage {
-    /// For people.
+    /// A free-text description.
     #[schema(required = false)]
     description: String,
     /// Topic filters with named parts.
@@ -156,7 +156,7 @@ pub(crate) struct ProfileMessage {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ProfileCommandSpec {
-    /// For people.
+    /// A free-text description.
     #[schema(required = false)]
     description: String,
     /// A template.

@@ -14,7 +14,7 @@ pub(crate) struct ProvisioningLog {
     pub(crate) items: Vec<ProvisioningEntry>,
     /// Shards that nobody could read now: what they hold is not on this page.
     pub(crate) missing_shards: Vec<u16>,
-    /// Cursor of the next page, absent on the last.
+    /// The cursor of the next page. Omitted on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) next: Option<String>,
 }
@@ -22,7 +22,7 @@ pub(crate) struct ProvisioningLog {
 /// Somebody asked for a certificate.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct ProvisioningEntry {
-    /// When.
+    /// The time of occurrence.
     at: Moment,
     /// Where: `claim`, `first-connect`, `est`, `register` or `f2`.
     door: Option<String>,

@@ -13,113 +13,113 @@ use utoipa::ToSchema;
 
 use crate::time::Moment;
 
-/// One action for many devices, in stages. The manual has the members of each part.
+/// One action applied to many devices in stages. The manual describes the fields of each part.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct RolloutSpec {
-    /// For people.
+    /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 4096)]
     description: String,
-    /// Who: `query`, `groups`, `devices`; with `continuous`, also those that come later.
+    /// The target devices: `query`, `groups` or `devices`. `continuous` also includes devices that match later.
     #[schema(value_type = Object, example = json!({"query": "type:camera"}))]
     targets: Value,
-    /// What: one of `configuration`, `job`, `command`, `shadow`, `renew_certificate`, `edit`.
+    /// The action: one of `configuration`, `job`, `command`, `shadow`, `renew_certificate` or `edit`.
     #[schema(value_type = Object, example = json!({"command": {"name": "reboot"}}))]
     action: Value,
-    /// Each with its `size`, and the `gate` before it.
+    /// The stages. Each has a `size`, and a `gate` that is checked before it starts.
     #[schema(required = false, value_type = Vec<Object>, max_items = 20, example = json!([{"size": 10}, {"size": "100%"}]))]
     stages: Value,
-    /// `{"per_minute": 6000}`, maybe with `exponential`; or `unlimited`.
+    /// The rate limit, such as `{"per_minute": 6000}`, optionally with `exponential`. Or `unlimited`.
     #[schema(required = false)]
     rate: Value,
-    /// Rules with `threshold`, `min_finished` and `failure`.
+    /// Abort rules, each with `threshold`, `min_finished` and `failure`.
     #[schema(required = false, value_type = Vec<Object>, max_items = 10)]
     abort: Value,
-    /// How long a device may take once it has begun.
+    /// Maximum time for a device to finish after it starts.
     #[schema(required = false, example = "10m")]
     timeout: String,
-    /// How long a device may take to begin.
+    /// Maximum time for a device to start.
     #[schema(required = false, example = "1d")]
     expires: String,
-    /// How often a job or command is tried again: a number, or one each for `failed` and `timed_out`.
+    /// Number of retries of a job or command: one number, or one each for `failed` and `timed_out`.
     #[schema(required = false)]
     retries: Value,
-    /// `start`, `end`, `at_end`, `windows`, `time_zone`.
+    /// The schedule: `start`, `end`, `at_end`, `windows` and `time_zone`.
     #[schema(required = false, value_type = Object)]
     schedule: Value,
-    /// It waits for somebody to start it.
+    /// Whether the rollout waits for a manual start.
     #[schema(required = false, default = false)]
     draft: bool,
-    /// Anything, for tools.
+    /// Free-form data for tools.
     #[schema(required = false, value_type = Object)]
     annotations: Value,
 }
 
-/// What is sent when a command has this name and no payload of its own.
+/// A stored command. Umbel sends its payload when a command has this name and no payload of its own.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct CommandSpec {
-    /// For people.
+    /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 4096)]
     description: String,
-    /// JSON.
+    /// The payload as JSON.
     #[schema(required = false)]
     payload: Value,
-    /// Or any bytes.
+    /// A binary payload in Base64, instead of `payload`.
     #[schema(required = false)]
     payload_base64: String,
-    /// Their media type.
+    /// The media type of the payload.
     #[schema(required = false, max_length = 128)]
     content_type: String,
-    /// It is not sent any more.
+    /// Whether the command can no longer be sent.
     #[schema(required = false, default = false)]
     deprecated: bool,
-    /// Anything, for tools.
+    /// Free-form data for tools.
     #[schema(required = false, value_type = Object)]
     annotations: Value,
 }
 
-/// How far a rollout is.
+/// The progress of a rollout.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct RolloutStatus {
-    /// Its name.
+    /// The name.
     name: String,
-    /// The member of its `action`.
+    /// The type of action: the key in the rollout's `action`.
     action: &'static str,
     /// `draft`, `scheduled`, `running`, `paused`, `aborting`, `aborted`, `rolling_back`, `rolled_back` or `done`.
     state: &'static str,
-    /// Why it came into this state or stage.
+    /// Why the rollout entered this state or stage.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
-    /// What it waits for.
+    /// What the rollout is waiting for.
     #[serde(skip_serializing_if = "Option::is_none")]
     waits_for: Option<String>,
-    /// How many stages have begun.
+    /// Number of stages that have started.
     stage: usize,
-    /// How many there are.
+    /// Total number of stages.
     stages: usize,
-    /// Executions by status. Absent in the answer to an order, while not all owners of devices answer, and for those who may see
-    /// only some devices.
+    /// Execution counts by status. Omitted in the response to an action such as pause, while a shard owner is unreachable, and
+    /// for callers with a device scope.
     #[serde(skip_serializing_if = "Option::is_none")]
     counts: Option<BTreeMap<String, u64>>,
-    /// Its last changes of state and stage, the oldest first.
+    /// The most recent changes of state and stage, oldest first.
     history: Vec<RolloutTransition>,
 }
 
 /// A change of state or stage.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct RolloutTransition {
-    /// When.
+    /// The time of occurrence.
     at: Moment,
-    /// Who ordered it; `$umbel` is the cluster.
+    /// Who requested the change. `$umbel` is the cluster itself.
     by: String,
-    /// The state after it.
+    /// The state after the change.
     state: &'static str,
-    /// The stage after it.
+    /// The stage after the change.
     stage: usize,
-    /// Why.
+    /// The reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
 }
@@ -154,13 +154,13 @@ impl RolloutStatus {
     }
 }
 
-/// What goes with an order to a rollout.
+/// Options for an action on a rollout.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RolloutOrder {
-    /// Why, for its history, which keeps 256 characters.
+    /// The reason, for the rollout's history. The history keeps 256 characters.
     pub(crate) reason: Option<String>,
-    /// With `abort`: executions in progress are canceled, too.
+    /// For `abort`: also cancel executions in progress.
     #[serde(default)]
     pub(crate) force: bool,
 }
@@ -169,71 +169,71 @@ pub(crate) struct RolloutOrder {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewCommand {
-    /// What it is called.
+    /// The command name.
     #[schema(example = "reboot")]
     pub(crate) name: String,
-    /// What the device gets. Without it, the payload of the catalog's command of this name, or `{"command": NAME}`.
-    /// For a device with a profile: the parameters of that profile's command.
+    /// The payload. Default: the payload of the catalog command with this name, or else `{"command": NAME}`. For a device with a
+    /// profile: the parameters of the profile's command.
     #[expect(
         dead_code,
         reason = "read by itself, so that its numbers keep every digit"
     )]
     payload: Option<Value>,
-    /// The execution id, and the idempotency key: the same command with the same id is not sent again.
+    /// The execution ID and idempotency key. Umbel does not resend the same command with the same ID.
     #[schema(pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_-]{0,63}$")]
     pub(crate) id: Option<String>,
-    /// How long the device may take to begin.
+    /// Maximum time for the device to start.
     #[schema(default = "1h")]
     pub(crate) expires: Option<String>,
-    /// How long it may take from then on.
+    /// Maximum time for the device to finish after it starts.
     #[schema(default = "1h")]
     pub(crate) timeout: Option<String>,
-    /// It is sent only when the device's earlier commands have finished.
+    /// Whether to send the command only after the device's earlier commands have finished.
     #[serde(default)]
     pub(crate) serial: bool,
 }
 
-/// One rollout or command on one device.
+/// One run of a rollout action or a command on one device.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Execution {
-    /// The device.
+    /// The device ID.
     device: String,
-    /// Its rollout, if it has one.
+    /// The rollout, if the execution belongs to one.
     #[serde(skip_serializing_if = "Option::is_none")]
     rollout: Option<String>,
-    /// Of a command to this device alone: its id.
+    /// For a command to a single device: the command ID.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
-    /// Of the same: its name.
+    /// For a command to a single device: the command name.
     #[serde(skip_serializing_if = "Option::is_none")]
     command: Option<String>,
     /// `waiting`, `queued`, `sent`, `in_progress`, `succeeded`, `failed`, `rejected`, `timed_out`, `expired`, `canceled`,
     /// `skipped`, `reverting` or `reverted`.
     status: &'static str,
-    /// Why it went wrong, or was skipped. It stays after a rollback.
+    /// Why the execution failed or was skipped. Kept after a rollback.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
     /// The device's `reasonCode`.
     #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<String>,
-    /// The device's `statusDetails`. Of a command through a profile: its `topic`, and the answer that it `awaits`.
+    /// The device's `statusDetails`. For a profile command: its `topic`, and the response that it `awaits`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     details: BTreeMap<String, String>,
     /// The device's `result`.
     #[serde(skip_serializing_if = "Option::is_none")]
     result: Option<Value>,
-    /// How often it was queued.
+    /// Number of times that the execution was queued.
     attempts: u64,
-    /// When that was last.
+    /// When the execution was last queued.
     #[serde(skip_serializing_if = "Option::is_none")]
     queued_at: Option<Moment>,
-    /// When the device began.
+    /// When the device started the execution.
     #[serde(skip_serializing_if = "Option::is_none")]
     started_at: Option<Moment>,
-    /// When it expires or times out.
+    /// When the execution expires or times out.
     #[serde(skip_serializing_if = "Option::is_none")]
     deadline: Option<Moment>,
-    /// When it changed last.
+    /// When the execution last changed.
     updated_at: Moment,
 }
 
@@ -258,12 +258,12 @@ impl From<execution::Execution> for Execution {
     }
 }
 
-/// A page of executions. With a filter it may be short, or empty, and still have a next one.
+/// A page of executions. With a filter, a page can be short or empty and still have a `next` cursor.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Executions {
-    /// Them.
+    /// The executions.
     pub(crate) items: Vec<Execution>,
-    /// Cursor of the next page, absent on the last. The `Link` header has the whole URL.
+    /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) next: Option<String>,
 }

@@ -10,9 +10,9 @@ pub(crate) const CLASSIC: &str = "$classic";
 /// A page of shadow names.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Shadows {
-    /// The names, in order; the classic shadow, if there is one, comes first on the first page as `$classic`.
+    /// The names, sorted. The classic shadow, if it exists, is listed first on the first page as `$classic`.
     pub items: Vec<String>,
-    /// Cursor of the next page, absent on the last. The `Link` header has the whole URL.
+    /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
@@ -20,46 +20,48 @@ pub struct Shadows {
 /// A shadow document.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Shadow {
-    /// Its device.
+    /// The device ID.
     pub device: String,
-    /// Its name, `$classic` for the classic shadow.
+    /// The shadow name, or `$classic` for the classic shadow.
     pub name: String,
-    /// Counts its changes; the entity tag.
+    /// The version. It increases with each change and serves as the ETag.
     pub version: u64,
-    /// What it should be.
+    /// The desired state.
     #[schema(value_type = Object)]
     pub desired: Box<RawValue>,
-    /// What the device says it is.
+    /// The state that the device reported.
     #[schema(value_type = Object)]
     pub reported: Box<RawValue>,
-    /// What of `desired` is not yet `reported`.
+    /// The fields of `desired` that differ from `reported`.
     #[schema(value_type = Object)]
     pub delta: Box<RawValue>,
-    /// When each leaf of `desired` and `reported` was set, in seconds since 1970 as AWS has it.
+    /// When each leaf of `desired` and `reported` was set, in Unix seconds as in AWS.
     #[schema(value_type = Object)]
     pub metadata: Box<RawValue>,
 }
 
-/// Both sections of a shadow. With PATCH a section is merged (RFC 7396: `null` removes, arrays replace) and
-/// `null` clears it; with PUT what is absent is cleared.
+/// The two sections of a shadow.
+///
+/// PATCH merges each section (RFC 7396: `null` removes a field, and arrays are replaced). A section that is `null` is cleared.
+/// PUT clears omitted sections.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ShadowSections {
-    /// What it should be.
+    /// The desired state.
     #[schema(value_type = Option<Object>, required = false)]
     pub desired: Option<Map<String, Value>>,
-    /// What the device says it is.
+    /// The state that the device reported.
     #[schema(value_type = Option<Object>, required = false)]
     pub reported: Option<Map<String, Value>>,
 }
 
-/// An accepted write.
+/// The result of a shadow write.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ShadowWritten {
-    /// Its device.
+    /// The device ID.
     pub device: String,
     /// The shadow's name.
     pub name: String,
-    /// The version of this write; the entity tag.
+    /// The shadow version after this write. It serves as the ETag.
     pub version: u64,
 }

@@ -19,7 +19,7 @@ pub(crate) struct SinkSpec {
     /// `kafka`, `postgres`, `webhook` or `mqtt`.
     #[schema(pattern = "^(kafka|postgres|webhook|mqtt)$")]
     r#type: String,
-    /// For people.
+    /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     description: String,
     /// Whether it only fills its spool.
@@ -187,7 +187,7 @@ pub(crate) struct SinkStatus {
     missing_nodes: Vec<u64>,
 }
 
-/// What went wrong.
+/// A description of the failure.
 #[derive(Debug, Serialize, ToSchema)]
 struct SinkError {
     at: Moment,
@@ -233,9 +233,9 @@ pub(crate) struct DeadLetter {
     node: u64,
     /// When it was given up.
     at: Moment,
-    /// Why.
+    /// The reason.
     reason: String,
-    /// Whom it is about.
+    /// The person that the event is about.
     #[serde(skip_serializing_if = "Option::is_none")]
     device: Option<String>,
     /// Where it was published.
@@ -267,7 +267,7 @@ impl From<sink::DeadLetter> for DeadLetter {
 pub(crate) struct DeadLetters {
     /// Oldest first.
     pub(crate) items: Vec<DeadLetter>,
-    /// Nodes that did not answer.
+    /// Nodes that did not respond.
     pub(crate) missing_nodes: Vec<u64>,
 }
 

@@ -36,7 +36,7 @@ pub(crate) fn latest_values(latest: BTreeMap<String, Latest>) -> BTreeMap<String
     reason = "describes what core checks"
 )]
 pub(crate) struct StreamSpec {
-    /// For people.
+    /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     description: String,
     /// Topic filters. A level `{device}` names the device, else it is the client; `{metric}` names a plain number.
@@ -147,7 +147,7 @@ pub(crate) struct StreamMetric {
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct StreamEvent {
-    /// What it is called.
+    /// The command name.
     #[schema(required = false, min_length = 1, max_length = 128)]
     kind: String,
     /// A JSON pointer to what it is called.

@@ -40,7 +40,7 @@ const LIMIT_DEFAULT: usize = 50;
 const AT_ONCE: usize = 32;
 const DAYS_DEFAULT: u32 = 28;
 
-/// Something that a camera saw or heard. Whatever has not come yet is null.
+/// An event that a camera detected. Fields that have not been received yet are null.
 #[derive(Serialize, ToSchema)]
 struct CameraEvent {
     event_id: String,
@@ -48,26 +48,26 @@ struct CameraEvent {
     camera_name: String,
     /// Such as `MOTION`, `MOTION_SMART` (a person) or `AUDIO_ALL`.
     activity_type: Option<String>,
-    /// Seconds since 1970 by the camera's clock; until it says so, when its first file came.
+    /// The start in Unix seconds, by the camera's clock. Until the camera reports it, the arrival time of the first file.
     start_timestamp: u64,
     end_timestamp: Option<u64>,
     duration_seconds: Option<u64>,
     confidence: Option<f64>,
-    /// As it was uploaded.
+    /// The file name of the upload.
     recording_filename: Option<String>,
     /// The same as `recording_url`.
     recording_path: Option<String>,
     /// The same as `thumbnail_url`.
     thumbnail_path: Option<String>,
-    /// `completed` once a recording came, else `pending`.
+    /// `completed` after a recording was received, otherwise `pending`.
     upload_status: &'static str,
     start_time: Moment,
     end_time: Option<Moment>,
-    /// Like `1m 5s`.
+    /// The duration as text, such as `1m 5s`.
     duration_str: Option<String>,
-    /// Null also when it is not kept any more.
+    /// The URL of the thumbnail. Also null after the thumbnail has expired.
     thumbnail_url: Option<String>,
-    /// Its HLS playlist. Null also when it is not kept any more.
+    /// The URL of the HLS playlist. Also null after the recording has expired.
     recording_url: Option<String>,
 }
 
@@ -75,30 +75,32 @@ struct CameraEvent {
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]
 struct Wanted {
-    /// Of this camera; of all if it is empty.
+    /// Only events of this camera. An empty value matches all cameras.
     #[param(required = false)]
     camera_id: String,
-    /// With this id.
+    /// Only events with this ID.
     #[param(required = false)]
     event_id: String,
-    /// Of exactly this type.
+    /// Only events of exactly this type.
     #[param(required = false)]
     activity_type: String,
-    /// At this time or later.
+    /// Only events at or after this time.
     #[param(required = false)]
     from: String,
-    /// Before this time.
+    /// Only entries before this time.
     #[param(required = false)]
     to: String,
-    /// Most events to answer.
+    /// Maximum number of events to return.
     #[param(minimum = 1, maximum = 1000, default = 50, required = false)]
     limit: u16,
-    /// From the `Link` of the page before.
+    /// The cursor from the `Link` header of the previous page.
     #[param(required = false)]
     cursor: String,
 }
 
-/// The events of cameras, the newest first, also those that have not ended.
+/// List camera events.
+///
+/// Newest first. Includes events that have not ended.
 #[utoipa::path(
     get,
     path = "/api/events",
@@ -227,14 +229,14 @@ impl CameraEvent {
     }
 }
 
-/// Which events are to go.
+/// Selects the events to delete.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 struct Cleanup {
-    /// Those that began and came more than so many days ago.
+    /// Delete events that started and were received more than this number of days ago.
     #[schema(minimum = 1, maximum = 4_294_967_295_u32)]
     days: u32,
-    /// Only count them.
+    /// Count the events without deleting them.
     dry_run: bool,
 }
 
@@ -247,27 +249,27 @@ impl Default for Cleanup {
     }
 }
 
-/// What went, or would.
+/// The result of a cleanup or its dry run.
 #[derive(Serialize, ToSchema)]
 struct CleanedUp {
-    /// `true`.
+    /// Always `true`.
     success: bool,
     days: u32,
     dry_run: bool,
     deleted_events: u64,
-    /// Their pictures, keys and segments.
+    /// Number of deleted pictures, keys and segments.
     deleted_files: u64,
     freed_bytes: u64,
 }
 
-/// Deletes the older events of cameras, with their pictures and recordings.
+/// Delete old camera events with their pictures and recordings.
 #[utoipa::path(
     post,
     path = "/api/admin/cleanup",
     operation_id = "cleanUpCameraEvents",
     tag = "cameras",
     request_body(content = Option<Cleanup>),
-    responses((status = 200, description = "How much it was", body = CleanedUp), OnChange)
+    responses((status = 200, description = "The numbers of deleted events and files", body = CleanedUp), OnChange)
 )]
 pub(super) async fn cleanup(
     State(context): State<Context>,

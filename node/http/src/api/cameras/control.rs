@@ -35,16 +35,16 @@ use crate::{
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct CameraPath {
-    /// The camera, in any case.
+    /// The camera ID, case-insensitive.
     id: String,
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct ModePath {
-    /// The camera, in any case.
+    /// The camera ID, case-insensitive.
     id: String,
-    /// `armed`, `livestreamonly` or `privacy`, in any case.
+    /// `armed`, `livestreamonly` or `privacy`, case-insensitive.
     #[param(example = "armed")]
     mode: String,
 }
@@ -52,32 +52,34 @@ pub(super) struct ModePath {
 /// A command that was published.
 #[derive(Serialize, ToSchema)]
 struct CameraCommand {
-    /// `true`.
+    /// Always `true`.
     success: bool,
-    /// Where.
+    /// The topic of the command.
     topic: String,
-    /// For people.
+    /// A free-text description.
     message: String,
 }
 
-/// What a camera is told when its settings are sent.
+/// The settings that Umbel sends to a camera.
 #[derive(Serialize, ToSchema)]
 pub(super) struct CameraSettings {
-    /// `true`.
+    /// Always `true`.
     success: bool,
-    /// All of them: what was ordered, and defaults for the rest.
+    /// All settings: the requested values, and defaults for the rest.
     #[schema(value_type = Object)]
     settings: Value,
 }
 
-/// Sets the mode. It is sent again whenever the camera connects.
+/// Set the mode of a camera.
+///
+/// Umbel resends the mode whenever the camera connects.
 #[utoipa::path(
     post,
     path = "/api/control/mode/{id}/{mode}",
     operation_id = "setCameraMode",
     tag = "cameras",
     params(ModePath),
-    responses((status = 200, description = "It is stored and published", body = CameraCommand), OnOne)
+    responses((status = 200, description = "The mode was stored and published", body = CameraCommand), OnOne)
 )]
 pub(super) async fn set_mode(
     State(context): State<Context>,
@@ -102,14 +104,14 @@ async fn after_last_report(context: &Context, id: &str) {
     }
 }
 
-/// Has a camera start anew.
+/// Reboot a camera.
 #[utoipa::path(
     post,
     path = "/api/control/reboot/{id}",
     operation_id = "rebootCamera",
     tag = "cameras",
     params(CameraPath),
-    responses((status = 200, description = "It is published", body = CameraCommand), OnOne)
+    responses((status = 200, description = "The message was published", body = CameraCommand), OnOne)
 )]
 pub(super) async fn reboot(
     State(context): State<Context>,
@@ -127,7 +129,9 @@ pub(super) async fn reboot(
     .await
 }
 
-/// Changes some settings and keeps the others. The camera gets all of them, now and whenever it connects.
+/// Update the settings of a camera.
+///
+/// Omitted settings keep their values. Umbel sends all settings now and whenever the camera connects.
 #[utoipa::path(
     post,
     path = "/api/control/settings/{id}",
@@ -135,7 +139,7 @@ pub(super) async fn reboot(
     tag = "cameras",
     params(CameraPath),
     request_body(content = Object, example = json!({"nightVision": "ON"})),
-    responses((status = 200, description = "They are stored and published", body = CameraCommand), OnChange)
+    responses((status = 200, description = "The settings were stored and published", body = CameraCommand), OnChange)
 )]
 pub(super) async fn change_settings(
     State(context): State<Context>,
@@ -149,14 +153,14 @@ pub(super) async fn change_settings(
     order(&context, (&principal, &scope), &id, "settings", &parameters).await
 }
 
-/// The settings of a camera.
+/// Get the settings of a camera.
 #[utoipa::path(
     get,
     path = "/api/control/settings/{id}",
     operation_id = "getCameraSettings",
     tag = "cameras",
     params(CameraPath),
-    responses((status = 200, description = "Its settings", body = CameraSettings), OnOne)
+    responses((status = 200, description = "The settings", body = CameraSettings), OnOne)
 )]
 pub(super) async fn settings(
     State(context): State<Context>,

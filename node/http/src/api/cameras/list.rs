@@ -31,34 +31,36 @@ const AT_ONCE: usize = 32;
 #[derive(Serialize, ToSchema)]
 pub(super) struct Camera {
     id: String,
-    /// Its attribute `name`, or else its id.
+    /// The attribute `name`, or else the camera ID.
     name: String,
-    /// As it said last.
+    /// The IP address that the camera last reported.
     ip: Option<String>,
-    /// Its mode in lower case, as ordered or reported last: `armed`, `livestreamonly`, `privacy` or `unknown`.
+    /// The last requested or reported mode: `armed`, `livestreamonly`, `privacy` or `unknown`.
     status: String,
     /// `connected` or `disconnected`.
     connection_status: &'static str,
-    /// The same for people.
+    /// The connection status as display text.
     connection_status_str: &'static str,
-    /// Seconds since 1970.
+    /// When the camera was last active, in Unix seconds.
     last_seen: Option<u64>,
     firmware_version: Option<String>,
-    /// Its events in the last 24 hours.
+    /// Number of events in the last 24 hours.
     activity_24h: u64,
-    /// Its attribute `rtsp_url`.
+    /// The attribute `rtsp_url`.
     rtsp_url: Option<String>,
 }
 
-/// The cameras, in the order of their ids.
+/// List cameras.
+///
+/// Sorted by ID.
 #[utoipa::path(
     get,
     path = "/api/cameras",
     operation_id = "listCameras",
     tag = "cameras",
     params(
-        ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, nullable = false, description = "Most cameras to answer; 1000 without it"),
-        ("cursor" = Option<String>, Query, nullable = false, description = "From the `Link` of the page before"),
+        ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, nullable = false, description = "Maximum number of cameras to return. Default: 1000"),
+        ("cursor" = Option<String>, Query, nullable = false, description = "The cursor from the `Link` header of the previous page"),
     ),
     responses(
         (status = 200, description = "A page of cameras", body = Vec<Camera>,

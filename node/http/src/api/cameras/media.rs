@@ -30,16 +30,16 @@ pub(super) const PLAYLIST: &str = ".m3u8";
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct EventPath {
-    /// The id of the event; of a playlist, with `.m3u8` behind it.
+    /// The event ID. For a playlist, append `.m3u8`.
     event: String,
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct SegmentPath {
-    /// The id of the event.
+    /// The event ID.
     event: String,
-    /// Like `2.ts`.
+    /// The segment name, such as `2.ts`.
     segment: String,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct SegmentPath {
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]
 struct Whose {
-    /// The camera. Without it: the first that used this id.
+    /// The camera ID. Default: the first camera that used this event ID.
     #[param(required = false)]
     camera_id: String,
 }
@@ -111,7 +111,7 @@ async fn respond(
         .await
 }
 
-/// The picture of an event.
+/// Get the thumbnail of a camera event.
 #[utoipa::path(
     get,
     path = "/api/media/thumbnail/{event}",
@@ -120,8 +120,8 @@ async fn respond(
     params(EventPath, Whose),
     responses(
         (status = 200, description = "The picture", content(("image/jpeg"), ("image/png"))),
-        (status = 206, description = "The `Range` that was asked for"),
-        (status = 416, description = "It has no such `Range`"),
+        (status = 206, description = "The requested range"),
+        (status = 416, description = "The range is not satisfiable"),
         OnOne
     )
 )]
@@ -143,7 +143,9 @@ pub(super) async fn thumbnail(
     respond(&context, &event, THUMBNAIL, &headers).await
 }
 
-/// The recording of an event as an HLS playlist, in the best resolution that came.
+/// Get the recording of a camera event as an HLS playlist.
+///
+/// The playlist uses the highest resolution that was uploaded.
 #[utoipa::path(
     get,
     path = "/api/media/playlist/{event}",
@@ -181,7 +183,7 @@ pub(super) async fn playlist(
         .into_response())
 }
 
-/// The AES-128 key of a recording.
+/// Get the AES-128 key of a recording.
 #[utoipa::path(
     get,
     path = "/api/media/key/{event}",
@@ -189,9 +191,9 @@ pub(super) async fn playlist(
     tag = "cameras",
     params(EventPath, Whose),
     responses(
-        (status = 200, description = "16 bytes", content_type = "application/octet-stream"),
-        (status = 206, description = "The `Range` that was asked for"),
-        (status = 416, description = "It has no such `Range`"),
+        (status = 200, description = "The key, 16 bytes", content_type = "application/octet-stream"),
+        (status = 206, description = "The requested range"),
+        (status = 416, description = "The range is not satisfiable"),
         OnOne
     )
 )]
@@ -206,7 +208,9 @@ pub(super) async fn key(
     respond(&context, &event, KEY, &headers).await
 }
 
-/// A segment of a recording, encrypted in CBC mode with an IV of zeros.
+/// Get a segment of a recording.
+///
+/// The segment is encrypted in CBC mode with an all-zero IV.
 #[utoipa::path(
     get,
     path = "/api/media/segment/{event}/{segment}",
@@ -215,8 +219,8 @@ pub(super) async fn key(
     params(SegmentPath, Whose),
     responses(
         (status = 200, description = "The segment", content_type = "video/MP2T"),
-        (status = 206, description = "The `Range` that was asked for"),
-        (status = 416, description = "It has no such `Range`"),
+        (status = 206, description = "The requested range"),
+        (status = 416, description = "The range is not satisfiable"),
         OnOne
     )
 )]

@@ -26,7 +26,7 @@ const PART_BYTES: usize = 64 << 10;
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `export` reads")]
 struct Which {
-    /// Only this table, as CSV.
+    /// Export only this table, as CSV.
     #[param(
         required = false,
         pattern = "^(devicetypes|devicetemplates|datapoints|devices|connectors|pins)$"
@@ -34,8 +34,10 @@ struct Which {
     csv: String,
 }
 
-/// All tables as JSON, or one as CSV. An answer that cannot be finished breaks off. Claiming codes are shown only to somebody
-/// who may change them.
+/// Export controller metadata.
+///
+/// Returns all tables as JSON, or one table as CSV. If the export cannot be completed, the server aborts the response. Claiming
+/// codes are included only if the caller has permission to change them.
 #[utoipa::path(
     get,
     path = "/api/v1/controller-metadata",

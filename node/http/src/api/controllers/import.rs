@@ -40,10 +40,10 @@ static AT_ONCE: Semaphore = Semaphore::const_new(2);
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `import` reads")]
 struct How {
-    /// Check everything, count, and change nothing.
+    /// Validate and count the rows without changing anything.
     #[param(required = false)]
     dry_run: bool,
-    /// Which table a CSV file is, if its columns do not tell.
+    /// The table of a CSV file, if its columns do not identify it.
     #[param(
         required = false,
         pattern = "^(devicetypes|devicetemplates|datapoints|devices|connectors|pins)$"
@@ -51,30 +51,33 @@ struct How {
     table: String,
 }
 
-/// What an import did, or would do.
+/// The result of an import or its dry run.
 #[derive(Serialize, ToSchema)]
 pub(super) struct MetadataImported {
-    /// Whether nothing was changed.
+    /// Whether this was a dry run.
     dry_run: bool,
-    /// By table.
+    /// The row counts by table.
     tables: BTreeMap<String, RowCounts>,
-    /// What was left out, or may not be meant so.
+    /// Warnings about ignored or suspicious data.
     warnings: Vec<String>,
 }
 
-/// What became of the rows of a table.
+/// The import counts of one table.
 #[derive(Serialize, ToSchema)]
 struct RowCounts {
-    /// They are new.
+    /// Number of new rows.
     created: u64,
-    /// They were different.
+    /// Number of changed rows.
     updated: u64,
-    /// They were so already.
+    /// Number of unchanged rows.
     unchanged: u64,
 }
 
-/// Adds rows, or replaces those with the same ids; others stay. With one fault nothing is changed, and `errors` names table, row
-/// and column. The same again changes nothing, and finishes an import that broke off. At most 20,000 rows and 8 MiB.
+/// Import controller metadata.
+///
+/// Adds rows and replaces rows with the same ID. Other rows are kept. If any row is invalid, nothing changes, and `errors` names
+/// the table, row and column. The import is idempotent, so repeat it to complete an interrupted one. The limits are 20,000 rows
+/// and 8 MiB.
 #[utoipa::path(
     post,
     path = "/api/v1/controller-metadata",
@@ -82,11 +85,11 @@ struct RowCounts {
     tag = "controllers",
     params(How),
     request_body(
-        description = "JSON with a list of rows for each table. Also one table as `text/csv`, or files as `multipart/form-data`",
+        description = "JSON with a list of rows per table, one table as `text/csv`, or files as `multipart/form-data`",
         content = BTreeMap<String, Vec<MetadataRow>>,
         example = json!({"devices": [{"deviceid": 1, "macaddress": "02005e1000a1"}]})
     ),
-    responses((status = 200, description = "What became of the rows", body = MetadataImported), OnChange)
+    responses((status = 200, description = "The result of the import", body = MetadataImported), OnChange)
 )]
 pub(super) async fn import(
     tables: Tables,

@@ -38,7 +38,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// A row: its columns by name, without those that are null.
+/// A row, as values by column name. Null columns are omitted.
 #[derive(Deserialize, Serialize, ToSchema)]
 #[schema(value_type = BTreeMap<String, Value>, example = json!({"connectorid": 1, "position": 1, "deviceid": 5}))]
 struct MetadataRow(Map<String, Value>);

@@ -42,7 +42,7 @@ pub(super) struct RowPath {
         example = "pins"
     )]
     table: String,
-    /// The id of the row.
+    /// The row ID.
     #[param(value_type = i32, minimum = 0, maximum = 2_147_483_647, example = 1)]
     row: u32,
 }
@@ -61,16 +61,18 @@ impl RowPath {
 /// A page of a table.
 #[derive(Serialize, ToSchema)]
 struct MetadataPage {
-    /// The names of its columns, the id first.
+    /// The column names, starting with the ID column.
     columns: Vec<&'static str>,
-    /// In the order of ids; data points by template, connectors and pins by controller.
+    /// The rows, sorted by ID. Data points are sorted by template, and connectors and pins by controller.
     items: Vec<MetadataRow>,
-    /// Cursor of the next page, absent on the last.
+    /// The cursor of the next page. Omitted on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
 }
 
-/// The rows of a table. Those of one controller or template are on one page, so that may have more than `limit`.
+/// List the rows of a metadata table.
+///
+/// The rows of one controller or template stay on one page, so a page can have more than `limit` rows.
 #[utoipa::path(
     get,
     path = "/api/v1/controller-metadata/{table}",
@@ -114,7 +116,7 @@ pub(super) async fn list(
     }))
 }
 
-/// One row.
+/// Get a metadata row.
 #[utoipa::path(
     get,
     path = "/api/v1/controller-metadata/{table}/{row}",
@@ -134,7 +136,9 @@ pub(super) async fn get(
     Ok(Json(MetadataRow(tables.shown(&row).members())))
 }
 
-/// Makes a row, or replaces it: columns that are left out become null. The next frame is decoded by it, on every node.
+/// Create or replace a metadata row.
+///
+/// Omitted columns become null. All nodes use the row from the next frame on.
 #[utoipa::path(
     put,
     path = "/api/v1/controller-metadata/{table}/{row}",
@@ -143,7 +147,7 @@ pub(super) async fn get(
     params(RowPath),
     request_body = MetadataRow,
     responses(
-        (status = 200, description = "The row as it is now", body = MetadataRow),
+        (status = 200, description = "The updated row", body = MetadataRow),
         (status = 201, description = "The new row", body = MetadataRow),
         OnChange
     )
@@ -173,15 +177,17 @@ pub(super) async fn put(
     Ok((status, Extension(change), Json(MetadataRow(row.members()))))
 }
 
-/// Deletes a row with what belongs to it: the data points of a template, the connectors of a controller, the pins of a connector.
-/// A sensor leaves its pins empty, and goes from the registry.
+/// Delete a metadata row and its dependent rows.
+///
+/// Also deletes the data points of a template, the connectors of a controller or the pins of a connector. Deleting a sensor
+/// clears its pins and removes it from the registry.
 #[utoipa::path(
     delete,
     path = "/api/v1/controller-metadata/{table}/{row}",
     operation_id = "deleteMetadataRow",
     tag = "controllers",
     params(RowPath),
-    responses((status = 204, description = "It is gone"), OnOne)
+    responses((status = 204, description = "Deleted"), OnOne)
 )]
 pub(super) async fn delete(
     tables: Tables,

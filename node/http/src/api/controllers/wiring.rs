@@ -21,80 +21,82 @@ use crate::{
     time::Moment,
 };
 
-/// What the metadata says of a controller.
+/// The wiring of a controller, according to the metadata.
 #[derive(Default, Serialize, ToSchema)]
 pub(super) struct Wiring {
-    /// Its row in `devices`; null if none has its address.
+    /// The ID of the controller's row in `devices`. Null if no row has its address.
     deviceid: Option<i32>,
-    /// What that calls it.
+    /// The name in that row.
     devicename: Option<String>,
-    /// In the order of their numbers.
+    /// The connectors, sorted by number.
     connectors: Vec<WiredConnector>,
 }
 
 /// A connector.
 #[derive(Serialize, ToSchema)]
 struct WiredConnector {
-    /// Its row.
+    /// The row ID of the connector.
     connectorid: i32,
-    /// 1 for `J1`.
+    /// The connector number: 1 for `J1`.
     connectornumber: i32,
-    /// In the order of their positions.
+    /// The pins, sorted by position.
     pins: Vec<WiredPin>,
 }
 
 /// A pin.
 #[derive(Serialize, ToSchema)]
 struct WiredPin {
-    /// Its row.
+    /// The row ID of the connector.
     pinid: i32,
-    /// 1 for `sensor-1`.
+    /// The pin position: 1 for `sensor-1`.
     position: i32,
-    /// What is at it.
+    /// The sensor connected to the pin.
     sensor: Option<WiredSensor>,
 }
 
-/// A device at a pin.
+/// A sensor connected to a pin.
 #[derive(Serialize, ToSchema)]
 struct WiredSensor {
-    /// Its row.
+    /// The row ID of the connector.
     deviceid: i32,
-    /// What that calls it.
+    /// The name in that row.
     devicename: Option<String>,
-    /// Its name in the registry, under which it has latest values, history and alerts.
+    /// The sensor's device ID in the registry, used for its latest values, history and alerts.
     #[schema(value_type = String, example = "f2-sensor-5")]
     device: DeviceId,
-    /// Those of its template.
+    /// The data points of the sensor's template.
     datapoints: Vec<WiredDatapoint>,
 }
 
 /// A data point, and its latest value.
 #[derive(Serialize, ToSchema)]
 struct WiredDatapoint {
-    /// Its row.
+    /// The row ID of the connector.
     datapointid: i32,
-    /// The name of its metric.
+    /// The metric name.
     metric: String,
-    /// To be shown before the value.
+    /// Text to display before the value.
     prepend: String,
-    /// To be shown behind it: the unit.
+    /// Text to display after the value: the unit.
     append: String,
-    /// Digits behind the point.
+    /// Number of decimal places.
     decimals: i32,
-    /// Null if none came yet, or if your rights do not reach to the sensor.
+    /// The latest value. Null if there is none yet, or if you have no permission to read the sensor.
     value: Option<f64>,
-    /// When it came.
+    /// When the heartbeat was received.
     at: Option<Moment>,
 }
 
-/// The connectors and pins of an F2 controller, with the latest values of its sensors.
+/// Get the wiring of an F2 controller.
+///
+/// Returns its connectors and pins, with the latest values of its sensors.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/wiring",
     operation_id = "getWiring",
     tag = "controllers",
     params(DevicePath),
-    responses((status = 200, description = "Its wiring; empty if the metadata does not have it", body = Wiring), OnDevice)
+    responses((status = 200, description = "The wiring. Empty if the controller is not in the metadata", body = Wiring), OnDevice)
 )]
 pub(super) async fn get(
     State(context): State<Context>,

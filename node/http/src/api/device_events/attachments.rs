@@ -29,13 +29,13 @@ use crate::{
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(in crate::api) struct AttachmentPath {
-    /// The device.
+    /// The device ID.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "camera-1")]
     pub(in crate::api) id: DeviceId,
-    /// The event, as the device calls it.
+    /// The event ID that the device assigned.
     #[param(value_type = String, min_length = 1, max_length = 128, example = "e-1")]
     pub(in crate::api) event: EventId,
-    /// The attachment.
+    /// The attachment name.
     #[param(min_length = 1, max_length = 128, example = "image")]
     pub(in crate::api) name: String,
 }
@@ -46,14 +46,16 @@ pub(in crate::api) struct AttachmentPath {
 #[expect(dead_code, reason = "describes a body")]
 struct FileContent(Vec<u8>);
 
-/// The event has an attachment of this name.
+/// Confirms that the event has an attachment with this name.
 #[derive(Serialize, ToSchema)]
 struct Attached {
-    /// Its path.
+    /// The URL path of the attachment.
     url: String,
 }
 
-/// A picture or a recording, through any node. `Range` asks for a part. What a browser might run is served as
+/// Download an attachment.
+///
+/// Any node can serve it. Supports `Range` requests. Content that a browser could execute is served as
 /// `application/octet-stream`.
 #[utoipa::path(
     get,
@@ -62,9 +64,9 @@ struct Attached {
     tag = "events",
     params(AttachmentPath),
     responses(
-        (status = 200, description = "Its bytes", body = FileContent, content_type = "*/*"),
-        (status = 206, description = "Some of them", body = FileContent, content_type = "*/*"),
-        (status = 416, description = "It has none of those asked for"),
+        (status = 200, description = "The file", body = FileContent, content_type = "*/*"),
+        (status = 206, description = "The requested range", body = FileContent, content_type = "*/*"),
+        (status = 416, description = "The range is not satisfiable"),
         OnDevice
     )
 )]
@@ -80,7 +82,9 @@ pub(super) async fn get(
     events.respond(attachment, &headers).await
 }
 
-/// Adds a file to an event, which need not have come yet. If it has one of this name, that one stays.
+/// Upload an attachment.
+///
+/// The attachment can arrive before its event. An existing attachment with the same name is not replaced.
 #[utoipa::path(
     put,
     path = "/api/v1/devices/{id}/events/{event}/attachments/{name}",
@@ -88,7 +92,7 @@ pub(super) async fn get(
     tag = "events",
     params(AttachmentPath),
     request_body(content = FileContent, content_type = "application/octet-stream"),
-    responses((status = 200, description = "It is stored", body = Attached), OnWrite)
+    responses((status = 200, description = "The attachment is stored", body = Attached), OnWrite)
 )]
 pub(super) async fn put(
     State(context): State<Context>,

@@ -28,7 +28,7 @@ use crate::{
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct PersonPath {
-    /// The id that events and enrolments have.
+    /// The person ID used in events and enrollments.
     #[param(value_type = String, min_length = 1, max_length = 128, example = "EMP-20417")]
     person: PersonId,
 }
@@ -37,21 +37,21 @@ pub(super) struct PersonPath {
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]
 struct Trial {
-    /// Only counts.
+    /// Count without deleting anything.
     #[param(required = false, default = false)]
     dry_run: bool,
 }
 
-/// What was deleted.
+/// The result of a deletion.
 #[derive(Serialize, ToSchema)]
 struct EventsDeleted {
-    /// Events.
+    /// Number of deleted events.
     events: u64,
-    /// Their pictures and recordings. Nobody is served them any more.
+    /// Number of deleted pictures and recordings. Umbel no longer serves them.
     attachments: u64,
-    /// Entries of enrolment lists.
+    /// Number of deleted enrollment entries.
     enrollments: u64,
-    /// Nodes that could not delete their files now. They do as soon as they can.
+    /// Nodes that could not delete their files yet. They delete them as soon as they can.
     pending_nodes: Vec<u64>,
     /// Edge sites that have not confirmed the deletion yet. Repeat the request with `dry_run` to check again. Absent if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -87,14 +87,14 @@ async fn delete(
     Ok((audited, Json(answer)).into_response())
 }
 
-/// Deletes an event with its files.
+/// Delete an event and its attachments.
 #[utoipa::path(
     delete,
     path = "/api/v1/devices/{id}/events/{event}",
     operation_id = "deleteDeviceEvent",
     tag = "events",
     params(EventPath),
-    responses((status = 200, description = "It is deleted", body = EventsDeleted), OnDevice)
+    responses((status = 200, description = "The event was deleted", body = EventsDeleted), OnDevice)
 )]
 pub(super) async fn event(
     State(context): State<Context>,
@@ -117,14 +117,16 @@ fn about(person: PersonId, scope: &Scope) -> Filter {
     }
 }
 
-/// Deletes the events about a person with their files, on all devices that the right is for.
+/// Delete the events of a person.
+///
+/// Deletes the events and their attachments on all devices in the caller's device scope.
 #[utoipa::path(
     delete,
     path = "/api/v1/persons/{person}/events",
     operation_id = "deleteEventsOfPerson",
     tag = "events",
     params(PersonPath, Trial),
-    responses((status = 200, description = "They are deleted", body = EventsDeleted), Always)
+    responses((status = 200, description = "The events were deleted", body = EventsDeleted), Always)
 )]
 pub(super) async fn events_of_person(
     State(context): State<Context>,
@@ -142,15 +144,17 @@ pub(super) async fn events_of_person(
     .await
 }
 
-/// The same, and takes the person off every enrolment list, so that devices forget the face with their next sync. Needs the right
-/// to delete `enrollments`, too.
+/// Delete the events and enrollments of a person.
+///
+/// Deletes the events with their attachments, and removes the person from every enrollment list. Devices remove the face at their
+/// next sync. Also requires permission to delete `enrollments`.
 #[utoipa::path(
     delete,
     path = "/api/v1/persons/{person}",
     operation_id = "deletePerson",
     tag = "events",
     params(PersonPath, Trial),
-    responses((status = 200, description = "All is deleted", body = EventsDeleted), Always)
+    responses((status = 200, description = "The events and enrollments were deleted", body = EventsDeleted), Always)
 )]
 pub(super) async fn person(
     State(context): State<Context>,

@@ -29,21 +29,21 @@ use crate::{
     problem::Problem,
 };
 
-/// Which events.
+/// Event filters.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `wanted` reads")]
 struct Which {
-    /// About this person.
+    /// Only events about this person.
     #[param(required = false, min_length = 1, max_length = 128)]
     person: String,
-    /// Of this kind.
+    /// Only events of this kind.
     #[param(required = false, min_length = 1, max_length = 128)]
     kind: String,
-    /// From then on: RFC 3339, a date, `-24h`, or seconds or milliseconds since 1970.
+    /// Only events at or after this time: RFC 3339, a date, `-24h`, or Unix time in seconds or milliseconds.
     #[param(required = false, example = "-24h")]
     from: String,
-    /// Before then.
+    /// Only events before this time.
     #[param(required = false, example = "now")]
     to: String,
 }
@@ -52,10 +52,10 @@ struct Which {
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `wanted` reads")]
 struct Whose {
-    /// Of this device.
+    /// Only events of this device.
     #[param(required = false, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
     device: String,
-    /// With this id. Several devices may use the same.
+    /// Only events with this ID. Several devices can use the same ID.
     #[param(required = false, min_length = 1, max_length = 128)]
     id: String,
 }
@@ -64,7 +64,7 @@ struct Whose {
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `of_device` reads")]
 struct Order {
-    /// `time`: the latest first, by the device's clock. `arrival`: as they came, the first one first; it takes no filters.
+    /// `time`: newest first, by the device's clock. `arrival`: in order of arrival, oldest first. `arrival` allows no filters.
     #[param(required = false, default = "time", pattern = "^(time|arrival)$")]
     order: String,
 }
@@ -73,15 +73,15 @@ struct Order {
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `count` reads")]
 struct Since {
-    /// From then on.
+    /// Count events at or after this time.
     #[param(required = false, default = "-24h")]
     from: String,
 }
 
-/// How many events.
+/// An event count.
 #[derive(Serialize, ToSchema)]
 pub(super) struct EventCount {
-    /// So many.
+    /// Number of events.
     count: u64,
 }
 
@@ -124,14 +124,16 @@ async fn latest(
     Ok(page(parameters, found.events, found.next))
 }
 
-/// Events of all devices, the latest first.
+/// List the events of all devices.
+///
+/// Newest first.
 #[utoipa::path(
     get,
     path = "/api/v1/device-events",
     operation_id = "listDeviceEvents",
     tag = "events",
     params(Whose, Which, Wanted, Paging),
-    responses((status = 200, description = "A page", body = DeviceEvents), Always)
+    responses((status = 200, description = "A page of results", body = DeviceEvents), Always)
 )]
 pub(super) async fn of_fleet(
     State(context): State<Context>,
@@ -149,14 +151,14 @@ pub(super) async fn of_fleet(
     latest(&context, &parameters, filter).await
 }
 
-/// Events of a device.
+/// List the events of a device.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/events",
     operation_id = "listEventsOfDevice",
     tag = "events",
     params(DevicePath, Which, Order, Paging),
-    responses((status = 200, description = "A page", body = DeviceEvents), OnDevice)
+    responses((status = 200, description = "A page of results", body = DeviceEvents), OnDevice)
 )]
 pub(super) async fn of_device(
     State(context): State<Context>,
@@ -193,7 +195,7 @@ pub(super) async fn of_device(
     Ok(page(&parameters, found, next))
 }
 
-/// One event.
+/// Get an event.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/events/{event}",
@@ -210,14 +212,14 @@ pub(super) async fn get(
     Ok(Json(event.into()))
 }
 
-/// How many events a device has had lately.
+/// Count the recent events of a device.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/event-count",
     operation_id = "countEventsOfDevice",
     tag = "events",
     params(DevicePath, Since),
-    responses((status = 200, description = "How many", body = EventCount), OnDevice)
+    responses((status = 200, description = "The number of events", body = EventCount), OnDevice)
 )]
 pub(super) async fn count(
     State(context): State<Context>,

@@ -46,10 +46,10 @@ pub(super) fn events(context: &Context) -> Result<Events, Problem> {
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 struct EventPath {
-    /// The device.
+    /// The device ID.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "camera-1")]
     id: DeviceId,
-    /// The event, as the device calls it.
+    /// The event ID that the device assigned.
     #[param(value_type = String, min_length = 1, max_length = 128, example = "e-1")]
     event: EventId,
 }

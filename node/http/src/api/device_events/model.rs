@@ -7,53 +7,53 @@ use utoipa::ToSchema;
 
 use crate::time::Moment;
 
-/// Something that a device saw or heard.
+/// An event that a device observed.
 #[derive(Serialize, ToSchema)]
 pub(super) struct DeviceEvent {
-    /// Whose it is.
+    /// The device ID.
     device: String,
-    /// As the device calls it.
+    /// The event ID that the device assigned.
     id: String,
-    /// Rises with the order in which the device's events arrived, with gaps.
+    /// A number that increases, with gaps, in the order in which the device's events arrived.
     number: u64,
-    /// What happened, in the words of the device; null while only other parts came.
+    /// The event kind, as the device names it. Null until the part with the kind arrives.
     kind: Option<String>,
-    /// When, by the device's clock; as `received_at` if it did not say.
+    /// The time of the event by the device's clock. Equal to `received_at` if the device sent no time.
     at: Moment,
-    /// When its first part came.
+    /// When the first part of the event was received.
     received_at: Moment,
-    /// When it was over.
+    /// When the event ended.
     ended_at: Option<Moment>,
-    /// Whom it is about.
+    /// The person that the event is about.
     person: Option<String>,
-    /// How sure the device is, from 0 to 1.
+    /// The device's confidence, from 0 to 1.
     confidence: Option<f64>,
-    /// What else the device said.
+    /// Additional data from the device.
     #[schema(value_type = HashMap<String, Value>)]
     data: Map<String, Value>,
-    /// Pictures and recordings, until their time is over.
+    /// The pictures and recordings that have not expired.
     attachments: Vec<EventAttachment>,
 }
 
 /// A picture or a recording.
 #[derive(Serialize, ToSchema)]
 pub(super) struct EventAttachment {
-    /// Such as `image`.
+    /// The attachment name, such as `image`.
     name: String,
-    /// What its sender said that it is.
+    /// The content type that the sender declared.
     content_type: String,
-    /// Its bytes.
+    /// The size in bytes.
     size: u64,
-    /// Its path, on any node.
+    /// The URL path, valid on any node.
     url: String,
 }
 
 /// A page of events.
 #[derive(Serialize, ToSchema)]
 pub(super) struct DeviceEvents {
-    /// The events. With several filters there may be few or none, and still a next page.
+    /// The events. With several filters, a page can be short or empty and still have a `next` cursor.
     pub(super) items: Vec<DeviceEvent>,
-    /// The cursor of the next page, if there may be one.
+    /// The cursor of the next page, if more events might exist.
     pub(super) next: Option<String>,
 }
 

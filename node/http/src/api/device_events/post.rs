@@ -24,41 +24,41 @@ use crate::{
     problem::Problem,
 };
 
-/// Events of one device, in their order: at most 1,000 and 3 MiB.
+/// An ordered batch of events from one device. The limits are 1,000 events and 3 MiB.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewEvents {
-    /// Each is judged by itself.
+    /// The events. Each is validated separately.
     #[schema(value_type = Vec<NewEvent>, max_items = 1000)]
     events: Vec<Value>,
 }
 
-/// An event, or a part of one. What is known of an event already stays as it is.
+/// An event or a part of one. Fields that are already stored for the event do not change.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewEvent {
-    /// The device chooses it, and sends the same again if it is not sure that the event arrived.
+    /// The event ID, chosen by the device. A retry uses the same ID.
     #[schema(value_type = String, min_length = 1, max_length = 128, example = "e-1")]
     id: EventId,
-    /// What happened: any word.
+    /// The event kind: any word.
     #[schema(example = "door_open")]
     kind: Option<String>,
-    /// When, in RFC 3339.
+    /// The time of the event, in RFC 3339.
     #[serde(default)]
     #[schema(value_type = Option<String>, example = "2026-12-05T08:00:00Z")]
     at: Value,
-    /// When it was over.
+    /// When the event ended.
     #[serde(default)]
     #[schema(value_type = Option<String>)]
     ended_at: Value,
-    /// Whom it is about: an id, not a name.
+    /// The ID of the person that the event is about. Do not use a name.
     #[schema(value_type = Option<String>)]
     person: Option<PersonId>,
-    /// How sure the device is.
+    /// The device's confidence.
     #[serde(default)]
     #[schema(value_type = Option<f64>, minimum = 0, maximum = 1)]
     confidence: Value,
-    /// Anything else, up to 8 KiB.
+    /// Additional data, up to 8 KiB.
     #[schema(value_type = Option<Object>)]
     data: Option<Map<String, Value>>,
     /// Small pictures.
@@ -66,7 +66,7 @@ struct NewEvent {
     attachments: Vec<NewAttachment>,
 }
 
-/// A picture inside its event.
+/// A picture embedded in an event.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewAttachment {
@@ -74,28 +74,28 @@ struct NewAttachment {
     name: String,
     #[schema(example = "image/jpeg")]
     content_type: String,
-    /// Its bytes.
+    /// The size in bytes.
     base64: String,
 }
 
-/// What became of events.
+/// The result of submitting events.
 #[derive(Default, Serialize, ToSchema)]
 struct EventsTaken {
-    /// So many are stored, now or before.
+    /// Number of events stored by this request or an earlier one.
     accepted: usize,
-    /// So many of those are new.
+    /// Number of accepted events that are new.
     created: usize,
-    /// So many will never be taken.
+    /// Number of events that were rejected permanently.
     rejected: usize,
-    /// Why.
+    /// The reason.
     errors: Vec<EventRejected>,
 }
 
 #[derive(Serialize, ToSchema)]
 struct EventRejected {
-    /// Its place in the request, from 0.
+    /// The zero-based position of the event in the request.
     index: usize,
-    /// Its id, if it has one.
+    /// The event ID, if the event has one.
     id: Option<String>,
     error: String,
 }
@@ -122,8 +122,10 @@ fn read(event: Value) -> Incoming {
     Ok((part, files.collect::<Result<_, String>>()?))
 }
 
-/// Stores events, and answers when they are replicated. After 429, 503 or 504 the same request can be sent again. A device may
-/// show its own certificate.
+/// Submit events of a device.
+///
+/// Responds after the events are replicated. You can safely retry after 429, 503 or 504. A device can authenticate with its own
+/// certificate.
 #[utoipa::path(
     post,
     path = "/api/v1/devices/{id}/events",
@@ -132,8 +134,8 @@ fn read(event: Value) -> Incoming {
     params(DevicePath),
     request_body = NewEvents,
     responses(
-        (status = 200, description = "All are stored", body = EventsTaken),
-        (status = 207, description = "Some were rejected, and the others are stored", body = EventsTaken),
+        (status = 200, description = "All events are stored", body = EventsTaken),
+        (status = 207, description = "Some events were rejected, and the others are stored", body = EventsTaken),
         OnChange
     )
 )]

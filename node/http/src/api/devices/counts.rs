@@ -17,12 +17,12 @@ use crate::{
     problem::{Kind, Problem},
 };
 
-/// Which devices are counted.
+/// Selects the devices to count.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `filter` reads")]
 struct Counting {
-    /// Those that a query wants; `*` for all. Without it the path is that of a device called `count`.
+    /// A device query, or `*` for all devices. Without this parameter, the path refers to a device named `count`.
     #[param(
         min_length = 1,
         max_length = 1024,
@@ -31,16 +31,17 @@ struct Counting {
     q: String,
 }
 
-/// By what devices are counted.
+/// Parameters for counting devices by a field.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `counts` reads")]
 #[expect(clippy::struct_field_names, reason = "the parameter is called so")]
 struct By {
-    /// A field of queries, like `site`, `state` or `attributes.model`. Without it the path is that of a device called `counts`.
+    /// The query field to group by, such as `site`, `state` or `attributes.model`. Without this parameter, the path refers to a
+    /// device named `counts`.
     #[param(min_length = 1, max_length = 140, example = "site")]
     by: String,
-    /// Those that a query wants, in the language of AWS fleet indexing.
+    /// A device query in the AWS fleet indexing syntax.
     #[param(
         required = false,
         min_length = 1,
@@ -48,19 +49,19 @@ struct By {
         example = "state:offline"
     )]
     q: String,
-    /// Most values to answer.
+    /// Maximum number of values to return.
     #[param(minimum = 1, maximum = 1000, default = 100, required = false)]
     limit: u16,
 }
 
-/// How many devices there are.
+/// Count devices.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/count",
     operation_id = "countDevices",
     tag = "devices",
     params(Counting, Which),
-    responses((status = 200, description = "Their number", body = DeviceCount), Always)
+    responses((status = 200, description = "The number of devices", body = DeviceCount), Always)
 )]
 pub(in crate::api) async fn count(
     State(context): State<Context>,
@@ -72,14 +73,16 @@ pub(in crate::api) async fn count(
     Ok(Json(DeviceCount::from(counted)).into_response())
 }
 
-/// How many devices have each value of a field, those values first that most have.
+/// Count devices by the value of a field.
+///
+/// The most frequent value comes first.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/counts",
     operation_id = "countDevicesBy",
     tag = "devices",
     params(By, Which),
-    responses((status = 200, description = "Their numbers", body = DeviceCounts), Always)
+    responses((status = 200, description = "The number of devices per value", body = DeviceCounts), Always)
 )]
 pub(in crate::api) async fn counts(
     State(context): State<Context>,

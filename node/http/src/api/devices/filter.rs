@@ -15,40 +15,40 @@ use crate::{
     problem::Problem,
 };
 
-/// Which devices.
+/// Device filters.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `filter` reads")]
 pub(in crate::api) struct Which {
-    /// Any of these states.
+    /// Only devices in one of these states.
     #[param(required = false)]
     state: Vec<model::State>,
-    /// Attribute `type`.
+    /// Only devices of this type.
     #[param(required = false, min_length = 1, max_length = 128)]
     r#type: String,
-    /// Attribute `site`.
+    /// Only devices at this site.
     #[param(required = false, min_length = 1, max_length = 128)]
     site: String,
-    /// Attribute `region`.
+    /// Only devices in this region.
     #[param(required = false, min_length = 1, max_length = 128)]
     region: String,
-    /// Every one of these tags: `name=value`.
+    /// Only devices that have all of these tags, each given as `name=value`.
     #[param(required = false, schema_with = tags)]
     tag: Vec<String>,
-    /// Within so many kilometres of a position: `LAT,LNG,KM`.
+    /// Only devices within a radius in kilometres of a position: `LAT,LNG,KM`.
     #[param(required = false, example = "52.52,13.405,2.5")]
     near: String,
-    /// Within a bounding box: `WEST,SOUTH,EAST,NORTH`.
+    /// Only devices within a bounding box: `WEST,SOUTH,EAST,NORTH`.
     #[param(required = false, example = "13.0,52.3,13.8,52.7")]
     bbox: String,
 }
 
-/// Which of these.
+/// Query filter.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `filter` reads")]
 pub(in crate::api) struct Wanted {
-    /// Those that a query wants, in the language of AWS fleet indexing.
+    /// A device query in the AWS fleet indexing syntax.
     #[param(
         required = false,
         min_length = 1,

@@ -30,28 +30,33 @@ const CHANGED_BYTES_MAX: usize = 4 << 20;
 /// Squares of about 600 km.
 const USUAL_LEVEL: u8 = 6;
 
-/// What is to be seen.
+/// The area and time that the map shows.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `view` reads")]
 struct Viewport {
-    /// The part of the earth, `WEST,SOUTH,EAST,NORTH`; all of it otherwise.
+    /// The bounding box: `WEST,SOUTH,EAST,NORTH`. Default: the whole world.
     #[param(required = false, example = "13.0,52.3,13.8,52.7")]
     view: String,
-    /// Devices in a square of 360° / 2^`level` are one cluster. It is lowered until the view has at most 16,384 squares.
+    /// The grid level. Devices in a square of 360° / 2^`level` form one cluster. The server lowers the level until the view has
+    /// at most 16,384 squares.
     #[param(required = false, maximum = 24, default = 6)]
     level: u8,
-    /// The states of this time, like `-3h` or `2026-12-05T08:00:00Z`. Positions, and what a query finds, are those of now.
+    /// Show the states at this time, such as `-3h` or `2026-12-05T08:00:00Z`. Positions and query matches are always current.
     #[param(required = false, example = "-3h")]
     at: String,
 }
 
-/// Where devices are, in clusters with their numbers by state. A device without a position stands at that of its site.
+/// Get device positions as map clusters.
 ///
-/// Numbers are little-endian. First `u8` format (1), `u8` level, `u16` shards or nodes whose part is missing, `u32` devices that
-/// are nowhere. Then for each cluster: `i32` latitude and longitude of its centre and south, west, north, east of its devices,
-/// in ten-millionths of a degree; `u32` devices that are never seen, online, stale, offline; `u8` length of the id that follows,
-/// which only a cluster of one device has.
+/// Each cluster has its device counts by state. A device without a position is placed at its site.
+///
+/// The response is binary and little-endian. The header has a `u8` format (1), a `u8` level, a `u16` count of missing shards or
+/// nodes, and a `u32` count of devices without any position.
+///
+/// Each cluster starts with six `i32` values in ten-millionths of a degree: the latitude and longitude of its centre, and the
+/// south, west, north and east bounds of its devices. Four `u32` device counts follow: never seen, online, stale and offline. The
+/// cluster ends with a `u8` ID length and the device ID. Only a cluster of one device has an ID.
 #[utoipa::path(
     get,
     path = "/api/v1/map",

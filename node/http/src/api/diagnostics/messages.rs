@@ -65,41 +65,41 @@ const SECOND: Duration = Duration::from_secs(1);
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewMessage {
-    /// Where to.
+    /// The topic to publish to.
     #[schema(min_length = 1, example = "umbel/devices/lamp/telemetry")]
     topic: String,
-    /// The payload as text. An empty one that is retained takes the retained message away.
+    /// The payload as text. An empty payload with `retain` deletes the retained message.
     payload: Option<String>,
-    /// Or in Base64.
+    /// The payload in Base64, instead of `payload`.
     payload_base64: Option<String>,
     /// Quality of service.
     #[serde(default)]
     #[schema(maximum = 2)]
     qos: u8,
-    /// Keep it for later subscribers.
+    /// Whether to retain the message for later subscribers.
     #[serde(default)]
     retain: bool,
 }
 
-/// A message of MQTT.
+/// An MQTT message.
 #[derive(Serialize, ToSchema)]
 struct MqttMessage {
-    /// Its topic.
+    /// The topic.
     topic: String,
-    /// When it was seen; in the list of retained ones, when it was published.
+    /// When the message was received. In the list of retained messages: when it was published.
     at: Moment,
-    /// Whether it was kept from before.
+    /// Whether this is a retained message.
     retained: bool,
-    /// Bytes of its payload.
+    /// The payload size in bytes.
     size: usize,
-    /// The first 4 KiB of them.
+    /// The first 4 KiB of the payload.
     payload: Payload,
 }
 
 /// A page of retained messages.
 #[derive(Serialize, ToSchema)]
 struct RetainedMessages {
-    /// In the order of their topics.
+    /// The messages, sorted by topic.
     items: Vec<MqttMessage>,
     /// The cursor of the next page.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -157,14 +157,14 @@ pub(super) async fn check_rights(
     Ok(())
 }
 
-/// Publishes a message as an MQTT client would.
+/// Publish an MQTT message.
 #[utoipa::path(
     post,
     path = "/api/v1/messages",
     operation_id = "publishMessage",
     tag = "clients",
     request_body = NewMessage,
-    responses((status = 204, description = "It is published"), OnChange)
+    responses((status = 204, description = "The message was published"), OnChange)
 )]
 pub(super) async fn publish(
     State(context): State<Context>,
@@ -259,8 +259,10 @@ async fn scoped_author(
     }))
 }
 
-/// Messages of a topic filter as they are published, at QoS 0, beginning with those that are retained. Beyond 200 in a second
-/// they are only counted, in an event `skipped`. The stream ends when whoever reads it has no right to it any more.
+/// Stream the messages that match a topic filter.
+///
+/// Sends retained messages first, then live messages at QoS 0. Messages beyond 200 per second are only counted, in a `skipped`
+/// event. The stream ends when the caller loses permission to read it.
 #[utoipa::path(
     get,
     path = "/api/v1/messages",
@@ -268,7 +270,7 @@ async fn scoped_author(
     tag = "clients",
     params(("filter" = String, Query, description = "An MQTT topic filter", min_length = 1, example = "umbel/devices/+/telemetry")),
     responses(
-        (status = 200, description = "A stream without end; `data` of an event `message` is an MqttMessage",
+        (status = 200, description = "An event stream. The `data` of a `message` event is an MqttMessage",
             body = String, content_type = "text/event-stream"),
         Always
     )
@@ -376,14 +378,16 @@ impl Paced {
     }
 }
 
-/// Retained messages, for those whose rights reach to all devices.
+/// List retained messages.
+///
+/// Requires permission for all devices.
 #[utoipa::path(
     get,
     path = "/api/v1/retained",
     operation_id = "listRetainedMessages",
     tag = "clients",
     params(Paging),
-    responses((status = 200, description = "A page", body = RetainedMessages), Always)
+    responses((status = 200, description = "A page of results", body = RetainedMessages), Always)
 )]
 pub(super) async fn retained(
     State(context): State<Context>,

@@ -31,13 +31,13 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Bytes of a message, or their beginning.
+/// A message payload, possibly truncated.
 #[derive(Serialize, ToSchema)]
 struct Payload {
-    /// As text, if they are UTF-8.
+    /// The payload as text, if it is valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     text: Option<String>,
-    /// Else in Base64.
+    /// The payload in Base64, if it is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     base64: Option<String>,
 }
@@ -59,31 +59,31 @@ impl Payload {
     }
 }
 
-/// Sessions for which messages wait.
+/// Sessions with a message backlog.
 #[derive(Serialize, ToSchema)]
 struct SlowConsumers {
-    /// At most 100, the longest queue first.
+    /// Up to 100 sessions, longest queue first.
     items: Vec<SlowConsumer>,
-    /// Nodes that did not answer.
+    /// Nodes that did not respond.
     missing_nodes: Vec<u64>,
 }
 
-/// A session for which messages wait.
+/// A session with a message backlog.
 #[derive(Serialize, ToSchema)]
 struct SlowConsumer {
-    /// Its client.
+    /// The client ID.
     client: String,
-    /// The node that has its queue.
+    /// The node that holds the queue.
     node: u64,
-    /// Whether the client has a connection.
+    /// Whether the client is connected.
     connected: bool,
-    /// Messages that were sent and not acknowledged.
+    /// Number of messages sent but not acknowledged.
     inflight: u64,
-    /// Messages that were not sent yet.
+    /// Number of messages not sent yet.
     queued: u64,
 }
 
-/// The sessions for which most messages wait.
+/// List the sessions with the longest message queues.
 #[utoipa::path(
     get,
     path = "/api/v1/slow-consumers",

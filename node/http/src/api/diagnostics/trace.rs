@@ -35,58 +35,58 @@ use crate::{
 const USUAL: Duration = Duration::from_mins(5);
 const LONGEST: Duration = Duration::from_hours(1);
 
-/// How a device is to be traced.
+/// Options for a trace.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewTrace {
-    /// For how long; an hour at most.
+    /// The duration of the trace, at most one hour.
     #[schema(default = "5m", example = "5m")]
     duration: Option<String>,
-    /// Keep the first 256 bytes of each payload, too. Those of fleet provisioning never are.
+    /// Whether to record the first 256 bytes of each payload. Fleet provisioning payloads are never recorded.
     #[serde(default)]
     payloads: bool,
 }
 
-/// What a device did on MQTT, and what was done to it.
+/// The recorded MQTT activity of a device.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Trace {
-    /// Whether it is being recorded.
+    /// Whether the trace is recording.
     running: bool,
-    /// When the trace began; absent if there is none. One can be read for an hour after its end.
+    /// When the trace started. Omitted if there is no trace. A trace is readable for one hour after it ends.
     #[serde(skip_serializing_if = "Option::is_none")]
     started_at: Option<Moment>,
-    /// When it ends, or did.
+    /// When the trace ends or ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     until: Option<Moment>,
-    /// The oldest first.
+    /// Oldest first.
     items: Vec<TraceEntry>,
-    /// Entries that gave way to later ones: a node keeps 1,000.
+    /// Number of entries overwritten by newer ones. Each node keeps 1,000 entries.
     overwritten: u64,
-    /// With this as `cursor` only later entries come.
+    /// Pass this value as `cursor` to get only newer entries.
     cursor: String,
-    /// Nodes that did not answer, or do not record.
+    /// Nodes that did not respond or are not recording.
     missing_nodes: Vec<u64>,
 }
 
-/// One line of a trace.
+/// An entry of a trace.
 #[derive(Serialize, ToSchema)]
 struct TraceEntry {
-    /// When.
+    /// The time of occurrence.
     at: Moment,
-    /// On which node.
+    /// The node ID.
     node: u64,
-    /// What.
+    /// The error message.
     event: TraceEvent,
-    /// The topic or filter; may be empty.
+    /// The topic or topic filter. Can be empty.
     topic: String,
-    /// For people: sizes, reasons.
+    /// Human-readable details, such as sizes and reasons.
     detail: String,
-    /// The beginning of the payload, if that was asked for.
+    /// The start of the payload, if the trace records payloads.
     #[serde(skip_serializing_if = "Option::is_none")]
     payload: Option<Payload>,
 }
 
-/// What happened.
+/// The type of event.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum TraceEvent {
@@ -103,7 +103,9 @@ enum TraceEvent {
     Disconnected,
 }
 
-/// Starts a trace in place of the one before. The device need not be known: it may be one that is never let in.
+/// Start a trace of a device.
+///
+/// Replaces the previous trace. The device does not have to be registered, so you can trace one that is always rejected.
 #[utoipa::path(
     post,
     path = "/api/v1/devices/{id}/trace",
@@ -111,7 +113,7 @@ enum TraceEvent {
     tag = "clients",
     params(DevicePath),
     request_body = NewTrace,
-    responses((status = 200, description = "It runs", body = Trace), OnChange)
+    responses((status = 200, description = "The trace is running", body = Trace), OnChange)
 )]
 pub(super) async fn start(
     State(context): State<Context>,
@@ -156,13 +158,13 @@ pub(super) async fn start(
     Ok((change, Json(Trace::of(diagnosis, &[], now))))
 }
 
-/// What was recorded of a device.
+/// Get the trace of a device.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/trace",
     operation_id = "readTrace",
     tag = "clients",
-    params(DevicePath, ("cursor" = Option<String>, Query, description = "The `cursor` of the answer before")),
+    params(DevicePath, ("cursor" = Option<String>, Query, description = "The `cursor` of the previous response")),
     responses((status = 200, description = "The trace", body = Trace), OnOne)
 )]
 pub(super) async fn read(
@@ -198,14 +200,16 @@ pub(super) async fn read(
     Ok(Json(Trace::of(diagnosis, &after, now)))
 }
 
-/// Ends a trace before its time. What was recorded can still be read.
+/// Stop a trace early.
+///
+/// The recorded entries remain readable.
 #[utoipa::path(
     delete,
     path = "/api/v1/devices/{id}/trace",
     operation_id = "stopTrace",
     tag = "clients",
     params(DevicePath),
-    responses((status = 200, description = "None runs", body = Trace), OnOne)
+    responses((status = 200, description = "No trace is running", body = Trace), OnOne)
 )]
 pub(super) async fn stop(
     State(context): State<Context>,

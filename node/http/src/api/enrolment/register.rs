@@ -37,10 +37,10 @@ pub(crate) struct Newcomer {
     /// A request for its key (PKCS #10, PEM). Without one, the key of the client certificate is signed.
     #[schema(required = false)]
     csr: Option<String>,
-    /// What it is.
+    /// The resource kind.
     #[schema(required = false, example = "jetson_nano")]
     device_type: Option<String>,
-    /// Where it is.
+    /// The site of the device.
     #[serde(default)]
     #[schema(required = false)]
     location: Place,
@@ -61,7 +61,7 @@ pub(crate) struct Place {
 /// A device with its certificate.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Provisioned {
-    /// Its name.
+    /// The name.
     device_id: String,
     /// `provisioned`.
     status: &'static str,
@@ -112,7 +112,7 @@ pub(crate) struct Endpoints {
     responses(
         (status = 200, description = "It has another certificate. The one before is over once it came with the new one", body = Provisioned),
         (status = 201, description = "It has a certificate", body = Provisioned,
-            headers(("Location" = String, description = "Its path"))),
+            headers(("Location" = String, description = "The path of the new resource"))),
         OnChange
     )
 )]

@@ -31,7 +31,7 @@ use crate::{
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(in crate::api) struct TemplatePath {
-    /// Its name.
+    /// The name.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9_-]{1,36}$", example = "lamps")]
     name: Name,
 }
@@ -80,7 +80,7 @@ pub(crate) struct Hindrance {
 /// A device that is not there yet.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Outlook {
-    /// Its name.
+    /// The name.
     id: String,
     /// Whether somebody made it already, or described it.
     exists: bool,

@@ -68,11 +68,11 @@ struct Belonging {
 struct FaceEventsTaken {
     /// Whether any is stored, or there was none.
     success: bool,
-    /// So many are stored, now or before.
+    /// Number of events stored by this request or an earlier one.
     accepted: usize,
-    /// So many will never be taken.
+    /// Number of events that were rejected permanently.
     rejected: usize,
-    /// Why.
+    /// The reason.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     errors: Vec<FaceEventRejected>,
@@ -90,7 +90,7 @@ struct FaceEventRejected {
 /// A picture or a clip is stored.
 #[derive(Serialize, ToSchema)]
 struct FaceFileTaken {
-    /// `true`.
+    /// Always `true`.
     success: bool,
     /// Where a picture is served.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -109,8 +109,8 @@ struct FaceFileTaken {
     params(Sender),
     request_body = FaceEvents,
     responses(
-        (status = 200, description = "All are stored", body = FaceEventsTaken),
-        (status = 207, description = "Some were rejected, and the others are stored", body = FaceEventsTaken),
+        (status = 200, description = "All events are stored", body = FaceEventsTaken),
+        (status = 207, description = "Some events were rejected, and the others are stored", body = FaceEventsTaken),
         OnEvents
     )
 )]
@@ -136,7 +136,7 @@ pub(super) async fn batch(
     responses(
         (status = 200, description = "All messages are stored", body = FaceEventsTaken),
         (status = 201, description = "The body is stored", body = FaceFileTaken),
-        (status = 207, description = "Some were rejected, and the others are stored", body = FaceEventsTaken),
+        (status = 207, description = "Some events were rejected, and the others are stored", body = FaceEventsTaken),
         OnEvents
     )
 )]

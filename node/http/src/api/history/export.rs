@@ -45,25 +45,29 @@ use crate::{
 /// Names the nodes whose part is not in the file, or not all of it.
 const INCOMPLETE: HeaderName = HeaderName::from_static("umbel-incomplete-nodes");
 
-/// What is exported, and as what.
+/// The content and format of an export.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `download` reads")]
 struct What {
-    /// One device, instead of a filter. It need not exist any more.
+    /// Export one device instead of using a filter. The device can be a deleted one.
     #[param(required = false, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
     device: String,
-    /// These metrics; all, unless it is said.
+    /// The metrics to export. Default: all.
     #[param(required = false)]
     metric: Vec<String>,
-    /// `csv`, unless this or the header `Accept` says otherwise.
+    /// The output format. Default: the format in the `Accept` header, or else `csv`.
     #[param(required = false, pattern = "^(csv|ndjson)$")]
     format: String,
 }
 
-/// Samples as CSV or NDJSON, in the order of device and time: the last 24 hours unless it is said; with `step`, their averages,
-/// minima, maxima and counts. If nodes are missing, the header `Umbel-Incomplete-Nodes` names them, and so does a last line of
-/// NDJSON. If one goes missing during an export of CSV, the connection breaks.
+/// Export history as CSV or NDJSON.
+///
+/// Samples are sorted by device and time. The default range is the last 24 hours. With `step`, the export has the average,
+/// minimum, maximum and count of each step.
+///
+/// The `Umbel-Incomplete-Nodes` header lists unreachable nodes, and so does the last line of NDJSON. If a node becomes
+/// unreachable during a CSV export, the server aborts the connection.
 #[utoipa::path(
     get,
     path = "/api/v1/history/export",
@@ -71,7 +75,7 @@ struct What {
     tag = "history",
     params(What, Which, Wanted, During, Steps),
     responses(
-        (status = 200, description = "A line for each sample or step",
+        (status = 200, description = "One line per sample or step",
             content((String = "text/csv"), (String = "application/x-ndjson"))),
         OnOne
     )

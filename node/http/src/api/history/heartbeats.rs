@@ -26,7 +26,9 @@ use crate::{
     problem::Problem,
 };
 
-/// The heartbeats of a device with their numbers, the oldest first: those of the last 24 hours unless it is said.
+/// List the heartbeats of a device with their metrics.
+///
+/// Oldest first. The default range is the last 24 hours.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/heartbeats",
@@ -69,8 +71,10 @@ pub(super) async fn list(
     }))
 }
 
-/// For each day, how many heartbeats a device sent, and average, minimum and maximum of its metrics: the last 30 days
-/// unless it is said.
+/// Get daily heartbeat statistics of a device.
+///
+/// Each day has the number of heartbeats and the average, minimum and maximum of each metric. The default range is the last 30
+/// days.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/heartbeats/daily",

@@ -39,15 +39,15 @@ const CLOCKS_DIFFER: u64 = 2 * SECOND;
 /// About so many samples are in a page.
 pub(super) const SAMPLES_MAX: u32 = 10_000;
 
-/// Which time.
+/// A time range.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `range` reads")]
 pub(super) struct During {
-    /// The beginning: RFC 3339, a date, a local date and time, `now`, `-24h`, or seconds or milliseconds since 1970.
+    /// The start: RFC 3339, a date, a local date and time, `now`, `-24h`, or Unix time in seconds or milliseconds.
     #[param(required = false, example = "-24h")]
     from: String,
-    /// The end, which is not included; now, unless it is said.
+    /// The end, exclusive. Default: now.
     #[param(required = false, example = "now")]
     to: String,
     /// The IANA time zone of times without an offset, and of days and weeks as steps. Default: UTC.
@@ -55,22 +55,22 @@ pub(super) struct During {
     time_zone: String,
 }
 
-/// In which steps.
+/// The aggregation interval.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `step` reads")]
 pub(super) struct Steps {
-    /// Like `10s`, `5m`, `1h` or `1d`; `auto` for at most 500 steps; `raw` for single samples, where there can be such.
+    /// The step, such as `10s`, `5m`, `1h` or `1d`. `auto` gives at most 500 steps. `raw` gives single samples, where supported.
     #[param(required = false, example = "1h")]
     step: String,
 }
 
-/// Where to go on.
+/// The pagination cursor.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]
 pub(super) struct Cursor {
-    /// The `next` of the page before, unchanged.
+    /// The `next` value of the previous page, unchanged.
     #[param(required = false)]
     cursor: String,
 }

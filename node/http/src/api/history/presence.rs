@@ -36,34 +36,36 @@ use crate::{
 /// Pages of devices that are looked through for one page of those in some state.
 const LOOKS: usize = 20;
 
-/// When.
+/// The time of occurrence.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `moment` reads")]
 struct At {
-    /// RFC 3339, a date, a date and time in UTC, `now`, `-3h`, or seconds or milliseconds since 1970.
+    /// The time: RFC 3339, a date, a date and time in UTC, `now`, `-3h`, or Unix time in seconds or milliseconds.
     #[param(required = false, example = "-3h")]
     at: String,
 }
 
-/// Which of them.
+/// A filter on past state.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `of_fleet` reads")]
 struct Was {
-    /// Those that had this state then. All other filters are about how devices are now.
+    /// Only devices that had this state at that time. All other filters apply to the current state.
     #[param(required = false)]
     was: model::State,
 }
 
-/// Whether a device was there at some time, why, and since when.
+/// Get the presence of a device at a given time.
+///
+/// Returns the state, its reason and when it began.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/presence",
     operation_id = "getPastPresence",
     tag = "history",
     params(DevicePath, At),
-    responses((status = 200, description = "How it was", body = PastDevice), OnDevice)
+    responses((status = 200, description = "The presence at that time", body = PastDevice), OnDevice)
 )]
 pub(super) async fn of_device(
     State(context): State<Context>,
@@ -92,8 +94,10 @@ pub(super) async fn of_device(
     Ok(Json(past).into_response())
 }
 
-/// How devices were at some time, in id order: those that there are now, and that there were then. A page may hold fewer than
-/// `limit` and still have a `next`.
+/// List the presence of devices at a given time.
+///
+/// Lists the devices that exist now and also existed then, sorted by ID. A page can have fewer than `limit` items and still have
+/// a `next` cursor.
 #[utoipa::path(
     get,
     path = "/api/v1/history/presence",
@@ -157,14 +161,16 @@ pub(super) async fn of_fleet(
     }))
 }
 
-/// How many devices were offline over time, and how many went and came back: in the last 24 hours unless it is said.
+/// Count offline devices over time.
+///
+/// Also counts how often devices went offline and came back. The default range is the last 24 hours.
 #[utoipa::path(
     get,
     path = "/api/v1/history/outages",
     operation_id = "getOutages",
     tag = "history",
     params(Which, Wanted, During, Steps),
-    responses((status = 200, description = "Their numbers", body = Outages), Always)
+    responses((status = 200, description = "The number of devices per value", body = Outages), Always)
 )]
 pub(super) async fn outages(
     State(context): State<Context>,

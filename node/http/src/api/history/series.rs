@@ -28,26 +28,30 @@ use crate::{
     problem::Problem,
 };
 
-/// Which metric.
+/// Selects a metric.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `input::metric` reads")]
 struct Named {
-    /// Its name.
+    /// The name.
     #[param(min_length = 1, max_length = 128, example = "temperature")]
     metric: String,
 }
 
-/// A metric of a device over time, the last 24 hours unless it is said. Without `step`: each sample, some 10,000 a page. Where
-/// samples are not kept any more, steps have hourly values. History outlives its device; who has rights for some devices only
-/// does not see that of an earlier device of the same name.
+/// Get the history of one metric of a device.
+///
+/// The default range is the last 24 hours. Without `step`, the response has single samples, about 10,000 per page. Where the
+/// samples have expired, steps use hourly values.
+///
+/// History remains after a device is deleted. A caller with a device scope cannot see the history of an earlier device with the
+/// same ID.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/history",
     operation_id = "getDeviceHistory",
     tag = "history",
     params(DevicePath, Named, During, Steps, Cursor),
-    responses((status = 200, description = "Its points", body = Series), OnDevice)
+    responses((status = 200, description = "The time series", body = Series), OnDevice)
 )]
 pub(super) async fn of_device(
     State(context): State<Context>,
@@ -99,15 +103,17 @@ pub(super) async fn of_device(
     }))
 }
 
-/// A metric over time, of all samples of the devices that a filter chooses now: a site, or a query. The last 24 hours in at most
-/// 500 steps, unless it is said.
+/// Get the history of a metric across devices.
+///
+/// Aggregates all samples of the devices that currently match a filter, such as a site or a query. The default is the last 24
+/// hours in at most 500 steps.
 #[utoipa::path(
     get,
     path = "/api/v1/history",
     operation_id = "getFleetHistory",
     tag = "history",
     params(Named, Which, Wanted, During, Steps),
-    responses((status = 200, description = "Its points", body = Series), Always)
+    responses((status = 200, description = "The time series", body = Series), Always)
 )]
 pub(super) async fn of_fleet(
     State(context): State<Context>,
@@ -141,14 +147,16 @@ pub(super) async fn of_fleet(
     Ok(Json(series).into_response())
 }
 
-/// The metrics of which a device has samples, in the last 7 days unless it is said.
+/// List the metrics in the history of a device.
+///
+/// The default range is the last 7 days.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/history/metrics",
     operation_id = "listDeviceHistoryMetrics",
     tag = "history",
     params(DevicePath, During),
-    responses((status = 200, description = "Their names", body = Metrics), OnDevice)
+    responses((status = 200, description = "The metric names", body = Metrics), OnDevice)
 )]
 pub(super) async fn metrics_of_device(
     State(context): State<Context>,
@@ -166,14 +174,16 @@ pub(super) async fn metrics_of_device(
     Ok(Json(metrics).into_response())
 }
 
-/// The metrics of the first 1,000 devices that a filter chooses, in the last 24 hours unless it is said.
+/// List the metrics in the history of several devices.
+///
+/// Covers the first 1,000 devices that match the filter. The default range is the last 24 hours.
 #[utoipa::path(
     get,
     path = "/api/v1/history/metrics",
     operation_id = "listFleetHistoryMetrics",
     tag = "history",
     params(Which, Wanted, During),
-    responses((status = 200, description = "Their names", body = Metrics), Always)
+    responses((status = 200, description = "The metric names", body = Metrics), Always)
 )]
 pub(super) async fn metrics_of_fleet(
     State(context): State<Context>,

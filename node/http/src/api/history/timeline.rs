@@ -19,12 +19,12 @@ use crate::{
     problem::Problem,
 };
 
-/// Which entries.
+/// Timeline filters.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `kinds` reads")]
 struct Kinds {
-    /// Any of these: `presence`, `configuration`, `execution`, `error`, `registry`, `event`.
+    /// Only entries of these kinds: `presence`, `configuration`, `execution`, `error`, `registry`, `event`.
     #[param(required = false)]
     kind: Vec<String>,
 }
@@ -55,8 +55,10 @@ impl Place {
     }
 }
 
-/// What happened to a device, the latest first: presence with its reasons, configurations, commands and rollouts, errors, changes
-/// of the registry, and the events of streams.
+/// Get the timeline of a device.
+///
+/// Lists presence changes with their reasons, configurations, commands, rollouts, errors, registry changes and stream events,
+/// newest first.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/timeline",

@@ -51,7 +51,7 @@ struct EnrollmentRevision {
 #[derive(Serialize, ToSchema)]
 struct Enrollments {
     items: Vec<EnrollmentRevision>,
-    /// Cursor of the next page, absent on the last.
+    /// The cursor of the next page. Omitted on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
     sync_version: u64,
@@ -90,7 +90,7 @@ struct EnrollmentsChanged {
     tag = "enrollments",
     params(SitePath, WhichList, Paging),
     responses(
-        (status = 200, description = "A page", body = Enrollments),
+        (status = 200, description = "A page of results", body = Enrollments),
         OnOne,
     )
 )]

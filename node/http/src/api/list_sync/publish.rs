@@ -70,7 +70,7 @@ struct Notified {
     params(WhichList),
     request_body = EnrollmentToPublish,
     responses(
-        (status = 200, description = "It is published", body = EnrollmentPublished),
+        (status = 200, description = "The message was published", body = EnrollmentPublished),
         OnChange,
     )
 )]

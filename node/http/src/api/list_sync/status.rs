@@ -63,7 +63,7 @@ pub(super) struct DeviceSyncState {
 #[derive(Serialize, ToSchema)]
 struct SyncStates {
     items: Vec<SyncState>,
-    /// Cursor of the next page, absent on the last.
+    /// The cursor of the next page. Omitted on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
 }

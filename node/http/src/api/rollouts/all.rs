@@ -26,36 +26,38 @@ use crate::{
 /// All rollouts. Each is read from its spec only when it has changed: there may be 2,000.
 pub(in crate::api) type Parsed = Mutex<Rollouts>;
 
-/// Which rollouts.
+/// Rollout filters.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `statuses` reads")]
 struct Which {
-    /// Whether those that are done, aborted or rolled back are among them.
+    /// Whether to include rollouts that are done, aborted or rolled back.
     #[param(required = false, default = false)]
     ended: bool,
-    /// Most rollouts to answer.
+    /// Maximum number of rollouts to return.
     #[param(minimum = 1, maximum = 1000, default = 100, required = false)]
     limit: u16,
 }
 
-/// How far rollouts are.
+/// A list of rollout statuses.
 #[derive(Serialize, ToSchema)]
 pub(super) struct RolloutStatuses {
-    /// Those that have not ended first, and among them those that changed last.
+    /// Unfinished rollouts first, then sorted by last change, newest first.
     items: Vec<RolloutStatus>,
-    /// How many there are, those beyond the limit included.
+    /// The total number of rollouts, including those beyond the limit.
     count: usize,
 }
 
-/// How far the rollouts are that have not ended; or all.
+/// List the statuses of rollouts.
+///
+/// By default, the list has only unfinished rollouts.
 #[utoipa::path(
     get,
     path = "/api/v1/rollout-status",
     operation_id = "listRolloutStatuses",
     tag = "rollouts",
     params(Which),
-    responses((status = 200, description = "Their statuses", body = RolloutStatuses), Always)
+    responses((status = 200, description = "The statuses", body = RolloutStatuses), Always)
 )]
 pub(super) async fn statuses(
     State(context): State<Context>,

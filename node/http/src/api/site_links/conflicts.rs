@@ -28,7 +28,7 @@ use crate::{
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `list` reads")]
 struct Whose {
-    /// Only those of this device.
+    /// Only certificates of this device.
     #[param(required = false, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
     device: String,
 }
@@ -69,7 +69,7 @@ struct SiteWrite {
 #[derive(Serialize, ToSchema)]
 struct SiteConflicts {
     items: Vec<SiteConflict>,
-    /// Cursor of the next page, absent on the last.
+    /// The cursor of the next page. Omitted on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
 }
@@ -133,7 +133,7 @@ fn area(item: &Item) -> Area {
     operation_id = "listSiteConflicts",
     tag = "sites",
     params(SitePath, Whose, Paging),
-    responses((status = 200, description = "A page", body = SiteConflicts), OnOne)
+    responses((status = 200, description = "A page of results", body = SiteConflicts), OnOne)
 )]
 pub(super) async fn list(
     State(context): State<Context>,

@@ -21,7 +21,7 @@ use crate::{
 /// All streams.
 #[derive(Serialize, ToSchema)]
 pub(super) struct StreamStatuses {
-    /// In the order of their names.
+    /// Sorted by name.
     items: Vec<StreamStatus>,
     /// Nodes that did not answer: what they counted is missing.
     missing_nodes: Vec<u64>,
@@ -53,9 +53,9 @@ pub(super) struct StreamStatus {
 /// A sample of what went wrong.
 #[derive(Serialize, ToSchema)]
 pub(super) struct StreamFailure {
-    /// When.
+    /// The time of occurrence.
     at: Moment,
-    /// What.
+    /// The error message.
     reason: String,
     /// The topic of the message.
     topic: Option<String>,

@@ -34,7 +34,7 @@ const CLIENT: &str = "test-client";
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct StreamPath {
-    /// Its name.
+    /// The name.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$", example = "telemetry")]
     name: Name,
 }
@@ -63,7 +63,7 @@ pub(super) struct StreamTried {
     device: Option<String>,
     /// The numbers, by name.
     metrics: BTreeMap<String, f64>,
-    /// What happened.
+    /// The type of event.
     event: Option<DecodedEvent>,
     /// All that came of it.
     reports: Vec<DecodedReport>,
@@ -74,20 +74,20 @@ pub(super) struct StreamTried {
 /// What one device measured at one time.
 #[derive(Serialize, ToSchema)]
 pub(super) struct DecodedReport {
-    /// Which.
+    /// The device ID.
     device: String,
-    /// When.
+    /// The time of occurrence.
     at: Moment,
     /// The numbers, by name.
     metrics: BTreeMap<String, f64>,
-    /// What happened.
+    /// The type of event.
     event: Option<DecodedEvent>,
 }
 
 /// Something that happened at a device.
 #[derive(Clone, Serialize, ToSchema)]
 pub(super) struct DecodedEvent {
-    /// What it is called.
+    /// The command name.
     kind: String,
     /// What is kept of it.
     #[schema(value_type = Value)]
@@ -135,7 +135,7 @@ impl From<Decoded> for StreamTried {
     tag = "catalog",
     params(StreamPath),
     request_body = StreamTrial,
-    responses((status = 200, description = "What came of it", body = StreamTried), OnChange)
+    responses((status = 200, description = "The result", body = StreamTried), OnChange)
 )]
 pub(super) async fn attempt(
     State(context): State<Context>,
