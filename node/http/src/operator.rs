@@ -70,168 +70,169 @@ pub trait Operator: Send + Sync + 'static {
     }
 }
 
-/// Whether a node can be counted on.
+/// The health of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
-    /// It is down, and what its process held is lost.
+    /// The node is down, and its in-memory state is lost.
     Down,
-    /// It does not answer, and may be there all the same.
+    /// The node does not respond, but might still be running.
     Unreachable,
-    /// It answers, and something about it is not as it should be.
+    /// The node responds, but has a problem.
     Degraded,
-    /// What it owns or holds goes to other nodes.
+    /// The node's shards or replicas are moving to other nodes.
     Draining,
-    /// It owns nothing, and may be stopped, removed, or taken back.
+    /// The node owns no shards. You can stop it, remove it or return it to service.
     Drained,
-    /// All is well.
+    /// Healthy.
     Up,
 }
 
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Node {
-    /// Its number; never used again for another node.
+    /// The node ID. It is never reused.
     pub id: u64,
-    /// Whether it can be counted on.
+    /// The health of the node.
     pub state: NodeState,
-    /// Why not, if not.
+    /// The reason, if the node is not healthy.
     pub why: Vec<String>,
-    /// Whether it is the one that answers.
+    /// Whether this node served the request.
     pub is_me: bool,
-    /// Whether an operator took its shards and clients from it.
+    /// Whether an operator started a drain of the node.
     pub draining: bool,
-    /// Whether it has given away all its shards since.
+    /// Whether the drain has moved all shards off the node.
     pub drained: bool,
-    /// Where other nodes reach it.
+    /// The address at which other nodes reach this node.
     pub address: Option<String>,
     /// Failure domain.
     pub zone: String,
     /// Any of `voter`, `shards`, `gateway`.
     pub roles: Vec<String>,
-    /// Release.
+    /// The Umbel version.
     pub version: Option<String>,
-    /// Part in the group that decides who belongs to the cluster: `leader`, `voter`, `learner`.
+    /// The node's role in the meta group, which manages cluster membership: `leader`, `voter` or `learner`.
     pub meta: Option<String>,
-    /// Shards it owns.
+    /// Number of shards that the node owns.
     pub owned: u64,
-    /// Shards of which it keeps a copy, owned ones included; of a node that is down, as the others count on it.
+    /// Number of replicas on the node, including the shards that it owns. For a node that is down, the number that the other
+    /// nodes expect it to have.
     pub copies: u64,
-    /// Log entries its copies are behind the owners, all together.
+    /// Total number of log entries by which the node's replicas lag behind their owners.
     pub lag: u64,
-    /// Clients connected to it.
+    /// Number of connected clients.
     pub connections: u64,
-    /// When its process was started.
+    /// When the node's process started.
     pub started_at: Option<Moment>,
 }
 
-/// How well a shard is served.
+/// The health of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ShardState {
-    /// Too few of its copies are there: it serves nothing until they come back.
+    /// The shard has lost quorum. It is unavailable until enough replicas return.
     NoQuorum,
-    /// Nobody owns it at this moment.
+    /// The shard currently has no owner.
     NoOwner,
-    /// It is served, and a copy is missing, damaged or far behind.
+    /// The shard is available, but a replica is missing, damaged or far behind.
     Degraded,
-    /// It is served, and its copies are changing.
+    /// The shard is available, and its replicas are moving.
     Moving,
-    /// All is well.
+    /// Healthy.
     Ok,
 }
 
 /// A shard of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Shard {
-    /// The version number.
+    /// The shard number.
     pub id: u16,
-    /// How well it is served.
+    /// The health of the shard.
     pub state: ShardState,
-    /// What is wrong, if something is.
+    /// The reason, if the shard is not healthy.
     pub why: Vec<String>,
-    /// Who owns it.
+    /// The node that owns the shard.
     pub owner: Option<u64>,
-    /// Who should, when all is well.
+    /// The preferred owner when all nodes are healthy.
     pub preferred: Option<u64>,
-    /// In which term.
+    /// The Raft term.
     pub term: Option<u64>,
-    /// Its copies.
+    /// The replicas.
     pub copies: Vec<Copy>,
-    /// Where its copies shall be.
+    /// The nodes that should hold the replicas.
     pub planned: Vec<u64>,
 }
 
-/// A copy of a shard.
+/// A replica of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Copy {
-    /// The node that keeps it.
+    /// The node that stores the replica.
     pub node: u64,
-    /// `owner`, `follower`, `learner`, `candidate`, `stopped`, or `unknown` when the node says nothing.
+    /// `owner`, `follower`, `learner`, `candidate`, `stopped`, or `unknown` if the node reports nothing.
     pub role: String,
-    /// Last entry applied.
+    /// The index of the last applied log entry.
     pub applied: Option<u64>,
-    /// Entries it is behind the owner.
+    /// Number of log entries by which the replica lags behind the owner.
     pub lag: Option<u64>,
-    /// Why it serves nothing, if so.
+    /// The damage that makes the replica unusable, if any.
     pub damage: Option<String>,
 }
 
-/// Get a summary of the cluster.
+/// A summary of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Cluster {
-    /// Its id; none for a node that is alone.
+    /// The cluster ID. A standalone node has none.
     pub id: Option<String>,
-    /// The node that answers.
+    /// The node that served the request.
     pub me: u64,
-    /// Leader of the group that decides who belongs to the cluster.
+    /// The leader of the meta group, which manages cluster membership.
     pub meta_leader: Option<u64>,
     /// Version of the shard map.
     pub map_version: u64,
-    /// Nodes.
+    /// Number of nodes.
     pub nodes: u64,
-    /// Nodes that answer.
+    /// Number of nodes that respond.
     pub nodes_up: u64,
-    /// Shards.
+    /// Number of shards.
     pub shards: u64,
-    /// Shards that are served.
+    /// Number of available shards.
     pub shards_served: u64,
-    /// Shards of which all copies are there and up to date.
+    /// Number of shards whose replicas are all present and up to date.
     pub shards_ok: u64,
-    /// How long a node may be away before other nodes get its copies; null leaves that to an operator.
+    /// Seconds until the replicas of an unreachable node move to other nodes. Null if automatic replacement is disabled.
     pub replace_after_seconds: Option<u64>,
-    /// The key that seals gossip between nodes; none for a node that is alone.
+    /// The key that encrypts gossip between nodes. A standalone node has none.
     pub gossip_key: Option<GossipKey>,
 }
 
-/// The key that seals gossip, without the key.
+/// Metadata of the gossip encryption key. The key itself is not included.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct GossipKey {
-    /// When the version was created.
+    /// The creation time.
     pub created_at: Moment,
-    /// Whether it is still taking the place of the one before, which opens packets, too.
+    /// Whether a rotation is in progress. During a rotation, nodes also accept the previous key.
     pub rotating: bool,
 }
 
 /// All nodes.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Nodes {
-    /// The nodes: those in trouble first, then by number.
+    /// The nodes: unhealthy ones first, then sorted by ID.
     pub items: Vec<Node>,
 }
 
 /// All shards.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Shards {
-    /// The shards: those in trouble first, then by number.
+    /// The shards: unhealthy ones first, then sorted by number.
     pub items: Vec<Shard>,
 }
 
-/// A token with which one node may join.
+/// A join token for one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Token {
-    /// Show it to nobody but the node that shall join.
+    /// The secret. Give it only to the joining node.
     pub token: String,
-    /// When it is of no use any more.
+    /// When the token expires.
     pub expires_at: Moment,
 }

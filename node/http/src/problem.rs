@@ -217,14 +217,14 @@ impl Kind {
     }
 }
 
-/// One thing that is wrong with a request.
+/// A validation error in a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct FieldError {
-    /// Where: a JSON pointer into the body (`#/attributes/type`), or `query:limit`, `path:id`, `header:If-Match`.
+    /// The location: a JSON pointer into the body (`#/attributes/type`), or `query:limit`, `path:id`, `header:If-Match`.
     pub(crate) pointer: String,
-    /// What kind of mistake, for programs.
+    /// A machine-readable error code.
     pub(crate) code: String,
-    /// What is wrong, for people.
+    /// A human-readable error message.
     pub(crate) detail: String,
 }
 
@@ -253,20 +253,20 @@ pub(crate) struct Problem {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Problem)]
 pub(crate) struct ProblemBody {
-    /// Stable name of the kind of problem: the path of a page that explains it.
+    /// The stable identifier of the problem type. It is the path of a page that explains the problem.
     #[serde(rename = "type")]
     #[schema(example = "/api/problems/not-found")]
     pub(crate) kind: String,
-    /// The kind in words.
+    /// A short description of the problem type.
     pub(crate) title: &'static str,
     /// HTTP status.
     pub(crate) status: u16,
-    /// This occurrence in words.
+    /// A description of this occurrence of the problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) detail: Option<String>,
-    /// The request id, as in `X-Request-Id` and the server's log.
+    /// The request ID, as in `X-Request-Id` and the server log.
     pub(crate) instance: String,
-    /// What is wrong, one by one.
+    /// The individual validation errors.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub(crate) errors: Vec<FieldError>,

@@ -42,7 +42,7 @@ pub(super) fn routes() -> Vec<Route> {
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 struct AlertPath {
-    /// The version number.
+    /// The alert ID.
     #[param(example = 17)]
     alert: u64,
 }

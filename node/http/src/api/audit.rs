@@ -40,7 +40,7 @@ const NDJSON: &str = "application/x-ndjson";
 /// Questions for one page: of what is rare much has to be read before anything is found.
 const LOOKS: usize = 20;
 
-/// Timeline filters.
+/// Audit log filters.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `filter` reads")]

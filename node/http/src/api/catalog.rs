@@ -145,7 +145,7 @@ async fn list(
     request_body = AnyDefinition,
     responses(
         (status = 201, description = "The resource was created", body = AnyResource,
-            headers(("ETag" = String, description = "The revision of the resource"), ("Location" = String, description = "The path of the new resource"))),
+            headers(("ETag" = String, description = "The revision"), ("Location" = String, description = "The URL path"))),
         OnWrite
     )
 )]
@@ -175,7 +175,7 @@ async fn create(
     params(ResourcePath, Unless),
     responses(
         (status = 200, description = "The resource", body = AnyResource,
-            headers(("ETag" = String, description = "The revision of the resource"))),
+            headers(("ETag" = String, description = "The revision"))),
         (status = 304, description = "Not modified"),
         OnDevice
     )
@@ -225,9 +225,9 @@ async fn get(
     request_body = AnyDefinition,
     responses(
         (status = 200, description = "The resource was updated, or was already up to date", body = AnyResource,
-            headers(("ETag" = String, description = "The revision of the resource"))),
+            headers(("ETag" = String, description = "The revision"))),
         (status = 201, description = "The resource was created", body = AnyResource,
-            headers(("ETag" = String, description = "The revision of the resource"))),
+            headers(("ETag" = String, description = "The revision"))),
         OnWrite
     )
 )]
@@ -251,8 +251,8 @@ async fn put(
     params(ResourcePath, Trying, Only),
     request_body(content = AnyDefinition, content_type = "application/merge-patch+json"),
     responses(
-        (status = 200, description = "The shadow was updated", body = AnyResource,
-            headers(("ETag" = String, description = "The revision of the resource"))),
+        (status = 200, description = "The resource was updated", body = AnyResource,
+            headers(("ETag" = String, description = "The revision"))),
         OnWrite
     )
 )]

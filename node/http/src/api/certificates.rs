@@ -247,7 +247,7 @@ pub(super) async fn register(
     tag = "certificates",
     params(CertificatePath),
     request_body = Plain,
-    responses((status = 200, description = "The changed certificates and the disconnected clients", body = CertificatesChanged), OnChange)
+    responses((status = 200, description = "The result of the change", body = CertificatesChanged), OnChange)
 )]
 pub(super) async fn revoke(
     State(context): State<Context>,
@@ -268,7 +268,7 @@ pub(super) async fn revoke(
     tag = "certificates",
     params(CertificatePath),
     request_body = Plain,
-    responses((status = 200, description = "The changed certificates and the disconnected clients", body = CertificatesChanged), OnChange)
+    responses((status = 200, description = "The result of the change", body = CertificatesChanged), OnChange)
 )]
 pub(super) async fn deactivate(
     State(context): State<Context>,

@@ -68,7 +68,7 @@ pub(super) async fn list(
     tag = "certificates",
     params(DevicePath),
     request_body = DeviceRevocation,
-    responses((status = 200, description = "The changed certificates and the disconnected clients", body = CertificatesChanged), OnChange)
+    responses((status = 200, description = "The result of the change", body = CertificatesChanged), OnChange)
 )]
 pub(super) async fn revoke(
     State(context): State<Context>,

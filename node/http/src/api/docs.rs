@@ -128,7 +128,7 @@ fn declared(kind: Kind) -> (String, RefOr<utoipa::openapi::Response>) {
             .build();
         let header = HeaderBuilder::new()
             .schema(seconds)
-            .description(Some("Seconds to wait before trying again"))
+            .description(Some("Seconds to wait before retrying"))
             .build();
         response = response.header("Retry-After", header);
     }

@@ -17,8 +17,8 @@ use crate::problem::{Kind, Problem, ProblemBody};
 #[openapi(
     info(
         title = "Umbel",
-        description = "Devices, their presence and their shadows. Times are RFC 3339 in UTC; lists are keyset \
-                       pages; versions are entity tags; errors are problem details (RFC 9457).",
+        description = "The HTTP API of Umbel manages devices, their presence and their shadows. Times are RFC 3339 in UTC. \
+                       Lists use cursor pagination. Versions are entity tags (ETags). Errors are problem details (RFC 9457).",
         license(name = "Apache-2.0", identifier = "Apache-2.0"),
         contact(name = "Umbel")
     ),
@@ -27,23 +27,23 @@ use crate::problem::{Kind, Problem, ProblemBody};
     // On the machine of a node nothing has to be shown.
     security((), ("token" = []), ("session" = [], "csrf" = [])),
     tags(
-        (name = "devices", description = "The registry and who is there"),
-        (name = "shadows", description = "What devices are and should be"),
-        (name = "history", description = "What devices measured, and what happened to them"),
-        (name = "events", description = "What devices saw and heard, with pictures and recordings"),
-        (name = "enrollments", description = "Lists that the devices of a site hold: faces, badges, number plates"),
-        (name = "cameras", description = "The dashboard of hive-cam cameras: events, playback and control"),
-        (name = "controllers", description = "F2 controllers: which sensor is at which pin, and what its frames mean"),
-        (name = "sites", description = "Sites that run a cluster of their own, and sync with the cloud's"),
-        (name = "clients", description = "MQTT sessions"),
-        (name = "certificates", description = "Certificates of devices, and who is refused"),
-        (name = "catalog", description = "What people define: sites, groups, types, policies, roles, users, tokens and authorities"),
-        (name = "rollouts", description = "Rollouts and commands, and what became of them on each device"),
-        (name = "alerts", description = "What is wrong, and who was told"),
-        (name = "audit", description = "Who changed what, and who was refused"),
-        (name = "people", description = "Who asks, and their sessions"),
+        (name = "devices", description = "The device registry and presence"),
+        (name = "shadows", description = "The desired and reported state of devices"),
+        (name = "history", description = "Telemetry history, presence history and device timelines"),
+        (name = "events", description = "Device events, with pictures and recordings"),
+        (name = "enrollments", description = "Lists of faces, badges or number plates that sync to the devices of a site"),
+        (name = "cameras", description = "The dashboard API for hive-cam cameras: events, playback and control"),
+        (name = "controllers", description = "Metadata of F2 controllers: sensor wiring and frame decoding"),
+        (name = "sites", description = "Edge sites, which run their own cluster and sync with the cloud"),
+        (name = "clients", description = "MQTT clients and their sessions"),
+        (name = "certificates", description = "Device certificates and revocation"),
+        (name = "catalog", description = "Resources such as sites, groups, types, policies, roles, users, tokens and CAs"),
+        (name = "rollouts", description = "Rollouts, commands and their executions on each device"),
+        (name = "alerts", description = "Alerts and notification deliveries"),
+        (name = "audit", description = "The audit log of changes and denied requests"),
+        (name = "people", description = "Login, the current user and login sessions"),
         (name = "cluster", description = "Nodes and shards"),
-        (name = "operation", description = "For those who keep the node running")
+        (name = "operation", description = "Health checks, metrics and other endpoints for operating a node")
     )
 )]
 struct Header;

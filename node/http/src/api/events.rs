@@ -41,13 +41,13 @@ const RETRY: Duration = Duration::from_secs(3);
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `wanted` reads")]
 struct Filter {
-    /// Only of this kind.
+    /// Only events of this kind.
     #[param(
         required = false,
         pattern = "^(presence|shadow|attributes|expiring|execution|deleted|quarantined|released)$"
     )]
     kind: String,
-    /// Only of this device or application.
+    /// Only events of this device or app.
     #[param(required = false, min_length = 1, max_length = 128)]
     client: String,
 }
@@ -58,8 +58,10 @@ struct Wanted {
     client: Option<String>,
 }
 
-/// Events as they happen, named after the kind of change, and `lagged` where some were lost. The stream ends when whoever reads
-/// it has no right to it any more.
+/// Stream change events.
+///
+/// Each event is named after the kind of change. A `lagged` event marks lost events. The stream ends when the caller loses
+/// permission to read it.
 #[utoipa::path(
     get,
     path = "/api/v1/events",
@@ -67,10 +69,10 @@ struct Wanted {
     tag = "devices",
     params(
         Filter,
-        ("Last-Event-ID" = Option<String>, Header, description = "Go on after this event", example = "42")
+        ("Last-Event-ID" = Option<String>, Header, description = "Resume after this event", example = "42")
     ),
     responses(
-        (status = 200, description = "A stream without end; `data` is an Event",
+        (status = 200, description = "An event stream. Each `data` is an Event",
             body = String, content_type = "text/event-stream"),
         Always
     )

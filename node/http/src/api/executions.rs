@@ -80,7 +80,7 @@ struct CommandPath {
     request_body = NewCommand,
     responses(
         (status = 201, description = "The new execution, or the existing one with this ID", body = Execution,
-            headers(("Location" = String, description = "The path of the new resource"))),
+            headers(("Location" = String, description = "The URL path"))),
         OnChange
     )
 )]

@@ -66,13 +66,15 @@ impl Summaries {
     }
 }
 
-/// How many devices are in which state: all, by site and by region. The numbers are up to two seconds old.
+/// Count devices by state.
+///
+/// Returns totals and counts per site and region. The counts are up to two seconds old.
 #[utoipa::path(
     get,
     path = "/api/v1/fleet",
     operation_id = "getFleet",
     tag = "devices",
-    responses((status = 200, description = "The numbers", body = FleetSummary), Always)
+    responses((status = 200, description = "The device counts", body = FleetSummary), Always)
 )]
 pub(super) async fn get(
     State(context): State<Context>,

@@ -15,29 +15,33 @@ use crate::{
     problem::Problem,
 };
 
-/// The process answers. Depends on nothing, so that a slow disk never gets a node killed.
+/// Check that the process is alive.
+///
+/// The check has no dependencies, so a slow disk never causes a node to be killed.
 #[utoipa::path(
     get,
     path = "/livez",
     operation_id = "livez",
     tag = "operation",
-    responses((status = 200, description = "It lives", body = String, content_type = "text/plain"), Always)
+    responses((status = 200, description = "The process is alive", body = String, content_type = "text/plain"), Always)
 )]
 pub(super) async fn livez() -> &'static str {
     "ok"
 }
 
-/// How much to tell.
+/// The level of detail.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `readyz` reads")]
 struct Detail {
-    /// Show the checks that are well, too; `?verbose` is enough.
+    /// Also list the checks that pass. `?verbose` needs no value.
     #[param(required = false, pattern = "^(true|false)?$")]
     verbose: String,
 }
 
-/// Whether this node can serve. Names the checks that fail, with `?verbose` all of them.
+/// Check that the node is ready to serve.
+///
+/// Lists the failing checks, or all checks with `?verbose`.
 #[utoipa::path(
     get,
     path = "/readyz",
@@ -46,8 +50,8 @@ struct Detail {
     params(Detail),
     responses(
         Always,
-        (status = 200, description = "It can", body = Readiness),
-        (status = 503, description = "It cannot", content(
+        (status = 200, description = "The node is ready", body = Readiness),
+        (status = 503, description = "The node is not ready", content(
             (Readiness = "application/json"),
             (crate::problem::ProblemBody = "application/problem+json")
         ))
@@ -106,7 +110,7 @@ pub(super) fn report(checks: Vec<Check>, warnings: Vec<String>) -> Response {
     (status, Json(readiness)).into_response()
 }
 
-/// Metrics in the Prometheus text format.
+/// Get the node's metrics in the Prometheus text format.
 #[utoipa::path(
     get,
     path = "/metrics",

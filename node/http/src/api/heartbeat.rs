@@ -28,7 +28,7 @@ use crate::{
     time::Moment,
 };
 
-/// What a device says with a heartbeat: anything, and `{}` if there is nothing to say. Long texts and arrays are shortened to fit 64 values and 2 KiB.
+/// The body of a heartbeat: any JSON object, or `{}`. Long strings and arrays are truncated to fit 64 values and 2 KiB.
 #[derive(Deserialize, ToSchema)]
 #[schema(example = json!({
     "status": "operational",
@@ -37,26 +37,30 @@ use crate::{
 }))]
 pub(super) struct Words {}
 
-/// A heartbeat is noted.
+/// The acknowledgement of a heartbeat.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Acknowledged {
     /// Always `true`.
     ack: bool,
-    /// The time here, for devices without a clock of their own.
+    /// The server time, for devices without a clock.
     server_time: Moment,
-    /// The version of the configuration that the device should have: `config_version` in `desired` of its shadow `config`.
+    /// The desired configuration version: `config_version` in the `desired` section of the shadow `config`.
     config_version: Option<String>,
-    /// Whether that shadow wants something that the device has not reported yet.
+    /// Whether the shadow `config` has desired values that the device has not reported yet.
     config_update_available: bool,
-    /// Why what the device said besides is not shown, if it is not.
+    /// Why the body of the heartbeat was truncated or not stored. Omitted if it was stored in full.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
     not_kept: Option<String>,
 }
 
-/// Says that a device is there which does not speak MQTT. It is online from the first heartbeat until three of them did not
-/// come; while it has an MQTT connection, that alone decides. The device may show its own certificate, and who is on the
-/// machine of the node may be any device. Whoever else speaks for a device speaks for one that is known.
+/// Send a heartbeat for a device without MQTT.
+///
+/// The device is online from its first heartbeat until it misses three. While it has an MQTT connection, only that connection
+/// determines its presence.
+///
+/// A device can authenticate with its own certificate. A local caller on the node's machine can act as any device. Other callers
+/// can send heartbeats only for known devices.
 #[utoipa::path(
     post,
     path = "/api/v1/devices/{id}/heartbeat",
@@ -64,7 +68,7 @@ pub(super) struct Acknowledged {
     tag = "devices",
     params(DevicePath),
     request_body = Words,
-    responses((status = 200, description = "It is noted", body = Acknowledged), OnChange)
+    responses((status = 200, description = "The heartbeat was recorded", body = Acknowledged), OnChange)
 )]
 pub(super) async fn send(
     State(context): State<Context>,

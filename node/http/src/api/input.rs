@@ -29,11 +29,11 @@ pub(super) struct DevicePath {
     pub(super) id: DeviceId,
 }
 
-/// The path of a site, which need not be in the catalog.
+/// The path of a site. The site does not have to be in the catalog.
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct SitePath {
-    /// The site, as its devices have it.
+    /// The site name, as in the records of its devices.
     #[param(min_length = 1, example = "hq")]
     pub(super) name: String,
 }
@@ -45,7 +45,7 @@ pub(super) struct ShadowPath {
     /// The device ID.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "camera-1")]
     pub(super) id: DeviceId,
-    /// The shadow; `$classic` is the one without a name.
+    /// The shadow name, or `$classic` for the classic shadow.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9:_$-]{1,64}$", example = "$classic")]
     pub(super) name: ShadowName,
 }
@@ -65,7 +65,7 @@ impl ShadowPath {
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct ClientPath {
-    /// The client id.
+    /// The client ID.
     #[param(min_length = 1, example = "app-1")]
     id: String,
 }
@@ -77,12 +77,12 @@ impl ClientPath {
     }
 }
 
-/// The condition of a read.
+/// The precondition of a read.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Header)]
 #[expect(dead_code, reason = "describes what `Preconditions` reads")]
 pub(super) struct Unless {
-    /// Only if the entity tag is another one.
+    /// Return the content only if its entity tag differs from this one.
     #[param(
         rename = "If-None-Match",
         required = false,
@@ -92,12 +92,12 @@ pub(super) struct Unless {
     if_none_match: String,
 }
 
-/// The condition of a change.
+/// The precondition of a write.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Header)]
 #[expect(dead_code, reason = "describes what `Preconditions` reads")]
 pub(super) struct Only {
-    /// Only if the entity tag is one of these.
+    /// Apply the change only if the entity tag matches one of these.
     #[param(
         rename = "If-Match",
         required = false,
@@ -107,23 +107,23 @@ pub(super) struct Only {
     if_match: String,
 }
 
-/// How fresh a read must be.
+/// The consistency of a read.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]
 pub(super) struct Consistency {
-    /// `stale`: any copy may answer, even one that is behind or cannot be sure. Otherwise the owner answers, and only
-    /// while nobody else can be the owner.
+    /// With `stale`, any replica can respond, even if it might be out of date. By default, the shard owner responds, and only
+    /// while no other node can be the owner.
     #[param(required = false, pattern = "^(linearizable|stale)$")]
     consistency: String,
 }
 
-/// How to page.
+/// Pagination parameters.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]
 pub(super) struct Paging {
-    /// Most entries to answer.
+    /// Maximum number of items to return.
     #[param(minimum = 1, maximum = 1000, default = 100, required = false)]
     limit: u16,
     /// The `next` value of the previous page, unchanged.

@@ -23,11 +23,11 @@ use crate::{
     serve::Origin,
 };
 
-/// Somebody who wants to come in.
+/// Login credentials.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Credentials {
-    /// The name of a user.
+    /// The user name.
     #[schema(example = "anna")]
     name: String,
     /// The password.
@@ -35,20 +35,22 @@ pub(super) struct Credentials {
     password: String,
 }
 
-/// Another password.
+/// A password change.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Passwords {
-    /// The present password.
+    /// The current password.
     #[schema(format = Password)]
     present: String,
-    /// The next one.
+    /// The new password.
     #[schema(format = Password)]
     next: String,
 }
 
-/// Begins a session. Its cookie says from now on who asks; a request that changes something brings `csrf` in the header
-/// `X-CSRF-Token`. After wrong tries an account and an address have to wait, longer each time.
+/// Log in with a password.
+///
+/// Starts a session and sets its cookie, which authenticates later requests. A request that changes something must also send
+/// `csrf` in the `X-CSRF-Token` header. After failed attempts, the account and the client address must wait, longer each time.
 #[utoipa::path(
     post,
     path = "/api/v1/login",
@@ -57,8 +59,8 @@ pub(super) struct Passwords {
     security(()),
     request_body = Credentials,
     responses(
-        (status = 200, description = "Come in", body = Me,
-            headers(("Set-Cookie" = String, description = "`__Host-umbel`, for browsers"))),
+        (status = 200, description = "Logged in", body = Me,
+            headers(("Set-Cookie" = String, description = "The session cookie `__Host-umbel`"))),
         OnLogin
     )
 )]
@@ -119,13 +121,15 @@ pub(super) fn agent(headers: &HeaderMap) -> Option<String> {
     Some(agent.chars().take(AGENT_CHARS_MAX).collect())
 }
 
-/// Ends the session of this request. Who came in by something else stays who they are.
+/// Log out.
+///
+/// Ends the session of this request. Other credentials, such as API tokens, remain valid.
 #[utoipa::path(
     post,
     path = "/api/v1/logout",
     operation_id = "logout",
     tag = "people",
-    responses((status = 204, description = "The session is over, everywhere"), OnLogin)
+    responses((status = 204, description = "The session has ended on all nodes"), OnLogin)
 )]
 pub(super) async fn logout(
     State(context): State<Context>,
@@ -138,13 +142,13 @@ pub(super) async fn logout(
     Ok((StatusCode::NO_CONTENT, cookie))
 }
 
-/// Who asks, how they proved it, and what they may do.
+/// Get the caller's identity, authentication method and permissions.
 #[utoipa::path(
     get,
     path = "/api/v1/me",
     operation_id = "getMe",
     tag = "people",
-    responses((status = 200, description = "Who asks", body = Me), Always)
+    responses((status = 200, description = "The caller", body = Me), Always)
 )]
 pub(super) async fn me(
     State(context): State<Context>,
@@ -158,14 +162,16 @@ pub(super) async fn me(
     Json(me)
 }
 
-/// Gives whoever asks another password. Their other sessions end.
+/// Change your password.
+///
+/// Ends your other sessions.
 #[utoipa::path(
     put,
     path = "/api/v1/me/password",
     operation_id = "changePassword",
     tag = "people",
     request_body = Passwords,
-    responses((status = 204, description = "The next password is the present one now"), OnWrite)
+    responses((status = 204, description = "The password was changed"), OnWrite)
 )]
 pub(super) async fn change_password(
     State(context): State<Context>,

@@ -17,37 +17,39 @@ use crate::{
     serve::Origin,
 };
 
-/// The ways in beside a password.
+/// The login methods that are available in addition to passwords.
 #[derive(Serialize, ToSchema)]
 pub(super) struct LoginMethods {
-    /// Whether `/api/v1/login/oidc` leads to an identity provider.
+    /// Whether `/api/v1/login/oidc` redirects to an identity provider.
     oidc: bool,
 }
 
-/// Somebody who has a login link.
+/// The code of a login link.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct LoginCode {
-    /// What stands behind `#code=` in it.
+    /// The text after `#code=` in the link.
     #[schema(format = Password)]
     code: String,
 }
 
-/// How people can log in here.
+/// List the available login methods.
 #[utoipa::path(
     get,
     path = "/api/v1/login",
     operation_id = "getLoginMethods",
     tag = "people",
     security(()),
-    responses((status = 200, description = "The ways in", body = LoginMethods), Always)
+    responses((status = 200, description = "The login methods", body = LoginMethods), Always)
 )]
 pub(super) async fn methods(State(context): State<Context>) -> Json<LoginMethods> {
     let oidc = context.gatekeeper.has_provider();
     Json(LoginMethods { oidc })
 }
 
-/// Begins a session with the link that `umbel dev` prints. A link works once, within an hour, on the node that it names.
+/// Log in with the link that `umbel dev` prints.
+///
+/// A link works once, within one hour, and only on the node that it names.
 #[utoipa::path(
     post,
     path = "/api/v1/login/link",
@@ -56,8 +58,8 @@ pub(super) async fn methods(State(context): State<Context>) -> Json<LoginMethods
     security(()),
     request_body = LoginCode,
     responses(
-        (status = 200, description = "Come in", body = Me,
-            headers(("Set-Cookie" = String, description = "`__Host-umbel`, as after a login with a password"))),
+        (status = 200, description = "Logged in", body = Me,
+            headers(("Set-Cookie" = String, description = "The session cookie `__Host-umbel`"))),
         OnLogin
     )
 )]

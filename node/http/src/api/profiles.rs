@@ -40,47 +40,49 @@ struct ProfilePath {
     name: Name,
 }
 
-/// A message.
+/// A test message.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct ProfileTrial {
     /// The topic.
     #[schema(example = "stat/f2-02005e1000a1/access-control-mode/J2/strike-1")]
     topic: String,
-    /// Its payload, if that is text.
+    /// The payload as text.
     #[schema(example = "{\"status\": true}")]
     payload: Option<String>,
-    /// Its payload, in place of `payload`.
+    /// The payload in Base64, instead of `payload`.
     payload_base64: Option<String>,
-    /// Who publishes it. No policy is asked.
+    /// The client ID of the publisher. Policies are not checked.
     client: Option<String>,
 }
 
-/// What came of it.
+/// The result of a profile test.
 #[derive(ToSchema)]
 #[expect(dead_code, reason = "describes what core tells")]
 struct ProfileTried {
-    /// Whose message it is.
+    /// The device that the message belongs to.
     device: Option<String>,
-    /// The numbers, by name.
+    /// The metric values by name.
     metrics: BTreeMap<String, f64>,
-    /// What happened: `id`, `kind`, `at` or `ended_at`, `confidence` and `data`.
+    /// The decoded event: `id`, `kind`, `at` or `ended_at`, `confidence` and `data`.
     event: Option<Value>,
     /// `online` or `offline`.
     presence: Option<String>,
-    /// What is merged into the state of the classic shadow.
+    /// The state to merge into the classic shadow.
     shadow: Option<Value>,
-    /// What the registry learns.
+    /// The data for the registry.
     registration: Option<Value>,
-    /// It answers a command that waits for one of these.
+    /// The message answers a command that waits for one of these values.
     answers: Vec<String>,
     /// The commands whose desired state is sent again.
     restore: Vec<String>,
-    /// The first thing that was wrong. The rest may have been taken.
+    /// The first error. The rest of the message might still have been decoded.
     error: Option<String>,
 }
 
-/// Says what a profile makes of a message. One that comes with the program need not be applied. Nothing is published or kept.
+/// Test a profile with a message.
+///
+/// You can test a built-in profile without applying it. Nothing is published or stored.
 #[utoipa::path(
     post,
     path = "/api/v1/profiles/{name}/test",
@@ -148,9 +150,9 @@ async fn with_sensor(
 /// The profile of a device.
 #[derive(Serialize, ToSchema)]
 struct DeviceProfile {
-    /// Its name; null if the device has none.
+    /// The profile name. Null if the device has no profile.
     name: Option<String>,
-    /// What the device can be told. Their parameters are the `payload` of a command.
+    /// The commands that the device supports. Send their parameters as the `payload` of a command.
     commands: Vec<ProfileCommand>,
 }
 
@@ -159,7 +161,7 @@ struct DeviceProfile {
 struct ProfileCommand {
     /// The command name.
     name: String,
-    /// What it does.
+    /// What the command does.
     description: Option<String>,
     /// Sorted by name.
     parameters: Vec<CommandParameter>,
@@ -170,10 +172,10 @@ struct ProfileCommand {
 struct CommandParameter {
     /// The command name.
     name: String,
-    /// What it has to be, in words.
+    /// A description of the valid values.
     #[schema(example = "a whole number from 1 to 255")]
     expected: String,
-    /// What it is if it is not given and was never ordered.
+    /// The value to use if the parameter is omitted and was never set before.
     default: Option<Value>,
 }
 
@@ -194,14 +196,14 @@ impl ProfileCommand {
     }
 }
 
-/// The profile of a device, with its commands.
+/// Get the profile of a device and its commands.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/profile",
     operation_id = "getDeviceProfile",
     tag = "devices",
     params(DevicePath),
-    responses((status = 200, description = "Its profile, if it has one", body = DeviceProfile), OnDevice)
+    responses((status = 200, description = "The profile, if the device has one", body = DeviceProfile), OnDevice)
 )]
 async fn of_device(
     State(context): State<Context>,

@@ -28,36 +28,38 @@ use crate::{
 /// Where somebody goes on who did not say where.
 const AFTERWARDS: &str = "/api/v1/me";
 
-/// The pagination cursor.
+/// The redirect target after a login.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]
 pub(super) struct Afterwards {
-    /// A path of this server, for after the login.
+    /// The path on this server to open after the login.
     #[param(required = false, pattern = "^/", default = "/api/v1/me")]
     return_to: String,
 }
 
-/// What a provider says of somebody who comes back. It may say more.
+/// The callback parameters from the identity provider. Other parameters are allowed.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]
 pub(super) struct Returning {
-    /// To be exchanged for who they are.
+    /// The authorization code.
     #[param(required = false)]
     code: String,
-    /// Which login this belongs to.
+    /// Identifies the login attempt.
     #[param(required = false)]
     state: String,
-    /// Why there is no code.
+    /// The error code, if the provider returned no authorization code.
     #[param(required = false)]
     error: String,
-    /// The same in words.
+    /// A description of the error.
     #[param(required = false)]
     error_description: String,
 }
 
-/// Sends a browser to the identity provider.
+/// Start an OpenID Connect login.
+///
+/// Redirects the browser to the identity provider.
 #[utoipa::path(
     get,
     path = "/api/v1/login/oidc",
@@ -66,8 +68,8 @@ pub(super) struct Returning {
     security(()),
     params(Afterwards),
     responses(
-        (status = 303, description = "To the identity provider",
-            headers(("Location" = String, description = "Its page"))),
+        (status = 303, description = "A redirect to the identity provider",
+            headers(("Location" = String, description = "The provider's login page"))),
         OnProvider
     )
 )]
@@ -96,7 +98,9 @@ pub(super) async fn authorize(
     Ok(response)
 }
 
-/// Takes a browser back from the identity provider, and begins a session.
+/// Complete an OpenID Connect login.
+///
+/// The identity provider redirects the browser here. Starts a session.
 #[utoipa::path(
     get,
     path = "/api/v1/login/oidc/callback",
@@ -105,8 +109,8 @@ pub(super) async fn authorize(
     security(()),
     params(Returning),
     responses(
-        (status = 200, description = "Come in: a page that goes on to where the login began", content_type = "text/html", body = String,
-            headers(("Set-Cookie" = String, description = "`__Host-umbel`, as after a login with a password"))),
+        (status = 200, description = "Logged in. The page returns to where login began", content_type = "text/html", body = String,
+            headers(("Set-Cookie" = String, description = "The session cookie `__Host-umbel`"))),
         OnProvider
     )
 )]

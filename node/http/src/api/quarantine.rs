@@ -16,7 +16,9 @@ use crate::{guard::Scope, model::Quarantine, problem::Problem};
 
 const QUARANTINED: &str = "quarantined device";
 
-/// All quarantined devices, with the reason. Few: a device gets here by a bug of ours.
+/// List quarantined devices with the reasons.
+///
+/// Quarantine is rare, and is caused by a bug in Umbel.
 #[utoipa::path(
     get,
     path = "/api/v1/quarantine",
@@ -35,14 +37,16 @@ pub(super) async fn list(
     Ok(Json(Quarantine { items }))
 }
 
-/// Releases a device: its actor is started again with the next request for it.
+/// Release a device from quarantine.
+///
+/// The next request for the device restarts its actor.
 #[utoipa::path(
     delete,
     path = "/api/v1/quarantine/{id}",
     operation_id = "releaseFromQuarantine",
     tag = "operation",
     params(ClientPath),
-    responses((status = 204, description = "It is released"), OnOne)
+    responses((status = 204, description = "The device was released"), OnOne)
 )]
 pub(super) async fn release(
     State(context): State<Context>,

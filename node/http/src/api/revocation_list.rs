@@ -20,7 +20,7 @@ use crate::{
     problem::{Kind, Problem},
 };
 
-/// The path of an authority.
+/// The path of a CA.
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct AuthorityPath {
@@ -29,17 +29,19 @@ pub(super) struct AuthorityPath {
     name: String,
 }
 
-/// How the list is written.
+/// The encoding of a CRL.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `get` reads")]
 struct Form {
-    /// `der` if nothing is said, or `pem`.
+    /// `der` or `pem`. Default: `der`.
     #[param(required = false, pattern = "^(der|pem)$")]
     format: String,
 }
 
-/// Who of an authority's devices is refused: a certificate revocation list (RFC 5280), good for a week.
+/// Get the certificate revocation list (CRL) of a CA.
+///
+/// The CRL follows RFC 5280 and is valid for one week.
 #[utoipa::path(
     get,
     path = "/api/v1/authorities/{name}/crl",
@@ -47,7 +49,7 @@ struct Form {
     tag = "certificates",
     params(AuthorityPath, Form),
     responses(
-        (status = 200, description = "The list", body = Vec<u8>, content_type = "application/pkix-crl"),
+        (status = 200, description = "The CRL", body = Vec<u8>, content_type = "application/pkix-crl"),
         OnOne
     )
 )]

@@ -120,27 +120,37 @@ macro_rules! order {
 }
 
 order! {
-    /// Starts a draft, or a scheduled rollout before its time.
+    /// Start a draft rollout, or start a scheduled rollout early.
     start, "/api/v1/rollouts/{name}/start", "startRollout", Order::Start
 }
 order! {
-    /// Releases no more devices. Those that were released go on.
+    /// Pause a rollout.
+    ///
+    /// The rollout releases no more devices. Devices that were already released continue.
     pause, "/api/v1/rollouts/{name}/pause", "pauseRollout", Order::Pause
 }
 order! {
-    /// Goes on. A gate that paused it is judged again.
+    /// Resume a paused rollout.
+    ///
+    /// If a gate paused the rollout, Umbel evaluates the gate again.
     resume, "/api/v1/rollouts/{name}/resume", "resumeRollout", Order::Resume
 }
 order! {
-    /// Begins the next stage, whatever its gate says. This is how a person approves.
+    /// Start the next stage of a rollout, regardless of its gate.
+    ///
+    /// Use this to approve a stage manually.
     advance, "/api/v1/rollouts/{name}/advance", "advanceRollout", Order::Advance
 }
 order! {
-    /// Cancels what devices have not got yet.
+    /// Abort a rollout.
+    ///
+    /// Cancels the executions that devices have not received yet.
     abort, "/api/v1/rollouts/{name}/abort", "abortRollout", Order::Abort(Cancel::Queued)
 }
 order! {
-    /// Gives each device back the configuration, shadow or record that it had.
+    /// Roll back a rollout.
+    ///
+    /// Restores the previous configuration, shadow or record of each device.
     rollback, "/api/v1/rollouts/{name}/rollback", "rollBackRollout", Order::RollBack
 }
 

@@ -17,14 +17,14 @@ impl Modify for Proofs {
         let token = HttpBuilder::new()
             .scheme(HttpAuthScheme::Bearer)
             .bearer_format("umbel_pat_…")
-            .description(Some("A program's token"));
+            .description(Some("An API token"));
         let session = ApiKeyValue::with_description(
             "__Host-umbel",
-            "The session that POST /api/v1/login begins, in a browser",
+            "The browser session cookie that POST /api/v1/login sets",
         );
         let csrf = ApiKeyValue::with_description(
             "X-CSRF-Token",
-            "`csrf` of GET /api/v1/me; with a session, for everything but reading",
+            "The `csrf` value from GET /api/v1/me. Required with a session, except for reads",
         );
         for (name, scheme) in [
             ("token", SecurityScheme::Http(token.build())),

@@ -19,18 +19,18 @@ use crate::{
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct SessionPath {
-    /// Its public id.
+    /// The public ID of the session.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
     id: Name,
 }
 
-/// Where whoever asks is logged in.
+/// List your login sessions.
 #[utoipa::path(
     get,
     path = "/api/v1/sessions",
     operation_id = "listSessions",
     tag = "people",
-    responses((status = 200, description = "Their sessions", body = LoginSessions), Always)
+    responses((status = 200, description = "The caller's sessions", body = LoginSessions), Always)
 )]
 pub(super) async fn list(
     State(context): State<Context>,
@@ -43,14 +43,16 @@ pub(super) async fn list(
     })
 }
 
-/// Ends one of them, on every node within a moment.
+/// End one of your login sessions.
+///
+/// Takes effect on all nodes almost immediately.
 #[utoipa::path(
     delete,
     path = "/api/v1/sessions/{id}",
     operation_id = "endSession",
     tag = "people",
     params(SessionPath),
-    responses((status = 204, description = "It is over"), OnLogin)
+    responses((status = 204, description = "The session has ended"), OnLogin)
 )]
 pub(super) async fn end(
     State(context): State<Context>,
@@ -66,17 +68,19 @@ pub(super) async fn end(
     }
 }
 
-/// Whose sessions.
+/// Session filters.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]
 pub(super) struct Whose {
-    /// Of this user only.
+    /// Only sessions of this user.
     #[param(required = false, min_length = 1, max_length = 128, example = "anna")]
     user: String,
 }
 
-/// Where everybody is logged in, in the order of the sessions' ids.
+/// List the login sessions of all users.
+///
+/// Sorted by session ID.
 #[utoipa::path(
     get,
     path = "/api/v1/user-sessions",
@@ -112,14 +116,16 @@ pub(super) async fn list_all(
     Ok(parameters.page(last, |next| UserSessions { items, next }))
 }
 
-/// Ends anybody's session, on every node and for open event streams within a second.
+/// End a login session of any user.
+///
+/// Takes effect within a second on all nodes and for open event streams.
 #[utoipa::path(
     delete,
     path = "/api/v1/user-sessions/{id}",
     operation_id = "endUserSession",
     tag = "people",
     params(SessionPath),
-    responses((status = 204, description = "It is over"), OnOne)
+    responses((status = 204, description = "The session has ended"), OnOne)
 )]
 pub(super) async fn end_any(
     State(context): State<Context>,

@@ -51,17 +51,19 @@ pub(super) async fn add_status(
     }
 }
 
-/// How many to show.
+/// The size of the list.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]
 struct Limit {
-    /// Most dead letters.
+    /// Maximum number of dead letters to return.
     #[param(required = false, minimum = 1, maximum = 1000)]
     limit: usize,
 }
 
-/// The oldest records that the server of a sink did not take.
+/// List the oldest dead letters of a sink.
+///
+/// A dead letter is a record that the destination rejected.
 #[utoipa::path(
     get,
     path = "/api/v1/sinks/{name}/dead-letters",
@@ -99,14 +101,16 @@ async fn list(
     }))
 }
 
-/// Sends all dead letters of a sink again, behind what waits.
+/// Retry all dead letters of a sink.
+///
+/// They are queued behind the records that are already waiting.
 #[utoipa::path(
     post,
     path = "/api/v1/sinks/{name}/dead-letters/retry",
     operation_id = "retryDeadLetters",
     tag = "catalog",
     params(ResourcePath),
-    responses((status = 200, description = "How many wait again", body = DeadLetterCount), OnOne)
+    responses((status = 200, description = "The number of requeued records", body = DeadLetterCount), OnOne)
 )]
 async fn retry(
     State(context): State<Context>,
@@ -117,14 +121,14 @@ async fn retry(
     ))
 }
 
-/// Deletes all dead letters of a sink.
+/// Delete all dead letters of a sink.
 #[utoipa::path(
     delete,
     path = "/api/v1/sinks/{name}/dead-letters",
     operation_id = "deleteDeadLetters",
     tag = "catalog",
     params(ResourcePath),
-    responses((status = 200, description = "How many are gone", body = DeadLetterCount), OnOne)
+    responses((status = 200, description = "The number of deleted records", body = DeadLetterCount), OnOne)
 )]
 async fn delete(
     State(context): State<Context>,

@@ -22,28 +22,28 @@ use crate::{
     problem::Problem,
 };
 
-/// A room, hall or yard.
+/// A zone, such as a room, hall or yard.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 struct ZoneCount {
     name: String,
-    /// As the site defines them.
+    /// The floors of the zone, as the site defines them.
     floors: Vec<serde_json::Value>,
-    /// False if only devices name it.
+    /// False if devices refer to the zone but the site does not define it.
     defined: bool,
     device_count: u64,
-    /// How many of them are online.
+    /// Number of online devices in the zone.
     online: u64,
 }
 
 /// The zones of a site.
 #[derive(Serialize, ToSchema)]
 pub(super) struct ZoneCounts {
-    /// By name.
+    /// The zones, sorted by name.
     items: Vec<ZoneCount>,
-    /// All devices of the site.
+    /// Total number of devices at the site.
     device_count: u64,
-    /// Those in no zone.
+    /// Number of devices without a zone.
     without: u64,
 }
 
@@ -53,14 +53,16 @@ struct Site {
     zones: Vec<ZoneCount>,
 }
 
-/// The zones that a site defines or its devices name, and how many devices are in each.
+/// List the zones of a site with their device counts.
+///
+/// Includes the zones that the site defines and the zones that its devices refer to.
 #[utoipa::path(
     get,
     path = "/api/v1/sites/{name}/zones",
     operation_id = "listZones",
     tag = "devices",
     params(SitePath),
-    responses((status = 200, description = "Its zones", body = ZoneCounts), OnOne)
+    responses((status = 200, description = "The zones", body = ZoneCounts), OnOne)
 )]
 pub(super) async fn list(
     State(context): State<Context>,

@@ -7,76 +7,77 @@ use utoipa::ToSchema;
 
 use crate::time::Moment;
 
-/// One cause that somebody should know of.
+/// An alert: one problem that needs attention.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Alert {
-    /// The version number.
+    /// The alert ID.
     id: u64,
-    /// Its rule.
+    /// The alert rule.
     rule: String,
     /// `info`, `warning` or `critical`.
     severity: &'static str,
     /// `pending`, `firing`, `acknowledged`, `silenced` or `resolved`.
     state: &'static str,
-    /// What `group` is a value of: a field of devices, `rollout`, `stream`, `sink` or `site`.
+    /// What the alert is grouped by: a device field, `rollout`, `stream`, `sink` or `site`.
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<String>,
-    /// Which region, site, rollout or the like.
+    /// The value of `by`, such as the name of a region, site or rollout.
     #[serde(skip_serializing_if = "Option::is_none")]
     group: Option<String>,
-    /// What was found last, in one line.
+    /// A one-line summary of the latest finding.
     summary: String,
-    /// What its rule says.
+    /// The description of the rule.
     #[serde(skip_serializing_if = "Option::is_none")]
     description: Option<String>,
-    /// How many are concerned.
+    /// The number affected.
     #[serde(skip_serializing_if = "Option::is_none")]
     count: Option<u64>,
-    /// Of how many.
+    /// The total that `count` is a part of.
     #[serde(skip_serializing_if = "Option::is_none")]
     population: Option<u64>,
-    /// `ours` if the cluster is at fault, `theirs` if the devices or their networks are.
+    /// `ours` if the cluster caused the problem, `theirs` if the devices or their networks did.
     #[serde(skip_serializing_if = "Option::is_none")]
     cause: Option<&'static str>,
-    /// How that is known.
+    /// The evidence for `cause`.
     #[serde(skip_serializing_if = "Option::is_none")]
     cause_detail: Option<String>,
-    /// Up to ten devices that are concerned.
+    /// Up to 10 affected devices.
     examples: Vec<String>,
-    /// For `GET /api/v1/devices?q=`: those that are concerned. Of `absent` and `certificate` it names the examples.
+    /// A query for `GET /api/v1/devices?q=` that finds the affected devices. For `absent` and `certificate` rules, it matches
+    /// only the examples.
     #[serde(skip_serializing_if = "Option::is_none")]
     query: Option<String>,
-    /// Whether the last evaluation could not see everything. It does not resolve meanwhile.
+    /// Whether data was missing in the last evaluation. The alert does not resolve while data is missing.
     incomplete: bool,
-    /// Since when its condition holds.
+    /// When the condition became true.
     since: Moment,
-    /// When it fired.
+    /// When the alert fired.
     #[serde(skip_serializing_if = "Option::is_none")]
     fired_at: Option<Moment>,
-    /// When it resolved.
+    /// When the alert resolved.
     #[serde(skip_serializing_if = "Option::is_none")]
     resolved_at: Option<Moment>,
-    /// Who sees to it.
+    /// Who acknowledged the alert.
     #[serde(skip_serializing_if = "Option::is_none")]
     acknowledged_by: Option<String>,
-    /// The silence that keeps it quiet.
+    /// The silence that suppresses its notifications.
     #[serde(skip_serializing_if = "Option::is_none")]
     silenced_by: Option<String>,
-    /// What happened, the oldest first.
+    /// The history of the alert, oldest first.
     timeline: Vec<AlertStep>,
 }
 
-/// One step of an alert.
+/// An entry in the timeline of an alert.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct AlertStep {
-    /// The time of occurrence.
+    /// The timestamp.
     at: Moment,
-    /// The state that it led to.
+    /// The resulting state.
     state: &'static str,
-    /// Who did it, if somebody did.
+    /// Who made the change, if it was manual.
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<String>,
-    /// What was found, or said.
+    /// The finding or the comment.
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<String>,
 }
@@ -121,71 +122,71 @@ impl From<alert::Alert> for Alert {
 /// A page of alerts.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Alerts {
-    /// The open ones first, the newest first.
+    /// Open alerts first, then newest first.
     pub(crate) items: Vec<Alert>,
     /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) next: Option<String>,
-    /// When the `rule` that was asked for, or any, was last evaluated. Absent for a moment after another node took over.
+    /// When the requested `rule`, or else any rule, was last evaluated. Briefly omitted after another node takes over evaluation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) evaluated_at: Option<Moment>,
-    /// Rules that cannot see everything now.
+    /// Rules that currently have incomplete data.
     pub(crate) problems: Vec<RuleProblem>,
 }
 
-/// Why a rule may miss something.
+/// The reason why a rule has incomplete data.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct RuleProblem {
-    /// The device ID.
+    /// The rule name.
     pub(crate) rule: String,
     /// The reason.
     pub(crate) detail: String,
 }
 
-/// What somebody says who sees to an alert.
+/// The acknowledgement of an alert.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Acknowledgement {
-    /// For its timeline, which keeps 400 characters.
+    /// A comment for the alert's timeline. The timeline keeps 400 characters.
     pub(crate) comment: Option<String>,
 }
 
-/// How long an alert is to be quiet.
+/// A request to silence an alert.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewSilence {
-    /// From now.
+    /// The duration of the silence, starting now.
     #[schema(example = "2h")]
     pub(crate) duration: String,
-    /// The reason.
+    /// A comment that gives the reason.
     #[schema(max_length = 1024)]
     pub(crate) comment: Option<String>,
 }
 
-/// One message through a channel.
+/// A notification sent through a channel.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Delivery {
-    /// Its number; 0 for a test that could not be entered into the log.
+    /// The delivery ID. 0 for a test that could not be logged.
     id: u64,
-    /// Its channel.
+    /// The channel name.
     channel: String,
     /// `sending`, `delivered` or `failed`.
     status: &'static str,
     /// The first line of the message.
     title: String,
-    /// The alerts that it tells of; none if it is a test.
+    /// The alerts in the message. Empty for a test.
     alerts: Vec<u64>,
-    /// When the version was created.
+    /// The creation time.
     created_at: Moment,
-    /// How often it was tried.
+    /// Number of attempts.
     attempts: u32,
     /// When the last attempt ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_attempt_at: Option<Moment>,
-    /// When it is tried again.
+    /// The time of the next retry.
     #[serde(skip_serializing_if = "Option::is_none")]
     next_attempt_at: Option<Moment>,
-    /// Why the last attempt failed that did.
+    /// The error of the last failed attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
@@ -210,94 +211,94 @@ impl From<alert::Delivery> for Delivery {
 /// A page of deliveries.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Deliveries {
-    /// The newest first.
+    /// Newest first.
     pub(crate) items: Vec<Delivery>,
     /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) next: Option<String>,
 }
 
-/// What somebody wants to be told of. A member that does not belong to the `type` is refused.
+/// A condition that fires alerts. Fields that do not apply to the `type` are rejected.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct AlertRuleSpec {
-    /// What is looked at. The first four count devices.
+    /// What the rule monitors. The first four types count devices.
     #[schema(
         pattern = "^(offline|query|metric|absent|stream|rollout|certificate|node|sink|site)$",
         example = "offline"
     )]
     r#type: String,
-    /// For whoever is notified: what it means, and what to do.
+    /// Text for the recipients: what the alert means and what to do.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     description: String,
-    /// How long the condition has to hold before an alert fires.
+    /// How long the condition must be true before an alert fires.
     #[schema(required = false, default = "0s", example = "1m")]
     r#for: String,
-    /// Between two evaluations: 2 s for `offline`, `query` and `rollout`, 1 h for `certificate`, else 15 s.
+    /// The evaluation interval. Default: 2 s for `offline`, `query` and `rollout`, 1 h for `certificate`, otherwise 15 s.
     #[schema(required = false, example = "15s")]
     every: String,
-    /// How urgent it is.
+    /// The severity of the alerts.
     #[schema(
         required = false,
         default = "warning",
         pattern = "^(info|warning|critical)$"
     )]
     severity: String,
-    /// Who is notified; without it every channel but those with `only_named`.
+    /// The channels to notify. Default: all channels except those with `only_named`.
     #[schema(required = false, max_items = 20)]
     channels: Vec<String>,
-    /// Whether it is switched off.
+    /// Whether the rule is disabled.
     #[schema(required = false, default = false)]
     disabled: bool,
-    /// Which devices are counted, as a query; all without it.
+    /// A query that selects the devices to count. Default: all devices.
     #[schema(required = false, example = "type:camera")]
     devices: String,
-    /// The field whose values each have an alert of their own.
+    /// The field to group by. Each value has its own alert.
     #[schema(required = false, example = "region")]
     by: String,
-    /// It fires with more than so many devices, or than such a share; with any, if it is absent.
+    /// Number or percentage of affected devices above which the alert fires. Default: 0.
     #[schema(required = false, example = "10%")]
     above: Value,
-    /// It resolves with so many, or fewer; with `above`, if it is absent.
+    /// Number or percentage of affected devices at or below which the alert resolves. Default: the value of `above`.
     #[schema(required = false, example = "8%")]
     clear: Value,
-    /// No alert begins in a group with fewer devices.
+    /// Minimum number of devices that a group must have for an alert to start.
     #[schema(required = false, minimum = 1, default = 1)]
     min_devices: u32,
-    /// Of `query`: the devices that are concerned.
+    /// For `query`: the query that matches affected devices.
     #[schema(required = false, example = "flapping:true")]
     r#match: String,
-    /// Of `metric` and `absent`: its name.
+    /// For `metric` and `absent`: the metric name.
     #[schema(required = false, max_length = 128, example = "temperature")]
     metric: String,
-    /// Of `metric`: a device is concerned with a value above this.
+    /// For `metric`: a device is affected if its value is above this threshold.
     #[schema(required = false)]
     value_above: f64,
-    /// Of `metric`: or below this.
+    /// For `metric`: a device is affected if its value is below this threshold.
     #[schema(required = false)]
     value_below: f64,
-    /// Of `metric`: the value at which it is right again.
+    /// For `metric`: the value at which a device is no longer affected.
     #[schema(required = false)]
     value_clear: f64,
-    /// Of `metric`: an older value says nothing.
+    /// For `metric`: older values are ignored.
     #[schema(required = false, default = "1h")]
     max_age: String,
-    /// Of `absent` and `stream`: how long nothing may come.
+    /// For `absent` and `stream`: the maximum time without data.
     #[schema(required = false, example = "10m")]
     silent_for: String,
-    /// Of `stream`: its name.
+    /// For `stream`: the stream name.
     #[schema(required = false, example = "telemetry")]
     stream: String,
-    /// Of `certificate`: how soon they end.
+    /// For `certificate`: matches certificates that expire within this time.
     #[schema(required = false, default = "14d")]
     within: String,
-    /// Of `sink` and `site`: how far it may be behind.
+    /// For `sink` and `site`: the maximum lag.
     #[schema(required = false, default = "10m")]
     max_lag: String,
 }
 
-/// Where notifications go. A member that does not belong to the `type` is refused; secrets are shown as `set`.
+/// A destination for notifications. Fields that do not apply to the `type` are rejected. Secrets are shown as `set`.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(
@@ -306,122 +307,122 @@ pub(crate) struct AlertRuleSpec {
     reason = "describes what core checks"
 )]
 pub(crate) struct ChannelSpec {
-    /// What is at the other end.
+    /// The type of destination.
     #[schema(pattern = "^(webhook|slack|telegram|email|mqtt)$", example = "webhook")]
     r#type: String,
     /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     description: String,
-    /// Where those who read messages reach the console.
+    /// The URL at which recipients reach the console.
     #[schema(required = false, example = "https://umbel.example.com:8444")]
     console_url: String,
-    /// It takes no alerts that are less urgent.
+    /// The minimum severity of the alerts that the channel receives.
     #[schema(
         required = false,
         default = "info",
         pattern = "^(info|warning|critical)$"
     )]
     min_severity: String,
-    /// Whether it takes only the alerts of rules that name it.
+    /// Whether the channel receives only the alerts of rules that name it.
     #[schema(required = false, default = false)]
     only_named: bool,
-    /// How long a notification waits for others that can go into the same message.
+    /// How long a notification waits so that others can be batched into the same message.
     #[schema(required = false, default = "1s")]
     group_wait: String,
-    /// After this it is reminded of an alert that nobody acknowledged; or `never`.
+    /// The interval of reminders for unacknowledged alerts, or `never`.
     #[schema(required = false, default = "4h")]
     repeat: String,
-    /// Messages in an hour. What comes faster waits, and is sent together.
+    /// Maximum number of messages per hour. Further notifications are delayed and batched.
     #[schema(required = false, minimum = 1, maximum = 3600, default = 30)]
     max_per_hour: u32,
-    /// Whether it is told when an alert resolves.
+    /// Whether to send a notification when an alert resolves.
     #[schema(required = false, default = true)]
     send_resolved: bool,
-    /// Whether it is switched off.
+    /// Whether the rule is disabled.
     #[schema(required = false, default = false)]
     disabled: bool,
-    /// Of `webhook`: where JSON is posted.
+    /// For `webhook`: the URL that receives the JSON POST requests.
     #[schema(required = false, example = "https://example.com/hook")]
     url: String,
-    /// Of `webhook`, secret: what requests are signed with, as Standard Webhooks has it.
+    /// For `webhook`: the key that signs requests, as in Standard Webhooks. Secret.
     #[schema(required = false, nullable = true)]
     secret: String,
-    /// Of `webhook`, secret: the value of the header `Authorization`.
+    /// For `webhook`: the value of the `Authorization` header. Secret.
     #[schema(required = false, nullable = true)]
     authorization: String,
-    /// Of `slack`, secret: the address of the incoming webhook. Of `webhook`: in the place of a `url` that holds a token.
+    /// For `slack`: the URL of the incoming webhook. For `webhook`: use it instead of `url` if the URL contains a token. Secret.
     #[schema(required = false, nullable = true)]
     webhook_url: String,
-    /// Of `telegram`, secret: the token of the bot.
+    /// For `telegram`: the bot token. Secret.
     #[schema(required = false, nullable = true)]
     token: String,
-    /// Of `telegram`: the number of the chat, or `@name`.
+    /// For `telegram`: the chat ID, or `@name`.
     #[schema(required = false)]
     chat_id: Value,
-    /// Of `telegram`: where the Bot API is.
+    /// For `telegram`: the base URL of the Bot API.
     #[schema(required = false, default = "https://api.telegram.org")]
     base_url: String,
-    /// Of `telegram`: what it is told of cameras. `false` for nothing, or switches for `motion`, `person`, `sound` and
-    /// `connection`; without it all but sound, or nothing with `only_named`.
+    /// For `telegram`: the camera notifications to send. Use `false` for none, or switches for `motion`, `person`, `sound` and
+    /// `connection`. Default: all except `sound`, or none with `only_named`.
     #[schema(required = false, example = json!({"sound": true}))]
     cameras: Value,
-    /// Whether `http://` may be spoken to another machine.
+    /// Whether to allow unencrypted `http://` to another machine.
     #[schema(required = false, default = false)]
     allow_http: bool,
-    /// The authority that the server is trusted by, as PEM.
+    /// The CA certificate that verifies the server, as PEM.
     #[schema(required = false, max_length = 16384)]
     ca: String,
-    /// Of `email`: the mail server.
+    /// For `email`: the mail server.
     #[schema(required = false, example = "smtp.example.com")]
     host: String,
-    /// Of `email`: its port; 587, 465 or 25 by `tls`.
+    /// For `email`: the port. Default: 587, 465 or 25, depending on `tls`.
     #[schema(required = false, minimum = 1, maximum = 65535)]
     port: u16,
-    /// Of `email`: how the connection is protected.
+    /// For `email`: the TLS mode.
     #[schema(
         required = false,
         default = "starttls",
         pattern = "^(starttls|implicit|none)$"
     )]
     tls: String,
-    /// Of `email`: who logs in.
+    /// For `email`: the user name.
     #[schema(required = false)]
     username: String,
-    /// Of `email`, secret: with what.
+    /// For `email`: the password. Secret.
     #[schema(required = false, nullable = true)]
     password: String,
-    /// Of `email`: the sender.
+    /// For `email`: the sender.
     #[schema(required = false, example = "umbel@example.com")]
     from: String,
-    /// Of `email`: one recipient, or a list of them.
+    /// For `email`: one recipient or a list of recipients.
     #[schema(required = false, example = json!(["ops@example.com"]))]
     to: Value,
-    /// Of `mqtt`: the topic of this cluster.
+    /// For `mqtt`: the topic to publish to on this cluster.
     #[schema(required = false, example = "alerts/ops")]
     topic: String,
 }
 
-/// A time in which nobody is notified, or in which some devices are in maintenance.
+/// A period in which notifications are suppressed, or in which some devices are in maintenance.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct SilenceSpec {
-    /// For this rule; for all without it.
+    /// The rule to silence. Default: all rules.
     #[schema(required = false, example = "region-offline")]
     rule: String,
-    /// For the alerts of this group; for all without it.
+    /// The alert group to silence. Default: all groups.
     #[schema(required = false, example = "eu-north")]
     group: String,
-    /// A query. With it no alert is silenced: these devices are not counted.
+    /// A device query. If set, rules do not count the matching devices, and no alert is silenced.
     #[schema(required = false)]
     devices: String,
-    /// When it begins; at once without it.
+    /// When the silence starts. Default: immediately.
     #[schema(required = false, format = DateTime)]
     starts_at: String,
-    /// When it is over. It is deleted a week later.
+    /// When the silence ends. Umbel deletes it one week later.
     #[schema(format = DateTime, example = "2027-01-31T12:00:00Z")]
     ends_at: String,
-    /// The reason.
+    /// A comment that gives the reason.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     comment: String,
 }

@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 use crate::time::Moment;
 
-/// A page of the audit log, the latest entry first.
+/// A page of the audit log, newest first.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct AuditEntries {
     /// The entries.
@@ -15,51 +15,51 @@ pub struct AuditEntries {
     /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// Shards that nobody could read now: what they hold is not on this page. Ask again when they have an owner.
+    /// Shards that could not be read. Their entries are missing from this page. Retry when they have an owner.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub missing_shards: Vec<u16>,
 }
 
-/// What one request changed, or somebody was refused.
+/// A change made by one request, or a denied request.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct AuditEntry {
-    /// Its name; no other has it.
+    /// The unique ID of the entry.
     pub id: String,
-    /// When it was done, by the clock of the node that was asked.
+    /// The time of the request, by the clock of the node that received it.
     pub at: Moment,
-    /// Who did it: a person, `token:…`, `device:…`, `local`, or `anonymous`.
+    /// The actor: a user, `token:…`, `device:…`, `local` or `anonymous`.
     #[schema(example = "anna")]
     pub by: String,
-    /// How they proved who they are: `session`, `token`, `certificate`, `local` or `nothing`.
+    /// The authentication method: `session`, `token`, `certificate`, `local` or `nothing`.
     #[schema(example = "session")]
     pub proof: &'static str,
-    /// Which session, token or certificate that was.
+    /// The ID of the session, token or certificate.
     pub proof_id: Option<String>,
-    /// Where the request came from.
+    /// The client address.
     pub address: Option<String>,
-    /// The id of the request, as in its answer and in the server's log.
+    /// The request ID, as in the response and the server log.
     pub request_id: String,
-    /// What was done: `create`, `change`, `delete`, `drain` …
+    /// The action, such as `create`, `change`, `delete` or `drain`.
     #[schema(example = "change")]
     pub verb: String,
-    /// To what: `device`, `shadow`, `client`, `node`, or a kind of the catalog.
+    /// The kind of object: `device`, `shadow`, `client`, `node` or a resource kind.
     #[schema(example = "site")]
     pub kind: String,
-    /// The name.
+    /// The name of the object.
     #[schema(example = "hq")]
     pub name: Option<String>,
-    /// The device it is, or belongs to.
+    /// The device, if the object is a device or belongs to one.
     pub device: Option<String>,
-    /// The status of the answer: 401 and 403 were refused, and of 500 and 504 nobody knows whether it was done.
+    /// The HTTP status of the response. 401 and 403 mean denied. With 500 and 504, the outcome is unknown.
     pub status: u16,
-    /// What changed, as it was.
+    /// The changed values before the request.
     #[schema(value_type = Option<Object>)]
     pub before: Option<Box<RawValue>>,
-    /// What changed, as it is since.
+    /// The changed values after the request.
     #[schema(value_type = Option<Object>)]
     pub after: Option<Box<RawValue>>,
-    /// Requests it stands for: what somebody is refused within a minute is one entry, which tells the first.
+    /// Number of requests in this entry. A caller's denied requests within a minute share one entry, which describes the first.
     pub count: u32,
 }
 

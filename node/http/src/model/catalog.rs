@@ -20,7 +20,7 @@ pub(crate) struct AnyResource {
     /// The definition of the resource.
     #[schema(value_type = AnySpec)]
     pub(crate) spec: Box<RawValue>,
-    /// The revision of the last change, also the ETag. All resources share one increasing sequence.
+    /// The revision of the last change, also the `ETag`. All resources share one increasing sequence.
     pub(crate) revision: u64,
     /// When the resource was last changed.
     pub(crate) changed_at: Moment,
@@ -129,7 +129,7 @@ pub(crate) struct SiteSpec {
     /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     description: String,
-    /// The site of the device.
+    /// The address of the site.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     address: String,
     /// The IANA name of the time zone.
@@ -468,7 +468,7 @@ pub(crate) struct TemplateVersion {
     /// The version number.
     #[schema(minimum = 1)]
     number: u64,
-    /// When the version was created.
+    /// The creation time.
     #[schema(required = false, format = DateTime)]
     made_at: String,
     /// The document. Omitted for the current version, which uses the document of the template.

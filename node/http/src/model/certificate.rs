@@ -149,7 +149,7 @@ pub(crate) fn short(certificate: Certificate) -> Certificate {
     }
 }
 
-/// Count certificates by month of expiry.
+/// Certificate counts by month of expiry.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct CertificateEnds {
     /// Counts by month, such as `2027-03`. Months without an expiry are omitted.

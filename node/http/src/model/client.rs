@@ -14,21 +14,21 @@ use crate::time::Moment;
 /// An MQTT session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Session {
-    /// When the present or last connection was accepted.
+    /// When the current or last connection was accepted.
     pub connected_at: Option<Moment>,
     /// `3.1`, `3.1.1` or `5.0`.
     pub protocol: Option<String>,
-    /// Whether it ends with the connection.
+    /// Whether the session ends with the connection.
     pub clean: bool,
-    /// How long it outlives the connection.
+    /// How long the session is kept after the connection ends.
     pub expiry_seconds: u32,
-    /// Keep-alive asked for.
+    /// The keep-alive interval that the client requested.
     pub keep_alive_seconds: u16,
-    /// Who the client proved to be.
+    /// The authenticated identity of the client.
     pub principal: Option<String>,
-    /// Where it came from.
+    /// The client's IP address.
     pub ip: Option<String>,
-    /// The listener it came through.
+    /// The listener that accepted the connection.
     pub listener: Option<String>,
 }
 
@@ -62,32 +62,32 @@ impl From<&device::Session> for Session {
     }
 }
 
-/// A client of the broker: a device or an application.
+/// An MQTT client: a device or an app.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Client {
-    /// Client id.
+    /// The client ID.
     pub id: String,
     /// `device` or `app`.
     pub kind: String,
-    /// Whether it is connected to this node.
+    /// Whether the client is connected to this node.
     pub connected: bool,
     /// The epoch of the last accepted connection. It increases with each connection, with gaps, and never repeats.
     pub epoch: u64,
-    /// Its session; of a client that left nothing behind, an empty one.
+    /// The MQTT session. Empty if the client left no session.
     pub session: Session,
-    /// Port it came from.
+    /// The client's source port.
     pub port: Option<u16>,
-    /// Address and port it dialled.
+    /// The address and port that the client connected to.
     pub target: Option<String>,
-    /// When it was disconnected, if it is.
+    /// When the client disconnected, if it is not connected.
     pub disconnected_at: Option<Moment>,
-    /// Why, in AWS's words.
+    /// The disconnect reason, as AWS names it.
     pub disconnect_reason: Option<String>,
-    /// How many filters it subscribed to.
+    /// Number of subscribed topic filters.
     pub subscriptions: u64,
-    /// Messages sent to it and not yet acknowledged.
+    /// Number of messages sent to the client but not acknowledged.
     pub inflight: u64,
-    /// Messages waiting for it.
+    /// Number of messages queued for the client.
     pub queued: u64,
 }
 
@@ -177,12 +177,12 @@ fn protocol(level: u8) -> String {
 /// A page of clients.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Clients {
-    /// The clients, in id order.
+    /// The clients, sorted by ID.
     pub items: Vec<Client>,
     /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// Shards that nobody could read now: of their clients, only those that are connected are on this page.
+    /// Shards that could not be read. This page has only their connected clients.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub missing_shards: Vec<u16>,

@@ -5,44 +5,44 @@ use umbel_actors::Counted;
 use umbel_core::ids::ShardId;
 use utoipa::ToSchema;
 
-/// Count devices.
+/// A device count.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct DeviceCount {
-    /// The number.
+    /// Number of devices.
     pub count: u64,
-    /// Shards that nobody could read now: their devices are not counted.
+    /// Shards that could not be read. Their devices are not counted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub missing_shards: Vec<u16>,
 }
 
-/// How many devices have each value of a field.
+/// Device counts by the value of a field.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct DeviceCounts {
     /// The field.
     #[schema(example = "site")]
     pub by: String,
-    /// Its values, those first that most devices have.
+    /// The values, most frequent first.
     pub items: Vec<ValueCount>,
-    /// Devices with another value: there are more than fit.
+    /// Number of devices whose value is not listed because of the limit.
     pub others: u64,
-    /// Devices without one.
+    /// Number of devices without a value.
     pub without: u64,
-    /// All devices that were asked for.
+    /// Total number of matching devices.
     pub count: u64,
-    /// Shards that nobody could read now: their devices are not counted.
+    /// Shards that could not be read. Their devices are not counted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub missing_shards: Vec<u16>,
 }
 
-/// How many devices have a value.
+/// The device count for one value.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ValueCount {
     /// The value.
     #[schema(example = "hq")]
     pub value: String,
-    /// How many have it.
+    /// Number of devices with this value.
     pub count: u64,
 }
 

@@ -131,7 +131,7 @@ pub struct Device {
     /// The inventory that the device reports.
     #[serde(flatten)]
     pub inventory: Inventory,
-    /// The revision of the attributes. It increases with each change and serves as the ETag.
+    /// The revision of the attributes. It increases with each change and serves as the `ETag`.
     pub revision: u64,
     /// Whether the device was registered explicitly, rather than by connecting.
     pub listed: bool,
@@ -189,7 +189,7 @@ impl From<&DeviceView> for Device {
 /// The last HTTP heartbeat of a device.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct LastHeartbeat {
-    /// When the heartbeat was received.
+    /// The time of receipt.
     pub at: Moment,
     /// The body of the heartbeat. Numbers keep their full precision.
     #[schema(value_type = Object)]
@@ -214,7 +214,7 @@ impl PartialEq for LastHeartbeat {
 /// An error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct LastError {
-    /// The time of occurrence.
+    /// The timestamp.
     pub at: Moment,
     /// The error message.
     pub message: String,
@@ -237,7 +237,7 @@ pub struct Following {
     pub following: u64,
     /// Number of devices that have been or will be sent their configuration, and have not reported it yet.
     pub waiting: u64,
-    /// Number of devices that are skipped because another writer created their configuration shadow.
+    /// Number of devices that are skipped because another application uses their shadow `config`.
     pub left_alone: u64,
     /// Number of devices whose configuration cannot be applied. The `last_error` of each device has the reason.
     pub misfits: u64,

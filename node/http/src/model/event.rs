@@ -10,17 +10,17 @@ use super::{
 };
 use crate::time::Moment;
 
-/// Something that happened to a device or application.
+/// A change event of a device or an app.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Event {
-    /// Rises from event to event; with gaps after a restart. Counts on the node that is asked: on another node the same
-    /// event has another number.
+    /// An increasing sequence number, with gaps after a restart. Each node has its own sequence, so the same event has a
+    /// different number on another node.
     pub sequence: u64,
-    /// When it happened.
+    /// The time of the event.
     pub at: Moment,
-    /// The device or application.
+    /// The ID of the device or app.
     pub client: String,
-    /// The type of event.
+    /// The change.
     #[serde(flatten)]
     pub change: Change,
 }
@@ -85,63 +85,63 @@ impl From<&FleetEvent> for Event {
     }
 }
 
-/// What changed.
+/// The change that an event reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "kind", rename_all = "lowercase")]
 pub enum Change {
-    /// Presence.
+    /// The presence changed.
     Presence {
         /// The new state.
         state: State,
         /// The reason.
         reason: Option<String>,
-        /// Of which connection.
+        /// The epoch of the connection.
         epoch: u64,
         /// Whether the device recently lost its connection too often.
         flapping: bool,
     },
-    /// A shadow.
+    /// A shadow changed.
     Shadow {
-        /// Its name, `$classic` for the classic one.
+        /// The shadow name, or `$classic` for the classic shadow.
         shadow: String,
-        /// Its version.
+        /// The shadow version.
         version: u64,
-        /// Whether it was deleted.
+        /// Whether the shadow was deleted.
         deleted: bool,
     },
-    /// What people say about the device.
+    /// The attributes of the device changed.
     Attributes {
         /// The new revision.
         revision: u64,
     },
-    /// A certificate of the device ends within 30 days, or within 7.
+    /// A certificate of the device expires within 30 days, or within 7 days.
     Expiring {
-        /// Its id.
+        /// The certificate ID.
         certificate: String,
         /// The expiry time.
         ends_at: Moment,
     },
-    /// An execution on the device has another status.
+    /// The status of an execution on the device changed.
     Execution {
         /// The rollout, if the execution belongs to one.
         rollout: Option<String>,
-        /// Else the id of its command.
+        /// The command ID, if the execution has no rollout.
         command: Option<String>,
-        /// The status.
+        /// The new status.
         status: String,
         /// The reason.
         reason: Option<String>,
     },
-    /// The device reported an event: `/api/v1/devices/{id}/events/{event}` has the rest.
+    /// The device reported an event. The details are at `/api/v1/devices/{id}/events/{event}`.
     Event {
         /// The event ID that the device assigned.
         id: String,
-        /// Its kind.
+        /// The event kind.
         name: String,
     },
     /// The device was deleted.
     Deleted,
-    /// The device's actor failed too often.
+    /// The device was quarantined because its actor failed too often.
     Quarantined,
     /// The device was released from quarantine.
     Released,

@@ -6,57 +6,57 @@ use utoipa::ToSchema;
 use super::{Event, ValueCount};
 use crate::time::Moment;
 
-/// Numbers of devices. Each is in one of them.
+/// Device counts by state. Each device is counted once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct StateCounts {
-    /// There.
+    /// Number of online devices.
     pub(crate) online: u64,
-    /// In their grace period.
+    /// Number of devices in their grace period.
     pub(crate) stale: u64,
-    /// Gone.
+    /// Number of offline devices.
     pub(crate) offline: u64,
-    /// The device is registered but has never connected.
+    /// Number of registered devices that have never connected.
     pub(crate) never: u64,
-    /// Taken out of service, whatever their state.
+    /// Number of devices in maintenance, regardless of their state.
     pub(crate) maintenance: u64,
 }
 
-/// The devices of a site or a region.
+/// The device counts of a site or a region.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PlaceCounts {
     /// The name.
     pub(crate) name: String,
-    /// How they are.
+    /// The device counts by state.
     pub(crate) devices: StateCounts,
 }
 
-/// How devices are: all, by site and by region.
+/// Device counts by state: in total, per site and per region.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct FleetSummary {
-    /// When they were counted.
+    /// When the devices were counted.
     pub(crate) at: Moment,
-    /// All of them.
+    /// The counts for all devices.
     pub(crate) devices: StateCounts,
-    /// The sites that devices name, those first that have the largest share offline or stale; at most 1,000.
+    /// Up to 1,000 sites that have devices. The site with the largest share of offline or stale devices comes first.
     pub(crate) sites: Vec<PlaceCounts>,
-    /// How many sites there are.
+    /// Total number of sites.
     pub(crate) site_count: usize,
-    /// The same for regions.
+    /// The regions, with the same order and limit as `sites`.
     pub(crate) regions: Vec<PlaceCounts>,
-    /// Why devices in service are offline or stale, the most frequent reason first.
+    /// The reasons why devices are offline or stale, most frequent first. Devices in maintenance are excluded.
     pub(crate) reasons: Vec<ValueCount>,
-    /// Shards that nobody could read: their devices are not counted.
+    /// Shards that could not be read. Their devices are not counted.
     pub(crate) missing_shards: Vec<u16>,
 }
 
-/// What changed since the digest before.
+/// The changes since the previous digest.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Digest {
-    /// The time of the node.
+    /// The current time on the node.
     pub(crate) at: Moment,
-    /// `catalog`; and `presence` if the numbers of devices in each state changed. With `client`: `catalog`, and the kinds of
-    /// its events, or all kinds if some may have been lost.
+    /// What changed: `catalog`, and `presence` if the device counts by state changed. With `client`: `catalog` and the kinds of
+    /// the client's events, or all kinds if events might have been lost.
     pub(crate) changed: Vec<&'static str>,
-    /// With `client`: its latest events, at most 100.
+    /// With `client`: up to 100 of the client's latest events.
     pub(crate) events: Vec<Event>,
 }

@@ -41,7 +41,7 @@ pub(crate) struct Aggregate {
     pub(crate) min: f64,
     /// The maximum.
     pub(crate) max: f64,
-    /// Total number of stages.
+    /// Number of samples.
     pub(crate) count: u64,
 }
 
@@ -92,7 +92,7 @@ impl From<&Sample> for Point {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = MetricHistory)]
 pub(crate) struct Series {
-    /// The name.
+    /// The metric name.
     pub(crate) metric: String,
     /// The start, aligned to a step.
     pub(crate) from: Moment,
@@ -115,7 +115,7 @@ pub(crate) struct Series {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = HistoryMetric)]
 pub(crate) struct Metric {
-    /// The name.
+    /// The metric name.
     pub(crate) name: String,
     #[serde(flatten)]
     pub(crate) aggregate: Aggregate,
@@ -220,7 +220,7 @@ impl PastState {
 /// The past presence of one device.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PastDevice {
-    /// The time of occurrence.
+    /// The timestamp.
     pub(crate) at: Moment,
     #[serde(flatten)]
     pub(crate) device: PastState,
@@ -231,7 +231,7 @@ pub(crate) struct PastDevice {
 /// The past presence of several devices.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PastDevices {
-    /// The time of occurrence.
+    /// The timestamp.
     pub(crate) at: Moment,
     /// Sorted by ID.
     pub(crate) items: Vec<PastState>,
@@ -272,7 +272,7 @@ pub(crate) struct Outages {
 /// A heartbeat.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PastHeartbeat {
-    /// When the heartbeat was received.
+    /// The time of receipt.
     pub(crate) at: Moment,
     /// The metrics of the heartbeat.
     pub(crate) metrics: BTreeMap<String, f64>,

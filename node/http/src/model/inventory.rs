@@ -6,19 +6,19 @@ use serde::Serialize;
 use umbel_core::device::Attributes;
 use utoipa::ToSchema;
 
-/// What a device reports in its shadow `registration`.
+/// The inventory that a device reports in its shadow `registration`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Inventory {
-    /// `firmware` in queries.
+    /// The firmware version. Query field: `firmware`.
     #[serde(skip_serializing_if = "Option::is_none")]
     firmware_version: Option<String>,
-    /// What it can do; `capability` in queries.
+    /// The capabilities. Query field: `capability`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     capabilities: Vec<String>,
-    /// Its models by their task; `models.TASK` in queries.
+    /// The model versions by task. Query field: `models.TASK`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     cv_model_versions: BTreeMap<String, String>,
-    /// Its addresses; `network.NAME` in queries.
+    /// The network addresses. Query field: `network.NAME`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     network: BTreeMap<String, String>,
 }
@@ -42,21 +42,21 @@ impl From<&Attributes> for Inventory {
     }
 }
 
-/// Where in its site a device is.
+/// The location of a device within its site.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DeviceLocation {
-    /// A room, hall or yard.
+    /// A zone, such as a room, hall or yard.
     zone: Option<String>,
-    /// A number or a text; answered as a text.
+    /// The floor, as a number or a string. Responses always use a string.
     floor: Option<serde_json::Value>,
-    /// For who has to find it.
+    /// Directions for finding the device.
     description: Option<String>,
-    /// Where on the earth.
+    /// The geographic position.
     gps: Option<Gps>,
 }
 
-/// Degrees (WGS 84), north and east positive.
+/// A position in degrees (WGS 84). North and east are positive.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Gps {

@@ -58,26 +58,26 @@ pub(crate) use sink::{DeadLetterCount, DeadLetters, SinkSpec, SinkStatus};
 pub use stream::LatestValue;
 pub(crate) use stream::{StreamSpec, latest_values};
 
-/// Whether this node can serve.
+/// The readiness of this node.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Readiness {
-    /// All checks are well.
+    /// Whether all checks pass.
     pub ready: bool,
-    /// With `?verbose` every check, otherwise those that fail.
+    /// The failing checks, or all checks with `?verbose`.
     pub checks: Vec<CheckResult>,
-    /// With `?verbose`: what somebody has to see to although the node serves, such as a certificate that ended.
+    /// With `?verbose`: problems that need attention but do not affect readiness, such as an expired certificate.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub warnings: Vec<String>,
 }
 
-/// One check.
+/// The result of a readiness check.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct CheckResult {
-    /// Its stable name.
+    /// The stable name of the check.
     pub name: String,
-    /// Whether it is well.
+    /// Whether the check passes.
     pub ok: bool,
-    /// What is wrong, or how well it is.
+    /// The problem, or details of the healthy state.
     pub detail: String,
 }

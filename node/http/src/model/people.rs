@@ -14,42 +14,42 @@ use crate::{
     time::Moment,
 };
 
-/// Who asks.
+/// The identity and permissions of the caller.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Me {
-    /// A person (`anna`), a token (`token:deploy`), a device (`device:door-7`) or `local`.
+    /// A user (`anna`), a token (`token:deploy`), a device (`device:door-7`) or `local`.
     #[schema(example = "anna")]
     name: String,
-    /// How they proved it.
+    /// The authentication method.
     by: How,
-    /// What a request that changes something brings in the header `X-CSRF-Token`; there with a session.
+    /// The CSRF token, present with a session. Requests that change something send it in the `X-CSRF-Token` header.
     #[serde(skip_serializing_if = "Option::is_none")]
     csrf: Option<String>,
-    /// When the session ends by itself.
+    /// When the session expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     ends_at: Option<Moment>,
-    /// Where the machine's own key lies: told to whoever is on this machine and did not say who they are. Who may read the file
-    /// may do everything.
+    /// The path of the machine's key file. Returned to unauthenticated callers on this machine. Read access to the file grants
+    /// all permissions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) key_file: Option<String>,
-    /// What they may `read`, `write` and `delete`, by area: the query of the devices that it is for, `*` for all.
+    /// The `read`, `write` and `delete` permissions by area. Each value is the query of the device scope, or `*` for all devices.
     #[schema(example = json!({"devices": {"read": "*", "write": "site:hq"}}))]
     rights: BTreeMap<String, BTreeMap<String, String>>,
 }
 
-/// How somebody proved who they are.
+/// An authentication method.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum How {
-    /// With the cookie of a session.
+    /// A session cookie.
     Session,
-    /// With a token.
+    /// An API token.
     Token,
-    /// With a device's certificate.
+    /// A device certificate.
     Certificate,
-    /// By being on this machine.
+    /// Local access from this machine.
     Local,
-    /// Not at all.
+    /// No authentication.
     Nothing,
 }
 
@@ -104,22 +104,22 @@ fn rights(rights: &Rights) -> BTreeMap<String, BTreeMap<String, String>> {
     areas.filter(|(_, verbs)| !verbs.is_empty()).collect()
 }
 
-/// Where somebody is logged in.
+/// A login session.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct LoginSession {
-    /// Its public id.
+    /// The public ID of the session.
     id: String,
-    /// The device ID.
+    /// The user name.
     user: String,
-    /// Where its login came from.
+    /// The client address at login.
     address: Option<String>,
-    /// What its client called itself.
+    /// The user agent of the client.
     agent: Option<String>,
     /// When the session began.
     made_at: Moment,
-    /// When it ends by itself.
+    /// When the session expires.
     ends_at: Moment,
-    /// Whether it is the one of this request.
+    /// Whether this is the session of the current request.
     is_this: bool,
 }
 
@@ -137,17 +137,17 @@ impl LoginSession {
     }
 }
 
-/// Where somebody is logged in: at most 20 sessions.
+/// The login sessions of a user, at most 20.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct LoginSessions {
-    /// Sessions in the order of their ids.
+    /// The sessions, sorted by ID.
     pub(crate) items: Vec<LoginSession>,
 }
 
-/// A page of the sessions of everybody.
+/// A page of the login sessions of all users.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct UserSessions {
-    /// Sessions in the order of their ids.
+    /// The sessions, sorted by ID.
     pub(crate) items: Vec<LoginSession>,
     /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -10,95 +10,96 @@ use utoipa::ToSchema;
 
 use super::stream::StreamMetric;
 
-/// How devices of somebody else speak, and are spoken to. In its templates `{/a/b}` is a member of the payload, `{name}` a part of
-/// the topic or a parameter.
+/// An adapter for third-party devices with fixed topics and payloads.
+///
+/// In templates, `{/a/b}` is a field of the payload, and `{name}` is a part of the topic or a parameter.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ProfileSpec {
     /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     description: String,
-    /// The type that its devices get; the name of the profile if nothing is said.
+    /// The type assigned to the profile's devices. Default: the profile name.
     #[schema(required = false, min_length = 1, max_length = 128)]
     r#type: String,
-    /// What their names look like.
+    /// The format of device names.
     #[schema(required = false)]
     device: ProfileNaming,
-    /// Which certificates and client ids are theirs.
+    /// The certificates and client IDs that identify the devices.
     #[schema(required = false)]
     certificate: ProfileCertificate,
-    /// Which topics they may use.
+    /// The topics that the devices can use.
     #[schema(required = false)]
     policy: ProfilePolicy,
-    /// How often they say something. One without a connection of its own is offline after three times as long.
+    /// The expected interval between messages. A device without its own connection is offline after three intervals.
     #[schema(required = false, example = "30s")]
     heartbeat: String,
-    /// By the name of a part of topics: the usual word for each other one.
+    /// Aliases for the values of topic parts: by part name, a map from each alias to its canonical value.
     #[schema(required = false)]
     aliases: BTreeMap<String, BTreeMap<String, String>>,
-    /// What their messages mean. The first rule that fits counts.
+    /// The rules that decode messages. The first matching rule applies.
     #[schema(required = false, max_items = 64)]
     messages: Vec<ProfileMessage>,
-    /// A template of members that the JSON payload of each command has.
+    /// A template for the fields that every JSON command payload contains.
     #[schema(required = false)]
     envelope: BTreeMap<String, Value>,
-    /// What they can be told, by name.
+    /// The commands that the devices support, by name.
     #[schema(required = false)]
     commands: BTreeMap<String, ProfileCommandSpec>,
-    /// Whether their metrics go to history.
+    /// Whether to store the devices' metrics in history.
     #[schema(required = false, default = true)]
     history: bool,
-    /// Sinks that get their messages, beside those that ask for the stream `profile:NAME`.
+    /// Sinks that receive the devices' messages, in addition to the sinks that list the stream `profile:NAME`.
     #[schema(required = false)]
     sinks: Vec<String>,
 }
 
-/// From a name in a topic or a client id to the id in the registry.
+/// The mapping from a name in a topic or client ID to the device ID in the registry.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ProfileNaming {
-    /// Stands before the name in the registry and in the certificate.
+    /// The prefix added to the name in the registry and in the certificate.
     #[schema(required = false, example = "plug-")]
     prefix: String,
     /// `keep`, `upper` or `lower`.
     #[schema(required = false, default = "keep")]
     case: String,
-    /// The name has so many hexadecimal digits.
+    /// Number of hexadecimal digits in the name.
     #[schema(required = false, minimum = 1, maximum = 64)]
     hex_digits: u8,
-    /// `:` or `-`, which may stand between pairs of them.
+    /// The separator that is allowed between pairs of digits: `:` or `-`.
     #[schema(required = false)]
     separator: String,
 }
 
-/// Without `shared` each device has a certificate of its own, whose common name is its id in the registry.
+/// How devices authenticate. Without `shared`, each device has its own certificate, with the device ID as the common name.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ProfileCertificate {
-    /// Common names of certificates that all devices share: the client id names the device.
+    /// The common names of certificates that all devices share. The client ID then identifies the device.
     #[schema(required = false, max_items = 32)]
     shared: Vec<String>,
-    /// The client ids of the device itself.
+    /// The client IDs of the device itself.
     #[schema(required = false, max_items = 32, example = json!(["{device}"]))]
     client_ids: Vec<String>,
-    /// Whether other ids are let in as further clients, which leave its presence and session alone.
+    /// Whether to accept other client IDs as additional clients. They do not affect the device's presence or session.
     #[schema(required = false, default = false)]
     other_clients: bool,
 }
 
-/// Topic filters in which `{device}` is the device's own name.
+/// The permitted topic filters. `{device}` stands for the device's own name.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ProfilePolicy {
-    /// Where it may publish.
+    /// The topics that the device can publish to.
     #[schema(required = false, max_items = 32)]
     publish: Vec<String>,
-    /// What it may receive.
+    /// The topics that the device can receive messages from.
     #[schema(required = false, max_items = 32)]
     subscribe: Vec<String>,
 }
 
-/// One kind of message.
+/// A rule that decodes one kind of message.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ProfileMessage {
@@ -108,82 +109,83 @@ pub(crate) struct ProfileMessage {
     /// Topic filters with named parts.
     #[schema(min_items = 1, max_items = 32, example = json!(["plugs/{device}/state"]))]
     topics: Vec<String>,
-    /// `json`; `text` for any payload; or a format of streams.
+    /// The payload format: `json`, `text` for any payload, or a stream format.
     #[schema(required = false, default = "json")]
     format: String,
-    /// The rule fits only if the template `value` has one, and that `is` one of some words.
+    /// A condition. The rule matches only if the template `value` yields a value that is listed in `is`.
     #[schema(required = false)]
     when: BTreeMap<String, Value>,
-    /// A template that names the device where the topic does not; else it is the client.
+    /// A template for the device name, if the topic does not contain it. Default: the publishing client.
     #[schema(required = false)]
     device: String,
-    /// A template for the time: seconds, milliseconds or ISO 8601.
+    /// A template for the timestamp: seconds, milliseconds or ISO 8601.
     #[schema(required = false, example = "{/timestamp}")]
     time: String,
-    /// `online`, `offline`, or a template `value` with the words that mean `online` and `offline`, and `otherwise`.
+    /// The presence to set: `online`, `offline`, or a template `value` with the values that mean `online` and `offline`, and a
+    /// fallback in `otherwise`.
     #[schema(required = false)]
     presence: Value,
-    /// A template of what is reported in the classic shadow.
+    /// A template for the reported state of the classic shadow.
     #[schema(required = false)]
     shadow: Value,
-    /// The same for the shadow `registration`, such as `firmware_version` and `network`.
+    /// A template for the reported state of the shadow `registration`, such as `firmware_version` and `network`.
     #[schema(required = false)]
     registration: Value,
-    /// Which values are metrics, as in a stream.
+    /// The values to extract as metrics, as in a stream.
     #[schema(required = false, max_items = 128)]
     metrics: Vec<StreamMetric>,
-    /// A template for what their names begin with.
+    /// A template for the prefix of metric names.
     #[schema(required = false)]
     metric_prefix: String,
-    /// As in a stream.
+    /// A JSON pointer to the frame, as in a stream.
     #[schema(required = false)]
     frame_pointer: String,
     /// Templates for `id`, `unique`, `kind`, `confidence` and `data` of an event, and its `phase`: `start` or `stop`.
     #[schema(required = false)]
     event: BTreeMap<String, Value>,
-    /// Templates that give the `answer` of the command that this answers.
+    /// Templates whose values are matched against the `answer` of a pending command.
     #[schema(required = false)]
     answers: Vec<String>,
-    /// A template that has a value if that command failed.
+    /// A template that yields a value if the answered command failed.
     #[schema(required = false)]
     failure: String,
-    /// Commands whose desired state is sent again, once in each connection.
+    /// Commands whose desired state is resent, once per connection.
     #[schema(required = false)]
     restore: Vec<String>,
 }
 
-/// A command. Without `payload` and `text` its payload is empty.
+/// A command of a profile. Without `payload` or `text`, its payload is empty.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ProfileCommandSpec {
     /// A free-text description.
     #[schema(required = false)]
     description: String,
-    /// A template.
+    /// A template for the topic.
     #[schema(example = "plugs/{device}/set")]
     topic: String,
-    /// By name, each with `type`, `values`, `aliases`, `min`, `max`, `default`, `optional` or `needed_if`.
+    /// The parameters by name, each with `type`, `values`, `aliases`, `min`, `max`, `default`, `optional` or `needed_if`.
     #[schema(required = false)]
     parameters: BTreeMap<String, Value>,
-    /// A template of JSON.
+    /// A template for a JSON payload.
     #[schema(required = false)]
     payload: Value,
-    /// A template of a bare text.
+    /// A template for a plain-text payload.
     #[schema(required = false)]
     text: String,
-    /// Keeps the parameters in `desired` of the classic shadow: `true`, or the member below which they stand.
+    /// Stores the parameters in `desired` of the classic shadow: `true`, or the field to store them under.
     #[schema(required = false)]
     desired: Value,
-    /// A template: the command has succeeded when a message `answers` the same.
+    /// A template for the expected response. The command succeeds when the `answers` of a message yield the same value.
     #[schema(required = false)]
     answer: String,
-    /// How long it is worth delivering, and its answer is waited for.
+    /// The timeout for delivering the command and receiving its response.
     #[schema(required = false, default = "30s")]
     timeout: String,
     /// The quality of service.
     #[schema(required = false, maximum = 2, default = 1)]
     qos: u8,
-    /// Whether it waits for a device that is offline.
+    /// Whether to queue the command while the device is offline.
     #[schema(required = false, default = false)]
     queue: bool,
 }

@@ -7,39 +7,39 @@ use utoipa::ToSchema;
 
 use crate::time::Moment;
 
-/// A page of the provisioning log, the latest entry first.
+/// A page of the provisioning log, newest first.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct ProvisioningLog {
     /// The entries.
     pub(crate) items: Vec<ProvisioningEntry>,
-    /// Shards that nobody could read now: what they hold is not on this page.
+    /// Shards that could not be read. Their entries are missing from this page.
     pub(crate) missing_shards: Vec<u16>,
     /// The cursor of the next page. Omitted on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) next: Option<String>,
 }
 
-/// Somebody asked for a certificate.
+/// A provisioning attempt.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct ProvisioningEntry {
-    /// The time of occurrence.
+    /// The timestamp.
     at: Moment,
-    /// Where: `claim`, `first-connect`, `est`, `register` or `f2`.
+    /// The provisioning method: `claim`, `first-connect`, `est`, `register` or `f2`.
     door: Option<String>,
-    /// Who: a client id, `bootstrap:…`, `device:…`, `token:…` or a person.
+    /// The requester: a client ID, `bootstrap:…`, `device:…`, `token:…` or a user.
     by: String,
-    /// The certificate that they showed: its id over MQTT, its common name over HTTPS.
+    /// The presented certificate: its ID for MQTT, or its common name for HTTPS.
     certificate: Option<String>,
-    /// Where they came from.
+    /// The client address.
     address: Option<String>,
-    /// The device, if it came as far as a name.
+    /// The device ID, if the attempt got far enough to determine it.
     device: Option<String>,
-    /// `accepted`, `waiting`, `repeated` (it got what it had), or the code of the refusal.
+    /// `accepted`, `waiting`, `repeated` (the device received its earlier result), or the error code of the rejection.
     #[schema(example = "ResourceConflict")]
     outcome: String,
-    /// The cause of a refusal, and what to do.
+    /// The reason for a rejection and how to fix it.
     why: Option<String>,
-    /// How often they were refused for this cause within a minute.
+    /// Number of times that the requester was rejected for this reason within a minute.
     count: u32,
 }
 

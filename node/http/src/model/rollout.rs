@@ -111,7 +111,7 @@ pub(crate) struct RolloutStatus {
 /// A change of state or stage.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct RolloutTransition {
-    /// The time of occurrence.
+    /// The timestamp.
     at: Moment,
     /// Who requested the change. `$umbel` is the cluster itself.
     by: String,

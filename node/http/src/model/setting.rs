@@ -3,25 +3,25 @@
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-/// The setting `events`: which of AWS's optional events are published below `$aws/events`.
+/// The setting `events`. It selects the optional AWS events that Umbel publishes under `$aws/events`.
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 #[expect(clippy::struct_excessive_bools, reason = "describes what core checks")]
 pub(crate) struct SettingSpec {
-    /// Of devices.
+    /// Publish events about devices.
     thing: bool,
-    /// Of groups.
+    /// Publish events about groups.
     thing_group: bool,
-    /// Of types.
+    /// Publish events about device types.
     thing_type: bool,
-    /// Of devices that join or leave a group.
+    /// Publish an event when a device joins or leaves a group.
     thing_group_membership: bool,
-    /// Of groups that get or lose a parent.
+    /// Publish an event when a group gains or loses a parent.
     thing_group_hierarchy: bool,
-    /// Of devices that get or lose a type.
+    /// Publish an event when a device gains or loses a type.
     thing_type_association: bool,
-    /// Of jobs.
+    /// Publish events about jobs.
     job: bool,
-    /// Of the executions of jobs.
+    /// Publish events about job executions.
     job_execution: bool,
 }

@@ -24,7 +24,7 @@ pub struct Shadow {
     pub device: String,
     /// The shadow name, or `$classic` for the classic shadow.
     pub name: String,
-    /// The version. It increases with each change and serves as the ETag.
+    /// The version. It increases with each change and serves as the `ETag`.
     pub version: u64,
     /// The desired state.
     #[schema(value_type = Object)]
@@ -62,6 +62,6 @@ pub struct ShadowWritten {
     pub device: String,
     /// The shadow's name.
     pub name: String,
-    /// The shadow version after this write. It serves as the ETag.
+    /// The shadow version after this write. It serves as the `ETag`.
     pub version: u64,
 }

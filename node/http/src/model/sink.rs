@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 
 use crate::time::Moment;
 
-/// Where reports and messages go outside the cluster. A member that names types is for these only.
+/// An external destination for reports and messages. If the description of a field names sink types, it applies only to those.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
@@ -22,90 +22,91 @@ pub(crate) struct SinkSpec {
     /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     description: String,
-    /// Whether it only fills its spool.
+    /// Whether delivery is paused. A paused sink still fills its spool.
     #[schema(required = false, default = false)]
     paused: bool,
-    /// What each node keeps on its disk while the server is away.
+    /// The disk buffer that each node fills while the destination is unavailable.
     #[schema(required = false)]
     spool: SinkSpool,
-    /// kafka, postgres, webhook: the streams whose reports it gets; `*` for all. A stream may also name the sink.
+    /// For `kafka`, `postgres` and `webhook`: the streams whose reports the sink receives, or `*` for all. A stream can also name
+    /// the sink.
     #[schema(required = false, max_items = 64, example = json!(["telemetry"]))]
     streams: Vec<String>,
-    /// kafka, webhook: filters of the messages that it gets as they were published.
+    /// For `kafka` and `webhook`: topic filters for the messages to forward unchanged.
     #[schema(required = false, max_items = 64)]
     topics: Vec<String>,
-    /// postgres: `postgres://host:port/database`; webhook: `https://…`; mqtt: `mqtts://host:port`.
+    /// For `postgres`: `postgres://host:port/database`. For `webhook`: `https://…`. For `mqtt`: `mqtts://host:port`.
     #[schema(required = false)]
     url: String,
-    /// Whether the connection has TLS; it has, unless the server is on the same machine.
+    /// Whether to use TLS. Default: true, unless the server is on the same machine.
     #[schema(required = false)]
     tls: bool,
-    /// Who signed the server's certificate, as PEM; without it the system's authorities.
+    /// The CA certificate that verifies the server, as PEM. Default: the system's root CAs.
     #[schema(required = false)]
     ca: String,
     /// A client certificate, as PEM.
     #[schema(required = false)]
     certificate: String,
-    /// Its private key, as PEM. Sealed, and shown as `set`.
+    /// The private key of the client certificate, as PEM. Stored encrypted and shown as `set`.
     #[schema(required = false, format = Password)]
     key: String,
-    /// kafka, postgres, mqtt: who logs in.
+    /// For `kafka`, `postgres` and `mqtt`: the user name.
     #[schema(required = false)]
     username: String,
-    /// kafka, postgres, mqtt: sealed, and shown as `set`.
+    /// For `kafka`, `postgres` and `mqtt`: the password. Stored encrypted and shown as `set`.
     #[schema(required = false, format = Password)]
     password: String,
-    /// kafka: where to ask for the cluster.
+    /// For `kafka`: the bootstrap brokers.
     #[schema(required = false, max_items = 64, example = json!(["kafka-1:9092"]))]
     brokers: Vec<String>,
-    /// kafka: the topic. It is made if it is not there.
+    /// For `kafka`: the topic. Umbel creates it if it does not exist.
     #[schema(required = false, max_length = 249)]
     topic: String,
-    /// kafka: partitions of a topic that is made.
+    /// For `kafka`: the number of partitions of a new topic.
     #[schema(required = false, minimum = 1, maximum = 1024, default = 6)]
     partitions: u16,
-    /// kafka: its copies; without a number the broker chooses.
+    /// For `kafka`: the replication factor of a new topic. Default: the broker's setting.
     #[schema(required = false, minimum = 1, maximum = 16)]
     replicas: u16,
-    /// kafka: `PLAIN`, `SCRAM-SHA-256` or `SCRAM-SHA-512`.
+    /// For `kafka`: `PLAIN`, `SCRAM-SHA-256` or `SCRAM-SHA-512`.
     #[schema(required = false)]
     sasl: String,
-    /// kafka: `umbel`, `cloudevents`, `f2-raw` or `f2-processed`; postgres: `umbel` or `f2-processed`.
+    /// For `kafka`: `umbel`, `cloudevents`, `f2-raw` or `f2-processed`. For `postgres`: `umbel` or `f2-processed`.
     #[schema(required = false, default = "umbel")]
     format: String,
-    /// With `f2-processed`: the numbers of devices and data points.
+    /// For the format `f2-processed`: the numeric IDs of devices and data points.
     #[schema(required = false)]
     ids: SinkIds,
-    /// postgres: where the tables are.
+    /// For `postgres`: the schema that contains the tables.
     #[schema(required = false, default = "umbel", max_length = 63)]
     schema: String,
-    /// postgres: how long rows stay; without it for ever.
+    /// For `postgres`: how long to keep rows. Default: forever.
     #[schema(required = false, example = "90d")]
     retention: String,
-    /// postgres: when `TimescaleDB` compresses rows.
+    /// For `postgres`: the age at which `TimescaleDB` compresses rows.
     #[schema(required = false, default = "7d")]
     compress_after: String,
-    /// webhook: signs requests (Standard Webhooks). Sealed, and shown as `set`.
+    /// For `webhook`: the key that signs requests (Standard Webhooks). Stored encrypted and shown as `set`.
     #[schema(required = false, format = Password)]
     secret: String,
-    /// webhook: the value of the header `Authorization`. Sealed, and shown as `set`.
+    /// For `webhook`: the value of the `Authorization` header. Stored encrypted and shown as `set`.
     #[schema(required = false, format = Password)]
     authorization: String,
-    /// webhook: how often a record is tried that the server fails on, before it is a dead letter.
+    /// For `webhook`: the number of attempts for a record that the server fails on, before it becomes a dead letter.
     #[schema(required = false, minimum = 1, maximum = 100, default = 10)]
     attempts: u32,
-    /// mqtt: how the ids of the connections begin.
+    /// For `mqtt`: the prefix of the client IDs.
     #[schema(required = false, max_length = 100)]
     client_id: String,
-    /// mqtt: topics that go from here to there.
+    /// For `mqtt`: the topics to forward to the remote broker.
     #[schema(required = false, max_items = 64)]
     out: Vec<TopicMapping>,
-    /// mqtt: topics that come from there.
+    /// For `mqtt`: the topics to receive from the remote broker.
     #[schema(required = false, max_items = 64)]
     r#in: Vec<TopicMapping>,
 }
 
-/// The bound of a spool.
+/// The size limit of a spool.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
@@ -118,35 +119,35 @@ struct SinkSpool {
     when_full: String,
 }
 
-/// Numbers of the pipeline of F2 controllers. A name that is a whole number needs no entry.
+/// The numeric IDs for the F2 controller pipeline. A name that is an integer needs no entry.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 struct SinkIds {
-    /// By device, or by `device/connector/component`.
+    /// IDs by device, or by `device/connector/component`.
     #[schema(required = false)]
     devices: BTreeMap<String, u32>,
-    /// By metric, or by `stream/metric`.
+    /// IDs by metric, or by `stream/metric`.
     #[schema(required = false)]
     datapoints: BTreeMap<String, u32>,
 }
 
-/// Topics of one broker, and what they are called at the other.
+/// A mapping from the topics of one broker to the topics of the other.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 struct TopicMapping {
-    /// Which topics, as their own broker calls them.
+    /// The topic filter on the source broker.
     filter: String,
-    /// Taken off their beginning.
+    /// The prefix to remove from each topic.
     #[schema(required = false)]
     strip: String,
-    /// Put in its place.
+    /// The prefix to add instead.
     #[schema(required = false)]
     prefix: String,
 }
 
-/// Whether a sink delivers: the worst that a node says.
+/// The delivery state of a sink: the worst state that any node reports.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum SinkState {
@@ -156,38 +157,38 @@ enum SinkState {
     Failing,
 }
 
-/// How a sink is doing, summed over the nodes. Counts of what happened begin at the start of each node.
+/// The status of a sink, summed over all nodes. Each node counts from its own start.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct SinkStatus {
     state: SinkState,
-    /// Records in the spools.
+    /// Number of records in the spools.
     waiting: u64,
-    /// Their bytes.
+    /// The size of those records in bytes.
     waiting_bytes: u64,
-    /// What the spools may hold.
+    /// The capacity of the spools in bytes.
     spool_bytes_max: u64,
-    /// How long the oldest of them has waited.
+    /// How long the oldest record has waited.
     lag_seconds: f64,
-    /// Records that the server took.
+    /// Number of records that the destination accepted.
     delivered: u64,
-    /// Messages that came in over a bridge.
+    /// Number of messages received over an MQTT bridge.
     received: u64,
-    /// Tries that failed.
+    /// Number of failed attempts.
     retries: u64,
-    /// Records that were lost: no room, or damage.
+    /// Number of records lost because a spool was full or damaged.
     dropped: u64,
-    /// Records that were left out by rule: expired, or nothing in the sink's format.
+    /// Number of records skipped because they expired or have no content in the sink's format.
     skipped: u64,
-    /// Records that the server refused, and that are kept.
+    /// Number of stored records that the destination rejected.
     dead_letters: u64,
-    /// What went wrong last, even if it is over.
+    /// The most recent error, even if the sink has recovered.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_error: Option<SinkError>,
-    /// Nodes that did not answer, and are not counted.
+    /// Nodes that did not respond. Their counts are missing.
     missing_nodes: Vec<u64>,
 }
 
-/// A description of the failure.
+/// An error of a sink.
 #[derive(Debug, Serialize, ToSchema)]
 struct SinkError {
     at: Moment,
@@ -224,23 +225,23 @@ impl SinkStatus {
     }
 }
 
-/// A record that the server of a sink did not take.
+/// A record that the destination of a sink rejected.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct DeadLetter {
-    /// The id that it has in every delivery.
+    /// The record ID, which is the same in every delivery attempt.
     id: String,
-    /// The node that keeps it.
+    /// The node that stores the record.
     node: u64,
-    /// When it was given up.
+    /// When the sink gave up on the record.
     at: Moment,
     /// The reason.
     reason: String,
-    /// The person that the event is about.
+    /// The device that the record is about.
     #[serde(skip_serializing_if = "Option::is_none")]
     device: Option<String>,
-    /// Where it was published.
+    /// The topic that the message was published to.
     topic: String,
-    /// The stream of a report.
+    /// The stream, if the record is a report.
     #[serde(skip_serializing_if = "Option::is_none")]
     stream: Option<String>,
     /// The first 2 KiB of the record in the format `umbel`.
@@ -271,11 +272,11 @@ pub(crate) struct DeadLetters {
     pub(crate) missing_nodes: Vec<u64>,
 }
 
-/// How many dead letters something was done to.
+/// The number of dead letters that an operation affected.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct DeadLetterCount {
-    /// Of the nodes that answered.
+    /// The total over the nodes that responded.
     pub(crate) count: u64,
-    /// Nodes that did not.
+    /// Nodes that did not respond.
     pub(crate) missing_nodes: Vec<u64>,
 }

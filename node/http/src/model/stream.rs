@@ -13,7 +13,7 @@ use crate::time::Moment;
 pub struct LatestValue {
     /// The value.
     pub value: f64,
-    /// When it was measured: by the device's clock if its message said so.
+    /// The time of the measurement. This is the device's time if the message has one.
     pub at: Moment,
 }
 
@@ -26,8 +26,9 @@ pub(crate) fn latest_values(latest: BTreeMap<String, Latest>) -> BTreeMap<String
     all.map(|(name, latest)| (name, shown(latest))).collect()
 }
 
-/// Which messages become metrics and events. `telemetry` and `heartbeats` are there without a resource; one of their name
-/// changes what it says.
+/// A rule that decodes messages into metrics and events.
+///
+/// The streams `telemetry` and `heartbeats` are built in. A resource with the same name overrides the fields that it sets.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(
@@ -39,48 +40,50 @@ pub(crate) struct StreamSpec {
     /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 1024)]
     description: String,
-    /// Topic filters. A level `{device}` names the device, else it is the client; `{metric}` names a plain number.
+    /// Topic filters. A `{device}` level names the device, which otherwise is the publishing client. A `{metric}` level names the
+    /// metric of a payload that is a plain number.
     #[schema(required = false, max_items = 16, example = json!(["plant/{device}/climate"]))]
     topics: Vec<String>,
-    /// Whether it takes what devices say with their heartbeats over HTTP.
+    /// Whether the stream processes the bodies of HTTP heartbeats.
     #[schema(required = false, default = false)]
     heartbeats: bool,
-    /// Whether it takes `$aws/rules/{its name}/…`, where what follows has to match `topics` if there are any.
+    /// Whether the stream processes messages on `$aws/rules/{stream name}/…`. If `topics` is set, the rest of the topic must
+    /// match it.
     #[schema(required = false, default = false)]
     basic_ingest: bool,
-    /// What payloads are; `json` if nothing is said.
+    /// The payload format. Default: `json`.
     #[schema(required = false)]
     format: StreamFormat,
-    /// Which values are metrics. Without it: every number of a JSON payload.
+    /// The values to extract as metrics. Default: every number in a JSON payload.
     #[schema(required = false, max_items = 128)]
     metrics: Vec<StreamMetric>,
-    /// Makes events of JSON payloads.
+    /// Creates events from JSON payloads.
     #[schema(required = false)]
     event: StreamEvent,
-    /// A JSON pointer to the name of the device. The publisher has to be allowed to publish that device's telemetry.
+    /// A JSON pointer to the device ID. The publisher needs permission to publish that device's telemetry.
     #[schema(required = false, example = "/serial")]
     device_pointer: String,
-    /// A JSON pointer to the time of the measurement: RFC 3339, or seconds to nanoseconds since 1970.
+    /// A JSON pointer to the time of the measurement: RFC 3339, or Unix time in any unit from seconds to nanoseconds.
     #[schema(required = false, example = "/timestamp")]
     time_pointer: String,
-    /// With `hex` and `base64`: the payload is JSON, and the frame stands here.
+    /// For `hex` and `base64`: a JSON pointer to the frame, if the payload is JSON.
     #[schema(required = false, example = "/data")]
     frame_pointer: String,
-    /// What the base name of a `SenML` pack is good for; `keep` if nothing is said.
+    /// How to use the base name of a `SenML` pack. Default: `keep`.
     #[schema(required = false)]
     base_name: StreamBaseName,
-    /// Whether its reports go to history.
+    /// Whether to store the stream's reports in history.
     #[schema(required = false, default = true)]
     history: bool,
-    /// Sinks that get its messages, beside those that ask for them.
+    /// Sinks that receive the stream's messages, in addition to the sinks that list the stream.
     #[schema(required = false)]
     sinks: Vec<String>,
-    /// Whether it takes no message at all.
+    /// Whether the stream is disabled and processes no messages.
     #[schema(required = false, default = false)]
     disabled: bool,
 }
 
-/// What payloads are.
+/// A payload format.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum StreamFormat {
@@ -93,7 +96,7 @@ pub(crate) enum StreamFormat {
     SenmlCbor,
 }
 
-/// It begins the names of metrics, is left out, or names the device.
+/// How to use a `SenML` base name: as a prefix of metric names, not at all, or as the device ID.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum StreamBaseName {
@@ -102,7 +105,7 @@ pub(crate) enum StreamBaseName {
     Device,
 }
 
-/// The order of a number's bytes. `word-swapped` is CDAB.
+/// The byte order of a number. `word-swapped` is CDAB.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum StreamEndianness {
@@ -111,49 +114,49 @@ pub(crate) enum StreamEndianness {
     WordSwapped,
 }
 
-/// A metric: in JSON at a `pointer`, in a frame at an `offset`.
+/// A metric to extract: from JSON at a `pointer`, or from a binary frame at an `offset`.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct StreamMetric {
-    /// Its name. In JSON it is the member's if nothing is said.
+    /// The metric name. For JSON, the default is the field name.
     #[schema(required = false, min_length = 1, max_length = 128)]
     name: String,
-    /// A JSON pointer to a number, or to an object or array of which every number is a metric.
+    /// A JSON pointer to a number, or to an object or array in which every number is a metric.
     #[schema(required = false, example = "/air/temperature")]
     pointer: String,
-    /// Its first byte in the frame, from 0.
+    /// The zero-based byte offset in the frame.
     #[schema(required = false, maximum = 268_435_456)]
     offset: u32,
     /// `int8` to `int64`, `uint8` to `uint64`, `float32` or `float64`.
     #[schema(required = false, example = "int16")]
     r#type: String,
-    /// The bytes of an integer, if they are not those of its type.
+    /// The length of an integer in bytes, if it differs from the size of its type.
     #[schema(required = false, minimum = 1, maximum = 8)]
     length: u8,
-    /// `big` if nothing is said.
+    /// The byte order. Default: `big`.
     #[schema(required = false)]
     endianness: StreamEndianness,
-    /// What the number is multiplied by.
+    /// The factor to multiply the value by.
     #[schema(required = false, example = 0.01)]
     scale: f64,
-    /// What is added then.
+    /// The amount to add after scaling.
     #[schema(required = false)]
     add: f64,
 }
 
-/// What is an event: with `kind` every message, with `kind_pointer` those that have that member.
+/// Selects the messages that become events: all messages with `kind`, or those that have the field at `kind_pointer`.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct StreamEvent {
-    /// The command name.
+    /// The event kind.
     #[schema(required = false, min_length = 1, max_length = 128)]
     kind: String,
-    /// A JSON pointer to what it is called.
+    /// A JSON pointer to the event kind.
     #[schema(required = false, example = "/event")]
     kind_pointer: String,
-    /// A JSON pointer to what is kept of it; the whole payload if nothing is said.
+    /// A JSON pointer to the data to store with the event. Default: the whole payload.
     #[schema(required = false)]
     data_pointer: String,
 }

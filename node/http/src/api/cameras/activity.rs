@@ -87,7 +87,7 @@ struct Wanted {
     /// Only events at or after this time.
     #[param(required = false)]
     from: String,
-    /// Only entries before this time.
+    /// Only events before this time.
     #[param(required = false)]
     to: String,
     /// Maximum number of events to return.

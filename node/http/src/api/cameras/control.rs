@@ -56,7 +56,7 @@ struct CameraCommand {
     success: bool,
     /// The topic of the command.
     topic: String,
-    /// A free-text description.
+    /// A human-readable message.
     message: String,
 }
 

@@ -59,8 +59,8 @@ pub(super) struct Camera {
     operation_id = "listCameras",
     tag = "cameras",
     params(
-        ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, nullable = false, description = "Maximum number of cameras to return. Default: 1000"),
-        ("cursor" = Option<String>, Query, nullable = false, description = "The cursor from the `Link` header of the previous page"),
+        ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, nullable = false, description = "Page size. Default: 1000"),
+        ("cursor" = Option<String>, Query, nullable = false, description = "The cursor from the previous `Link` header"),
     ),
     responses(
         (status = 200, description = "A page of cameras", body = Vec<Camera>,

@@ -83,7 +83,7 @@ struct WiredDatapoint {
     decimals: i32,
     /// The latest value. Null if there is none yet, or if you have no permission to read the sensor.
     value: Option<f64>,
-    /// When the heartbeat was received.
+    /// The time of receipt.
     at: Option<Moment>,
 }
 

@@ -74,7 +74,7 @@ struct NewAttachment {
     name: String,
     #[schema(example = "image/jpeg")]
     content_type: String,
-    /// The size in bytes.
+    /// The content in Base64.
     base64: String,
 }
 
@@ -87,7 +87,7 @@ struct EventsTaken {
     created: usize,
     /// Number of events that were rejected permanently.
     rejected: usize,
-    /// The reason.
+    /// The reason for each rejection.
     errors: Vec<EventRejected>,
 }
 

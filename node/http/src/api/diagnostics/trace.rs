@@ -71,11 +71,11 @@ pub(super) struct Trace {
 /// An entry of a trace.
 #[derive(Serialize, ToSchema)]
 struct TraceEntry {
-    /// The time of occurrence.
+    /// The timestamp.
     at: Moment,
     /// The node ID.
     node: u64,
-    /// The error message.
+    /// The type of event.
     event: TraceEvent,
     /// The topic or topic filter. Can be empty.
     topic: String,

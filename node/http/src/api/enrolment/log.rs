@@ -16,8 +16,10 @@ use crate::{
     problem::Problem,
 };
 
-/// Who asked for a certificate, at which door, and why they got none; the latest first. Rights for some devices show the entries
-/// of these.
+/// List provisioning attempts.
+///
+/// Each entry has the requester, the provisioning method and the reason for a rejection. Newest first. A caller with a device
+/// scope sees only the entries of those devices.
 #[utoipa::path(
     get,
     path = "/api/v1/provisioning/log",

@@ -28,81 +28,83 @@ use crate::{
     time::Moment,
 };
 
-/// A device that wants its certificate. Whatever else it says is kept in its shadow `registration`, as what it reports.
+/// A device's request for a certificate. Other fields are stored as reported state in its shadow `registration`.
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct Newcomer {
-    /// Its name from now on.
+    /// The device ID to register.
     #[schema(pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "edge-jetson-001")]
     device_id: String,
-    /// A request for its key (PKCS #10, PEM). Without one, the key of the client certificate is signed.
+    /// A CSR (PKCS #10, PEM). Without a CSR, Umbel issues the certificate for the key of the client certificate.
     #[schema(required = false)]
     csr: Option<String>,
-    /// The resource kind.
+    /// The device type.
     #[schema(required = false, example = "jetson_nano")]
     device_type: Option<String>,
-    /// The site of the device.
+    /// The location of the device.
     #[serde(default)]
     #[schema(required = false)]
     location: Place,
 }
 
-/// Where a device says that it is.
+/// The location that a device reports.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[schema(as = RegisteredLocation)]
 pub(crate) struct Place {
     /// The site.
     #[schema(required = false, example = "site-hq-001")]
     site_id: Option<String>,
-    /// Where in the site.
+    /// The zone within the site.
     #[schema(required = false, example = "entrance_main")]
     zone: Option<String>,
 }
 
-/// A device with its certificate.
+/// A provisioned device and its certificate.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Provisioned {
-    /// The name.
+    /// The device ID.
     device_id: String,
-    /// `provisioned`.
+    /// Always `provisioned`.
     status: &'static str,
-    /// What it connects with.
+    /// The certificates that the device connects with.
     certificate: Papers,
-    /// What it is to run, as `GET /api/v1/devices/{id}/config` answers it.
+    /// The desired configuration, as `GET /api/v1/devices/{id}/config` returns it.
     #[schema(value_type = Object)]
     config: Box<RawValue>,
-    /// Where it goes from here.
+    /// The endpoints that the device uses next.
     broker_endpoints: Endpoints,
 }
 
-/// Certificates.
+/// The certificates for a device.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Papers {
-    /// Its own: PEM, in base64.
+    /// The device certificate, as Base64-encoded PEM.
     device_cert: String,
-    /// Whom it is to trust: PEM, in base64.
+    /// The CA certificates to trust, as Base64-encoded PEM.
     ca_chain: String,
-    /// When its own ends. It registers again with it before: after two thirds of its life.
+    /// When the device certificate expires. To renew it, the device registers again with it after two thirds of its lifetime.
     #[schema(value_type = String, format = DateTime)]
     expires_at: Moment,
 }
 
-/// Addresses, with the name by which the device came here.
+/// Endpoint addresses. They use the host name that the device connected to.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Endpoints {
-    /// MQTT with the new certificate.
+    /// The MQTT endpoint for the new certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false, example = "mqtts://broker.site-hq.local:8883")]
     mqtt: Option<String>,
-    /// Where it says that it is there, if it does not speak MQTT.
+    /// The heartbeat endpoint, for devices without MQTT.
     heartbeat: String,
-    /// Its configuration.
+    /// The endpoint of the device's configuration.
     config: String,
-    /// Its record.
+    /// The endpoint of the device's record.
     device: String,
 }
 
-/// Gives a device a certificate: a new one that shows a certificate for bootstrap, or a token, once; one that shows its own,
-/// again and again.
+/// Issue a certificate to a device.
+///
+/// A new device authenticates with a bootstrap certificate or a token, and can register once. A device that presents its own
+/// certificate can renew it any number of times.
 #[utoipa::path(
     post,
     path = "/api/v1/devices/register",
@@ -110,9 +112,9 @@ pub(crate) struct Endpoints {
     tag = "devices",
     request_body = Newcomer,
     responses(
-        (status = 200, description = "It has another certificate. The one before is over once it came with the new one", body = Provisioned),
-        (status = 201, description = "It has a certificate", body = Provisioned,
-            headers(("Location" = String, description = "The path of the new resource"))),
+        (status = 200, description = "Renewed. The old certificate is valid until the new one is first used", body = Provisioned),
+        (status = 201, description = "The certificate was issued", body = Provisioned,
+            headers(("Location" = String, description = "The URL path"))),
         OnChange
     )
 )]

@@ -36,71 +36,74 @@ pub(in crate::api) struct TemplatePath {
     name: Name,
 }
 
-/// What a device would say.
+/// A simulated provisioning request.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Attempt {
-    /// What it sends of itself.
+    /// The parameters that the device sends.
     #[schema(required = false, example = json!({ "SerialNumber": "1" }))]
     parameters: BTreeMap<String, String>,
-    /// The certificate that it comes with, for bootstrap or of its maker, as PEM; what follows it is its authority's.
+    /// The bootstrap or manufacturer certificate that the device presents, as PEM. Any further certificates are its CA's.
     #[schema(required = false)]
     certificate: Option<String>,
 }
 
-/// What would come of it.
+/// The result of a template test.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Tried {
-    /// Whether the device would get its identity.
+    /// Whether the device would be provisioned.
     allowed: bool,
-    /// Why not: everything that is in the way.
+    /// All reasons why the device would be rejected.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     refusals: Vec<Hindrance>,
-    /// What it would be. Absent if that cannot be said.
+    /// The resulting device. Omitted if it cannot be determined.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
     device: Option<Outlook>,
-    /// Who would be asked first, and may refuse it or change its parameters. Nobody was asked now.
+    /// The pre-provisioning hook that would be called. It can reject the device or change its parameters. A test does not call
+    /// it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false, example = "inventory")]
     hook: Option<String>,
 }
 
-/// Why a device would get nothing, as it would be told.
+/// A reason for rejection, as the device would receive it.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Hindrance {
     /// The `errorCode`.
     #[schema(value_type = String, example = "InvalidParameters")]
     code: &'static str,
-    /// What is wrong and what to do.
+    /// The problem and how to fix it.
     why: String,
 }
 
-/// A device that is not there yet.
+/// The device that provisioning would create.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Outlook {
-    /// The name.
+    /// The device ID.
     id: String,
-    /// Whether somebody made it already, or described it.
+    /// Whether the device was already created or given attributes.
     exists: bool,
-    /// What would be said of it: a merge patch (RFC 7396). Absent if the name is not to be had.
+    /// The changes to the record, as a JSON merge patch (RFC 7396). Omitted if the device ID is not available.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false, value_type = Object)]
     changes: Option<Box<RawValue>>,
     /// The groups that the template names.
     groups: Vec<String>,
-    /// The policies of its certificate, by name.
+    /// The names of the certificate's policies.
     #[schema(value_type = Vec<String>)]
     policies: Vec<Name>,
-    /// What its certificate would be: `active`, as a rule.
+    /// The status that the certificate would have, usually `active`.
     #[schema(value_type = String, example = "active")]
     certificate: &'static str,
-    /// What it would be told.
+    /// The configuration that the device would receive.
     configuration: BTreeMap<String, String>,
 }
 
-/// Says what a device with these parameters would become by a template, or everything that is in its way. Nothing is made.
+/// Test a provisioning template.
+///
+/// Returns the device that these parameters would produce, or all reasons for rejecting it. Creates nothing.
 #[utoipa::path(
     post,
     path = "/api/v1/templates/{name}/test",
@@ -108,7 +111,7 @@ pub(crate) struct Outlook {
     tag = "devices",
     params(TemplatePath),
     request_body = Attempt,
-    responses((status = 200, description = "What would come of it", body = Tried), OnChange)
+    responses((status = 200, description = "The test result", body = Tried), OnChange)
 )]
 pub(in crate::api) async fn attempt(
     State(context): State<Context>,

@@ -43,18 +43,20 @@ const COUNTED_WITHIN: Duration = Duration::from_secs(1);
 const SCANNED_MAX: usize = 20_000;
 const TOLD_MAX: usize = 100;
 
-/// Of what.
+/// The subject of a digest.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `stream` reads")]
 struct Subject {
-    /// Of this device or application, in the place of the fleet.
+    /// Report on this device or app instead of the fleet.
     #[param(required = false, min_length = 1, max_length = 128)]
     client: String,
 }
 
-/// Says at most once a second what changed, and every five seconds that nothing did. It costs the same however much happens.
-/// After a break, read again what you show. The stream ends when whoever reads it has no right to it any more.
+/// Stream a digest of changes.
+///
+/// Sends at most one digest per second, and one every five seconds if nothing changes. The cost does not depend on the rate of
+/// changes. Reload your data after an interruption. The stream ends when the caller loses permission to read it.
 #[utoipa::path(
     get,
     path = "/api/v1/events/digest",
@@ -62,7 +64,7 @@ struct Subject {
     tag = "devices",
     params(Subject),
     responses(
-        (status = 200, description = "A stream without end; each event is called `digest`, and its `data` is a Digest",
+        (status = 200, description = "An event stream. Each event is named `digest`, and its `data` is a Digest",
             body = String, content_type = "text/event-stream"),
         Always
     )

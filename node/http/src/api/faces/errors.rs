@@ -34,16 +34,16 @@ pub(crate) enum Dialect {
     Camera,
 }
 
-/// An error for a face-recognition box.
+/// An error response for a face-recognition device.
 #[derive(Serialize, ToSchema)]
 pub(in crate::api) struct FaceError {
-    /// `false`.
+    /// Always `false`.
     success: bool,
-    /// What is wrong, for people.
+    /// A human-readable error message.
     error: String,
     /// Such as `DEVICE_NOT_REGISTERED`, `INVALID_EVENT_FORMAT`, `UPLOAD_TOO_LARGE` or `RATE_LIMITED`.
     code: String,
-    /// Empty.
+    /// Always empty.
     #[schema(value_type = Object)]
     details: Map<String, Value>,
 }

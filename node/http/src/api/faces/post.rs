@@ -34,7 +34,9 @@ use crate::{
 /// The largest clip in base64, and the rest of its event.
 const CLIP_BODY_BYTES_MAX: usize = 22 << 20;
 
-/// Events of a box: `events` in the first generation, `messages` or one `[{"header": …}, {"data": …}]` in the later ones.
+/// Events from a face-recognition device.
+///
+/// The first protocol generation sends `events`. Later generations send `messages` or a single `[{"header": …}, {"data": …}]`.
 #[derive(ToSchema)]
 #[schema(value_type = Value, example = json!({
     "device_id": "camera-1",
@@ -46,7 +48,7 @@ struct FaceEvents(());
 #[into_params(parameter_in = Header)]
 #[expect(dead_code, reason = "describes what `Speaker` reads")]
 struct Sender {
-    /// Which device this is; otherwise its certificate or the body says so.
+    /// The device ID. Default: the ID in the certificate or the body.
     #[param(rename = "X-Device-ID", required = false, example = "camera-1")]
     device: String,
 }
@@ -55,28 +57,28 @@ struct Sender {
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `media` reads")]
 struct Belonging {
-    /// The event of a body that is the picture or the clip itself.
+    /// The event ID, if the body is the raw picture or clip.
     #[param(required = false)]
     event_id: String,
-    /// Which device this is, where no header says so.
+    /// The device ID, if no header has it.
     #[param(required = false)]
     device_id: String,
 }
 
-/// What became of the events of a box.
+/// The result of submitting face-recognition events.
 #[derive(Serialize, ToSchema)]
 struct FaceEventsTaken {
-    /// Whether any is stored, or there was none.
+    /// True if at least one event is stored, or if the request had no events.
     success: bool,
     /// Number of events stored by this request or an earlier one.
     accepted: usize,
     /// Number of events that were rejected permanently.
     rejected: usize,
-    /// The reason.
+    /// The reason for each rejection.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     errors: Vec<FaceEventRejected>,
-    /// The id, if there was just one.
+    /// The event ID, if the request had exactly one event.
     #[serde(skip_serializing_if = "Option::is_none")]
     event_id: Option<String>,
 }
@@ -87,20 +89,22 @@ struct FaceEventRejected {
     error: String,
 }
 
-/// A picture or a clip is stored.
+/// Confirms that a picture or a clip is stored.
 #[derive(Serialize, ToSchema)]
 struct FaceFileTaken {
     /// Always `true`.
     success: bool,
-    /// Where a picture is served.
+    /// The location of the picture.
     #[serde(skip_serializing_if = "Option::is_none")]
     image_ref: Option<String>,
-    /// Where a clip is.
+    /// The location of the clip.
     #[serde(skip_serializing_if = "Option::is_none")]
     video_ref: Option<String>,
 }
 
-/// Takes the events of a face-recognition box, with their pictures: at most 3 MiB. Also as `/data/events` and `/events`.
+/// Submit events from a face-recognition device.
+///
+/// The events can include pictures. The limit is 3 MiB. Also available as `/data/events` and `/events`.
 #[utoipa::path(
     post,
     path = "/api/v1/events",
@@ -124,8 +128,10 @@ pub(super) async fn batch(
     take(&context, &speaker, (&headers, body), false).await
 }
 
-/// Takes a clip or a picture for an event that may come before or after: inside a message, or as the body itself, with the type
-/// `image/jpeg` or `video/mp4`. Also as `/v1/images`, `/data/events/video` and `/media`.
+/// Upload a picture or a clip for a face-recognition event.
+///
+/// The file can arrive before or after its event. Send it inside a message, or as the raw body with the content type `image/jpeg`
+/// or `video/mp4`. Also available as `/v1/images`, `/data/events/video` and `/media`.
 #[utoipa::path(
     post,
     path = "/api/v1/events/media",

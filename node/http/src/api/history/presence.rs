@@ -36,7 +36,7 @@ use crate::{
 /// Pages of devices that are looked through for one page of those in some state.
 const LOOKS: usize = 20;
 
-/// The time of occurrence.
+/// A point in time.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `moment` reads")]
@@ -170,7 +170,7 @@ pub(super) async fn of_fleet(
     operation_id = "getOutages",
     tag = "history",
     params(Which, Wanted, During, Steps),
-    responses((status = 200, description = "The number of devices per value", body = Outages), Always)
+    responses((status = 200, description = "The outage counts", body = Outages), Always)
 )]
 pub(super) async fn outages(
     State(context): State<Context>,

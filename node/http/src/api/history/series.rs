@@ -33,7 +33,7 @@ use crate::{
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `input::metric` reads")]
 struct Named {
-    /// The name.
+    /// The metric name.
     #[param(min_length = 1, max_length = 128, example = "temperature")]
     metric: String,
 }

@@ -32,22 +32,22 @@ const CHANGES_MAX: usize = 1_000;
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct EntryPath {
-    /// The id of the entry.
+    /// The entry ID.
     #[param(min_length = 1, example = "EMP-20417")]
     user_id: String,
 }
 
-/// An entry without what it holds.
+/// An enrollment entry without its content.
 #[derive(Serialize, ToSchema)]
 struct EnrollmentRevision {
     user_id: String,
     model: Option<String>,
-    /// The version of the list in which it changed last.
+    /// The list version in which the entry last changed.
     sync_version: u64,
     changed_at: Moment,
 }
 
-/// A page of a list.
+/// A page of an enrollment list.
 #[derive(Serialize, ToSchema)]
 struct Enrollments {
     items: Vec<EnrollmentRevision>,
@@ -56,7 +56,7 @@ struct Enrollments {
     next: Option<String>,
     sync_version: u64,
     total_enrolled: u64,
-    /// Of the entries of all models.
+    /// The checksum over the entries of all models.
     checksum: String,
 }
 
@@ -64,15 +64,15 @@ struct Enrollments {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct EnrollmentChanges {
-    /// Entries that are new, or take the place of those with their id.
+    /// Entries to add. Each replaces any entry with the same ID.
     #[serde(default)]
     additions: Vec<Enrollment>,
-    /// Ids of entries that go.
+    /// The IDs of the entries to remove.
     #[serde(default)]
     removals: Vec<String>,
 }
 
-/// The ids of what changed. What was so already is not among them.
+/// The IDs of the changed entries. Entries that were already up to date are omitted.
 #[derive(Serialize, ToSchema)]
 struct EnrollmentsChanged {
     list: String,
@@ -82,7 +82,9 @@ struct EnrollmentsChanged {
     removed: Vec<String>,
 }
 
-/// The entries of a list in the order of ids, without what they hold.
+/// List the entries of an enrollment list.
+///
+/// Sorted by ID. The content of the entries is omitted.
 #[utoipa::path(
     get,
     path = "/api/v1/sites/{name}/enrollments",
@@ -122,7 +124,7 @@ pub(super) async fn list(list: SiteList, parameters: Parameters) -> Result<Respo
     }))
 }
 
-/// Changes many entries: all, or none.
+/// Change several enrollment entries atomically.
 #[utoipa::path(
     post,
     path = "/api/v1/sites/{name}/enrollments",
@@ -131,7 +133,7 @@ pub(super) async fn list(list: SiteList, parameters: Parameters) -> Result<Respo
     params(SitePath, WhichList),
     request_body = EnrollmentChanges,
     responses(
-        (status = 200, description = "It is done", body = EnrollmentsChanged),
+        (status = 200, description = "The changes were applied", body = EnrollmentsChanged),
         OnWrite,
     )
 )]
@@ -182,7 +184,7 @@ pub(super) async fn change(
     Ok((audited, Json(changed)).into_response())
 }
 
-/// One entry with all that it holds.
+/// Get an enrollment entry with its content.
 #[utoipa::path(
     get,
     path = "/api/v1/sites/{name}/enrollments/{user_id}",
@@ -206,7 +208,9 @@ pub(super) async fn get(
     Enrollment::stored(&body.ok_or_else(|| Problem::not_found("enrollment", &user_id))?).map(Json)
 }
 
-/// Adds or replaces an entry. The same again changes nothing.
+/// Add or replace an enrollment entry.
+///
+/// Idempotent.
 #[utoipa::path(
     put,
     path = "/api/v1/sites/{name}/enrollments/{user_id}",
@@ -215,8 +219,8 @@ pub(super) async fn get(
     params(SitePath, EntryPath, WhichList),
     request_body = Enrollment,
     responses(
-        (status = 200, description = "It is replaced, or was so already", body = EnrollmentsChanged),
-        (status = 201, description = "It is added", body = EnrollmentsChanged),
+        (status = 200, description = "The entry was replaced, or was already up to date", body = EnrollmentsChanged),
+        (status = 201, description = "The entry was added", body = EnrollmentsChanged),
         OnWrite,
     )
 )]
@@ -246,7 +250,9 @@ pub(super) async fn put(
     Ok((status, audited, Json(changed)).into_response())
 }
 
-/// Removes an entry. Devices drop it with their next sync.
+/// Remove an enrollment entry.
+///
+/// Devices remove it at their next sync.
 #[utoipa::path(
     delete,
     path = "/api/v1/sites/{name}/enrollments/{user_id}",
@@ -254,7 +260,7 @@ pub(super) async fn put(
     tag = "enrollments",
     params(SitePath, EntryPath, WhichList),
     responses(
-        (status = 204, description = "It is removed"),
+        (status = 204, description = "The entry was removed"),
         OnWrite,
     )
 )]

@@ -22,25 +22,25 @@ use crate::{
 /// How many numbers devices take for a face.
 const FACE_DIMENSIONS: RangeInclusive<usize> = 128..=2048;
 
-/// An entry of a list. One of `faces` needs `embedding` and `model`.
+/// An entry of an enrollment list. Entries of the list `faces` require `embedding` and `model`.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Enrollment {
-    /// Its id. It may be left out where the path has it.
+    /// The entry ID. Optional if the path contains it.
     #[serde(default)]
     pub(super) user_id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     embedding: Option<Embedding>,
-    /// How many numbers the embedding has; counted if it is left out.
+    /// The number of dimensions of the embedding. Default: the length of `embedding`.
     #[serde(skip_serializing_if = "Option::is_none")]
     dim: Option<usize>,
-    /// What made the embedding. Devices that ask for another model do not get the entry.
+    /// The model that produced the embedding. Devices that request another model do not receive the entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) model: Option<String>,
-    /// What found the face.
+    /// The detector that found the face.
     #[serde(skip_serializing_if = "Option::is_none")]
     detector: Option<String>,
-    /// Only devices with the attribute `dev-mode` = `true` get it.
+    /// The display name. Sent only to devices with the attribute `dev-mode` = `true`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) display_name: Option<String>,
     /// Any JSON.
@@ -49,7 +49,7 @@ pub(super) struct Enrollment {
     data: Option<Box<RawValue>>,
 }
 
-/// Numbers as float32, little-endian, in base64; or as a list, which is stored like that.
+/// A vector of little-endian float32 values in Base64. An array of numbers is also accepted, and stored in the same form.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(
     untagged,

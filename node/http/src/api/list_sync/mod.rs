@@ -39,12 +39,12 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Which list.
+/// Selects an enrollment list.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `list_name` reads")]
 struct WhichList {
-    /// Which of the site's lists.
+    /// The name of the site's enrollment list.
     #[param(required = false, default = "faces", pattern = "^[a-z0-9_-]{1,32}$")]
     list: String,
 }

@@ -28,10 +28,10 @@ use crate::{
 /// Devices that one request looks at. Others get the entry when they ask by themselves.
 const DEVICES_MAX: usize = 10_000;
 
-/// Which entry.
+/// Selects the entry to publish.
 #[derive(Deserialize, ToSchema)]
 pub(super) struct EnrollmentToPublish {
-    /// Its `user_id`.
+    /// The `user_id` of the entry.
     #[serde(deserialize_with = "text_or_number")]
     employee_id: String,
 }
@@ -46,7 +46,7 @@ fn text_or_number<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error
     }
 }
 
-/// An entry is published.
+/// The result of publishing an entry.
 #[derive(Serialize, ToSchema)]
 struct EnrollmentPublished {
     success: bool,
@@ -57,11 +57,13 @@ struct EnrollmentPublished {
 #[derive(Serialize, ToSchema)]
 struct Notified {
     employee_id: String,
-    /// Devices that have fetched the list before, and whose shadow now asks them to do so again.
+    /// Number of devices whose shadow now requests a sync. Only devices that have fetched the list before are notified.
     devices_notified: usize,
 }
 
-/// Gives an entry a new version at every site that has it, and asks the devices there to sync.
+/// Publish an enrollment entry again.
+///
+/// Gives the entry a new version at every site that has it, and asks the devices there to sync.
 #[utoipa::path(
     post,
     path = "/api/v1/enrollments/publish",

@@ -28,33 +28,33 @@ const DEV_MODE: &str = "dev-mode";
 /// Shadows that are asked at once.
 pub(super) const AT_ONCE: usize = 32;
 
-/// How far a device is.
+/// The sync status of a device.
 #[derive(Serialize, ToSchema)]
 pub(super) struct SyncState {
     device_id: String,
-    /// `never`; `synced` if its last answer had the present version; otherwise `pending`.
+    /// `never` before the first sync, `synced` if the last sync returned the current version, otherwise `pending`.
     status: &'static str,
-    /// The version of its last answer.
+    /// The version that the last sync returned.
     sync_version: u64,
-    /// The version that it said it had then.
+    /// The version that the device reported in its last sync request.
     since_version: u64,
     last_sync_at: Option<String>,
 }
 
-/// How far a device is, and what it lacks.
+/// The sync status of a device and its pending changes.
 #[derive(Serialize, ToSchema)]
 pub(super) struct DeviceSyncState {
     #[serde(flatten)]
     state: SyncState,
-    /// How many entries it should hold.
+    /// Number of entries that the device should have.
     enrolled_count: u64,
-    /// Of these.
+    /// The checksum of those entries.
     checksum: String,
-    /// Whether it has to begin anew.
+    /// Whether the device needs a full sync.
     full_sync_required: bool,
     pending_additions: Vec<String>,
     pending_removals: Vec<String>,
-    /// Its last ten answers that brought something, the latest first: `version`, `synced_at`, `additions`, `removals`, `full`.
+    /// The last 10 syncs that delivered changes, newest first: `version`, `synced_at`, `additions`, `removals`, `full`.
     #[schema(value_type = Vec<Object>)]
     sync_history: Vec<Delivery>,
 }
@@ -104,7 +104,9 @@ async fn own_version(
     Ok((told.checksum == Some(summary.checksum)).then_some(diff.version))
 }
 
-/// How far a device is with a list of its site, and what it lacks.
+/// Get the enrollment sync status of a device.
+///
+/// Includes the changes to its site's list that the device has not received.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/enrollment-status",
@@ -112,7 +114,7 @@ async fn own_version(
     tag = "enrollments",
     params(DevicePath, WhichList),
     responses(
-        (status = 200, description = "How far it is", body = DeviceSyncState),
+        (status = 200, description = "The sync status", body = DeviceSyncState),
         OnChange,
     )
 )]
@@ -149,7 +151,7 @@ pub(super) async fn of_device(
     }))
 }
 
-/// How far each device of a site is with a list.
+/// List the enrollment sync status of the devices of a site.
 #[utoipa::path(
     get,
     path = "/api/v1/sites/{name}/enrollment-status",
@@ -157,7 +159,7 @@ pub(super) async fn of_device(
     tag = "enrollments",
     params(SitePath, WhichList, Paging),
     responses(
-        (status = 200, description = "A page of its devices", body = SyncStates),
+        (status = 200, description = "A page of devices", body = SyncStates),
         OnChange,
     )
 )]

@@ -34,40 +34,43 @@ const END: &[u8] = b"]}";
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `sync` reads")]
 struct Having {
-    /// Which device asks; otherwise the header `X-Device-ID` or its certificate says so.
+    /// The device ID. Default: the ID in the `X-Device-ID` header or the certificate.
     #[param(required = false, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
     device_id: String,
-    /// The `sync_version` that it has; 0 if it holds nothing.
+    /// The device's current `sync_version`, or 0 if it has no entries.
     #[param(required = false, default = 0)]
     since_version: u64,
-    /// Whether it wants to begin anew.
+    /// Whether to force a full sync.
     #[param(required = false, default = false)]
     force_full: bool,
-    /// Leaves out the entries of other models.
+    /// Only entries of this model.
     #[param(required = false, min_length = 1, max_length = 128)]
     model: String,
 }
 
-/// What a device lacks.
+/// The changes that a device must apply.
 #[derive(Serialize, ToSchema)]
 struct EnrollmentSync {
-    /// What to ask with next time.
+    /// The version to send with the next request.
     sync_version: u64,
-    /// The device drops all that it holds first.
+    /// Whether the device must first delete all its entries.
     full_sync_required: bool,
-    /// How many entries it holds afterwards.
+    /// Number of entries that the device has after the sync.
     total_enrolled: u64,
-    /// Of what it holds afterwards.
+    /// The checksum of the device's entries after the sync.
     checksum: String,
     synced_at: Moment,
-    /// Ids of entries to drop.
+    /// The IDs of the entries to remove.
     removals: Vec<String>,
     /// Entries to add or replace.
     // Last, because they are written into the text as they are read.
     additions: Vec<Enrollment>,
 }
 
-/// What a device lacks of a list of its site. Whoever asks speaks as the device: it is noted as its last sync.
+/// Sync an enrollment list to a device.
+///
+/// Returns the changes to its site's list that the device does not have. Umbel records every request as the device's last sync,
+/// regardless of the caller.
 #[utoipa::path(
     get,
     path = "/api/v1/enrollments/sync",
@@ -75,7 +78,7 @@ struct EnrollmentSync {
     tag = "enrollments",
     params(Having, WhichList),
     responses(
-        (status = 200, description = "What it lacks", body = EnrollmentSync),
+        (status = 200, description = "The changes to apply", body = EnrollmentSync),
         OnChange,
     )
 )]

@@ -23,49 +23,49 @@ use crate::{
     time::Moment,
 };
 
-/// Whose conflicts.
+/// Conflict filters.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `list` reads")]
 struct Whose {
-    /// Only certificates of this device.
+    /// Only conflicts of this device.
     #[param(required = false, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
     device: String,
 }
 
-/// A write that was acknowledged and did not stay, beside the one that did.
+/// A sync conflict: an acknowledged write that was discarded, and the write that won.
 #[derive(Serialize, ToSchema)]
 struct SiteConflict {
-    /// When it was found.
+    /// When the conflict was detected.
     at: Moment,
     /// `device`, `shadow`, `presence`, `certificate`, `ban`, `enrollment` or `resource`.
     kind: &'static str,
     device: Option<String>,
-    /// Of a shadow its name, of a certificate its id, of an enrolment `LIST/ID`, of a resource `KIND/NAME`.
+    /// The shadow name, the certificate ID, `LIST/ID` for an enrollment, or `KIND/NAME` for a resource.
     name: Option<String>,
-    /// A JSON pointer; empty for all of it.
+    /// A JSON pointer to the conflicting field. Empty for the whole object.
     member: String,
     /// `later`, `shape`, `too-large`, `refused`, `moved`, `name-taken`, `revoked` or `cloud-owns`.
     reason: &'static str,
-    /// Which won and why, for people.
+    /// A human-readable explanation of which write won and why.
     explanation: String,
     kept: SiteWrite,
     lost: SiteWrite,
 }
 
-/// One of the two writes.
+/// One of the two writes in a conflict.
 #[derive(Serialize, ToSchema)]
 struct SiteWrite {
-    /// Where it was made: `site` or `cloud`.
+    /// Where the write was made: `site` or `cloud`.
     end: &'static str,
-    /// When, by the clock there.
+    /// The time of the write, by the clock of that side.
     at: Moment,
-    /// Null if it removed. Of an enrolment there is a fingerprint only.
+    /// The written value. Null for a deletion. For an enrollment, only a fingerprint.
     #[schema(value_type = Option<Value>)]
     value: Option<Box<RawValue>>,
 }
 
-/// A page, the latest first.
+/// A page of conflicts, newest first.
 #[derive(Serialize, ToSchema)]
 struct SiteConflicts {
     items: Vec<SiteConflict>,
@@ -126,7 +126,9 @@ fn area(item: &Item) -> Area {
     }
 }
 
-/// What was lost where both ends changed the same, and why. It stays when the link ends.
+/// List the sync conflicts of a site.
+///
+/// Shows which writes were discarded, and why, when both sides changed the same data. Conflicts remain after the link is deleted.
 #[utoipa::path(
     get,
     path = "/api/v1/sites/{name}/conflicts",

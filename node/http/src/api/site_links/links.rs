@@ -36,35 +36,35 @@ use crate::{
 const TTL: u64 = 86_400;
 const TTL_MAX: u64 = 30 * TTL;
 
-/// The link of a site, as this end knows it.
+/// The link between an edge site and the cloud, as this cluster sees it.
 #[derive(Serialize, ToSchema)]
 pub(super) struct SiteLink {
     site: String,
-    /// What this cluster is: `cloud` or `site`.
+    /// The role of this cluster: `cloud` or `site`.
     end: &'static str,
     /// `invited`, `connected`, `behind`, `failing` or `silent`.
     state: &'static str,
-    /// Changes that wait here, without events.
+    /// Number of changes waiting to be sent, excluding events.
     to_send: u64,
-    /// Whether events wait here.
+    /// Whether events are waiting to be sent.
     events_to_send: bool,
-    /// Changes that waited at the other end when it said so last.
+    /// Number of changes waiting on the other side, as last reported.
     to_receive: u64,
-    /// When the oldest of what waits here was changed.
+    /// The time of the oldest unsent change.
     oldest_unsent_at: Option<Moment>,
     last_exchange_at: Option<Moment>,
-    /// The last one that there was, also if all is well since.
+    /// The most recent error, even if the link has recovered.
     last_error: Option<SiteLinkError>,
     every_seconds: u64,
-    /// Whether each change begins an exchange, too.
+    /// Whether each change also triggers a sync.
     live: bool,
-    /// Changes that went from here, events included.
+    /// Number of changes sent, including events.
     sent: u64,
-    /// Changes that came.
+    /// Number of changes received.
     received: u64,
-    /// How far the other end's clock is ahead, the time on the way included.
+    /// How far the other side's clock is ahead, including network delay.
     clock_offset_ms: i64,
-    /// Where a site dials.
+    /// The URLs that the site connects to.
     urls: Vec<String>,
 }
 
@@ -108,34 +108,34 @@ impl SiteLink {
     }
 }
 
-/// A token for a site.
+/// A request for a site token.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SiteTokenWanted {
-    /// Where the site reaches the API of this cluster with TLS; it tries them in turn.
+    /// The TLS URLs at which the site reaches this cluster's API. The site tries them in order.
     #[schema(min_items = 1, max_items = 16, example = json!(["https://cloud.example.com:8444"]))]
     urls: Vec<String>,
-    /// How long the site has to join.
+    /// The time that the site has to join.
     #[schema(minimum = 1, maximum = 2_592_000, default = 86_400)]
     ttl_seconds: Option<u64>,
-    /// Has the site trust the authorities of its system, for a balancer with a public certificate.
+    /// Whether the site trusts its system's root CAs. Use this for a load balancer with a public certificate.
     #[serde(default)]
     system_roots: bool,
 }
 
-/// It is shown this one time.
+/// A site token. Only this response contains it.
 #[derive(Serialize, ToSchema)]
 pub(super) struct SiteToken {
     token: String,
     expires_at: Moment,
 }
 
-/// What makes this cluster a site.
+/// A request to link this cluster to the cloud as an edge site.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SiteJoin {
     token: String,
-    /// In the place of those in the token.
+    /// Overrides the URLs in the token.
     #[serde(default)]
     #[schema(max_items = 16)]
     urls: Vec<String>,
@@ -144,7 +144,7 @@ pub(super) struct SiteJoin {
     live: Option<bool>,
 }
 
-/// How often a site dials. What is left out stays.
+/// How often a site syncs. Omitted fields keep their values.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SitePace {
@@ -188,7 +188,9 @@ fn check_reach(scope: &Scope, site: &str) -> Result<(), LinkError> {
         .ok_or_else(|| LinkError::NotLinked(site.to_owned()))
 }
 
-/// The sites that are linked with this cluster; or the link of the site that it is.
+/// List site links.
+///
+/// The cloud lists its linked sites. An edge site lists its own link.
 #[utoipa::path(
     get,
     path = "/api/v1/site-links",
@@ -212,14 +214,16 @@ pub(super) async fn list(
     Ok(Json(SiteLinks { items }))
 }
 
-/// Makes this cluster the site that a token of the cloud is for, and begins the first exchange.
+/// Join the cloud as an edge site.
+///
+/// This cluster becomes the site that the cloud's token names, and starts the first sync.
 #[utoipa::path(
     post,
     path = "/api/v1/site-links",
     operation_id = "joinCloud",
     tag = "sites",
     request_body = SiteJoin,
-    responses((status = 201, description = "It has joined", body = SiteLink), OnChange)
+    responses((status = 201, description = "The site has joined", body = SiteLink), OnChange)
 )]
 pub(super) async fn join(
     State(context): State<Context>,
@@ -236,7 +240,7 @@ pub(super) async fn join(
     Ok((StatusCode::CREATED, Extension(change), link))
 }
 
-/// The link of a site.
+/// Get the link of a site.
 #[utoipa::path(
     get,
     path = "/api/v1/sites/{name}/link",
@@ -254,7 +258,9 @@ pub(super) async fn get(
     shown(&context, &name).await
 }
 
-/// At the site: how often it dials. An exchange tells the cloud.
+/// Change how often a site syncs.
+///
+/// Call this at the site. The cloud learns of the change through a sync.
 #[utoipa::path(
     patch,
     path = "/api/v1/sites/{name}/link",
@@ -278,15 +284,17 @@ pub(super) async fn set(
     Ok((Extension(change), shown(&context, &name).await?))
 }
 
-/// Ends a link at this end. In the cloud that throws the site out: its secret and its certificates open nothing any more. Devices,
-/// shadows and conflicts stay.
+/// Delete a site link on this side.
+///
+/// In the cloud, this revokes the site's access: its secret and certificates stop working. Devices, shadows and conflicts are
+/// kept.
 #[utoipa::path(
     delete,
     path = "/api/v1/sites/{name}/link",
     operation_id = "deleteSiteLink",
     tag = "sites",
     params(SitePath),
-    responses((status = 204, description = "It is ended"), OnChange)
+    responses((status = 204, description = "The link was deleted"), OnChange)
 )]
 pub(super) async fn unlink(
     State(context): State<Context>,
@@ -296,7 +304,9 @@ pub(super) async fn unlink(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// In the cloud: a token with which a cluster becomes this site, in the place of one that joined before.
+/// Create a token with which a cluster joins as this site.
+///
+/// Call this in the cloud. The cluster that joins replaces any cluster that joined as this site before.
 #[utoipa::path(
     post,
     path = "/api/v1/sites/{name}/link/token",
@@ -327,7 +337,9 @@ pub(super) async fn invite(
     Ok((StatusCode::CREATED, Extension(change), Json(token)))
 }
 
-/// At the site: an exchange now. The `state` of the link is `failing` if it failed.
+/// Sync a site now.
+///
+/// Call this at the site. If the sync fails, the `state` of the link is `failing`.
 #[utoipa::path(
     post,
     path = "/api/v1/sites/{name}/link/sync",
@@ -335,8 +347,8 @@ pub(super) async fn invite(
     tag = "sites",
     params(SitePath),
     responses(
-        (status = 200, description = "An exchange that began after the request is over", body = SiteLink),
-        (status = 202, description = "It goes on", body = SiteLink),
+        (status = 200, description = "A sync that started after the request has finished", body = SiteLink),
+        (status = 202, description = "The sync is still running", body = SiteLink),
         OnChange,
     )
 )]

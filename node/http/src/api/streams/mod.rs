@@ -25,21 +25,24 @@ pub(super) fn routes() -> Vec<Route> {
     routes![latest, status::list, trial::attempt]
 }
 
-/// What a device measured last.
+/// The latest metric values of a device.
 #[derive(Serialize, ToSchema)]
 struct LatestValues {
-    /// By name. Kept in the memory of the device's owner: empty after its shard moved, until it reports again.
+    /// The values by metric name. The shard owner keeps them in memory, so they are empty after the shard moves, until the device
+    /// reports again.
     metrics: BTreeMap<String, LatestValue>,
 }
 
-/// The latest value of each metric of a device. It need not be registered if it has any.
+/// Get the latest value of each metric of a device.
+///
+/// A device that has values does not have to be registered.
 #[utoipa::path(
     get,
     path = "/api/v1/devices/{id}/metrics",
     operation_id = "getLatestValues",
     tag = "devices",
     params(DevicePath),
-    responses((status = 200, description = "Its latest values", body = LatestValues), OnDevice)
+    responses((status = 200, description = "The latest values", body = LatestValues), OnDevice)
 )]
 async fn latest(
     State(context): State<Context>,

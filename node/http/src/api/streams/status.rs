@@ -18,52 +18,52 @@ use crate::{
     time::Moment,
 };
 
-/// All streams.
+/// The statuses of all streams.
 #[derive(Serialize, ToSchema)]
 pub(super) struct StreamStatuses {
     /// Sorted by name.
     items: Vec<StreamStatus>,
-    /// Nodes that did not answer: what they counted is missing.
+    /// Nodes that did not respond. Their counts are missing.
     missing_nodes: Vec<u64>,
 }
 
-/// What a stream did. Each node counts from its start.
+/// The statistics of a stream. Each node counts from its own start.
 #[derive(Serialize, ToSchema)]
 pub(super) struct StreamStatus {
-    /// Its name; `profile:NAME` for what a profile takes.
+    /// The stream name, or `profile:NAME` for the messages of a profile.
     name: String,
-    /// Whether it is there also without a resource.
+    /// Whether the stream exists even without a resource.
     built_in: bool,
-    /// Whether it takes no message at all.
+    /// Whether the stream is disabled and processes no messages.
     disabled: bool,
-    /// Messages that it took.
+    /// Number of messages processed.
     messages: u64,
-    /// Reports that came of them.
+    /// Number of reports decoded.
     reports: u64,
-    /// Messages that did not decode, or not wholly.
+    /// Number of messages that failed to decode, fully or partly.
     failures: u64,
-    /// Reports that reached neither latest values nor history.
+    /// Number of reports that reached neither the latest values nor history.
     dropped: u64,
-    /// When it took a message last.
+    /// When the stream last processed a message.
     last_message_at: Option<Moment>,
-    /// What went wrong last. Null, too, for whoever may not read all devices, shadows and clients: it quotes a message.
+    /// The most recent failure. It quotes a message, so it is null unless the caller can read all devices, shadows and clients.
     last_failure: Option<StreamFailure>,
 }
 
-/// A sample of what went wrong.
+/// A sample of a decoding failure.
 #[derive(Serialize, ToSchema)]
 pub(super) struct StreamFailure {
-    /// The time of occurrence.
+    /// The timestamp.
     at: Moment,
     /// The error message.
     reason: String,
     /// The topic of the message.
     topic: Option<String>,
-    /// Who published it.
+    /// The client that published the message.
     client: Option<String>,
-    /// The first 256 bytes of its payload, if they are text.
+    /// The first 256 bytes of the payload, if they are text.
     payload: Option<String>,
-    /// The same in hex, if they are not.
+    /// The first 256 bytes of the payload in hex, if they are not text.
     payload_hex: Option<String>,
 }
 
@@ -102,7 +102,9 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// How each stream is doing, summed over all nodes, with a sample of what went wrong last.
+/// List the statuses of streams.
+///
+/// Counts are summed over all nodes. Each status includes the most recent failure.
 #[utoipa::path(
     get,
     path = "/api/v1/stream-status",

@@ -39,57 +39,56 @@ pub(super) struct StreamPath {
     name: Name,
 }
 
-/// A message.
+/// A test message.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct StreamTrial {
-    /// Its topic; for a heartbeat `umbel/devices/{id}/heartbeat`. Without one, the client publishes to the first of the
-    /// stream's.
+    /// The topic. For a heartbeat, use `umbel/devices/{id}/heartbeat`. Default: the stream's first topic.
     #[schema(example = "umbel/devices/lamp/telemetry")]
     topic: Option<String>,
-    /// Its payload, if that is text.
+    /// The payload as text.
     #[schema(example = "{\"watts\": 7.5}")]
     payload: Option<String>,
-    /// Its payload, in place of `payload`.
+    /// The payload in Base64, instead of `payload`.
     payload_base64: Option<String>,
-    /// Who publishes it; `test-client` if nothing is said. No policy is asked.
+    /// The client ID of the publisher. Default: `test-client`. Policies are not checked.
     client: Option<String>,
 }
 
-/// What came of it. `device`, `metrics` and `event` are those of the last report, and mostly there is one.
+/// The result of a stream test. `device`, `metrics` and `event` come from the last report, which is usually the only one.
 #[derive(Default, Serialize, ToSchema)]
 pub(super) struct StreamTried {
-    /// Whose values these are.
+    /// The device that the values belong to.
     device: Option<String>,
-    /// The numbers, by name.
+    /// The metric values by name.
     metrics: BTreeMap<String, f64>,
-    /// The type of event.
+    /// The decoded event.
     event: Option<DecodedEvent>,
-    /// All that came of it.
+    /// All decoded reports.
     reports: Vec<DecodedReport>,
-    /// The first thing that was wrong. There may be reports all the same.
+    /// The first error. The result can still contain reports.
     error: Option<String>,
 }
 
-/// What one device measured at one time.
+/// The measurements of one device at one time.
 #[derive(Serialize, ToSchema)]
 pub(super) struct DecodedReport {
     /// The device ID.
     device: String,
-    /// The time of occurrence.
+    /// The timestamp.
     at: Moment,
-    /// The numbers, by name.
+    /// The metric values by name.
     metrics: BTreeMap<String, f64>,
-    /// The type of event.
+    /// The decoded event.
     event: Option<DecodedEvent>,
 }
 
-/// Something that happened at a device.
+/// An event decoded from a message.
 #[derive(Clone, Serialize, ToSchema)]
 pub(super) struct DecodedEvent {
-    /// The command name.
+    /// The event kind.
     kind: String,
-    /// What is kept of it.
+    /// The data that is stored with the event.
     #[schema(value_type = Value)]
     data: Box<RawValue>,
 }
@@ -127,7 +126,9 @@ impl From<Decoded> for StreamTried {
     }
 }
 
-/// Says what a stream makes of a message, also if it is disabled. Nothing is published or kept.
+/// Test a stream with a message.
+///
+/// Also works for a disabled stream. Nothing is published or stored.
 #[utoipa::path(
     post,
     path = "/api/v1/streams/{name}/test",
