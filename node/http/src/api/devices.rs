@@ -55,7 +55,7 @@ struct Leftovers {
     /// Whether to delete the device's shadows too.
     #[param(required = false, default = false)]
     shadows: bool,
-    /// Whether the retained messages that use the quota of the device are deleted with it.
+    /// Whether to also delete the retained messages that count against the device's quota.
     #[param(required = false, default = false)]
     retained: bool,
 }

@@ -109,7 +109,7 @@ pub(super) async fn authorize(
     security(()),
     params(Returning),
     responses(
-        (status = 200, description = "Logged in. The page returns to where login began", content_type = "text/html", body = String,
+        (status = 200, description = "Logged in. Opens the page where login began", content_type = "text/html", body = String,
             headers(("Set-Cookie" = String, description = "The session cookie `__Host-umbel`"))),
         OnProvider
     )

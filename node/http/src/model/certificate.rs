@@ -111,7 +111,7 @@ pub struct DeviceRevocation {
     #[serde(default)]
     #[schema(required = false, value_type = Option<Moment>)]
     pub until: Option<String>,
-    /// Blocks the device for as long as any of its present certificates can be valid. `until` takes precedence.
+    /// Blocks the device for as long as any of its current certificates can be valid. `until` takes precedence.
     #[serde(default)]
     #[schema(required = false)]
     pub block: bool,

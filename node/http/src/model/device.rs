@@ -95,8 +95,8 @@ pub struct Device {
     pub metrics: BTreeMap<String, LatestValue>,
     /// The device's most recent error.
     pub last_error: Option<LastError>,
-    /// The end of its block. Until then, Umbel rejects all certificates that the device had before the block. Absent if the device
-    /// is not blocked, and in the responses to writes.
+    /// When the device's block ends. Until then, Umbel rejects all certificates that the device had before the block. Omitted if
+    /// the device is not blocked, and in responses to writes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
     pub blocked_until: Option<Moment>,
