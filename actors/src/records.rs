@@ -72,7 +72,7 @@ pub(crate) fn writes(
 }
 
 fn unencodable(client: &ClientId, why: &dyn std::error::Error) -> Refused {
-    tracing::error!(device = %client, error = %why, "a record cannot be stored");
+    tracing::error!(device = %client, error = %why, "cannot encode a device record");
     Refused::TooLarge
 }
 
@@ -159,7 +159,7 @@ impl<'a> Rows<'a> {
 
     /// A read failed. A damaged shard is quarantined by those who keep it; we only say so.
     pub(crate) fn unreadable(self, why: &dyn std::error::Error) -> Refused {
-        tracing::error!(shard = %self.shard, error = %why, "a stored record cannot be read");
+        tracing::error!(shard = %self.shard, error = %why, "cannot read a stored record");
         Refused::Unreadable
     }
 }

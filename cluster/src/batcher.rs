@@ -46,7 +46,7 @@ async fn commit(shard: &Shard, log: &dyn GroupLog, batch: &[Proposal]) -> Result
     let commands = batch.iter().map(|proposal| proposal.writes.as_slice());
     // Every command was weighed against the limit, so an entry that cannot be encoded is a defect: no retry.
     let bytes = Batch::encode(first.term.0, commands).map_err(|error| {
-        tracing::error!(shard = %shard.id, %error, "a batch cannot be encoded");
+        tracing::error!(shard = %shard.id, %error, "cannot encode a write batch");
         Refusal::TooLarge
     })?;
     group.commit(Bytes::from(bytes)).await

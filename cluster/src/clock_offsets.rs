@@ -261,7 +261,7 @@ impl Answers {
                 other = node.0,
                 other_is_ahead_ms = ahead_ms,
                 error_ms = error.as_millis(),
-                "the clocks of two nodes differ: times in shadows and logs are wrong, and certificates and logins are taken too early or too long; set them with chrony or NTP"
+                "the clocks of two nodes differ: timestamps in shadows and logs are wrong, and certificates and logins can be accepted too early or too long; synchronize the clocks with chrony or NTP"
             );
         } else if self.differs && away + error <= TOLERANCE {
             self.differs = false;

@@ -37,7 +37,7 @@ impl DuplicateNodes {
             {
                 tracing::error!(
                     node = peer.node.0,
-                    "this node runs twice, with copies of one data folder: stop one of them, empty its folder and let it join"
+                    "two processes run as the same node, from copies of one data directory: stop one, empty its directory and join it again"
                 );
             }
         }

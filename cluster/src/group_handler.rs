@@ -89,7 +89,7 @@ impl Handler for GroupHandler {
         let envelopes = match rpc::decode_frame(&body) {
             Ok(envelopes) => envelopes,
             Err(error) => {
-                tracing::warn!(node = from.0, %error, "a frame for the groups is not understood");
+                tracing::warn!(node = from.0, %error, "cannot decode a Raft frame");
                 return;
             },
         };

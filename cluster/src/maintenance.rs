@@ -108,7 +108,7 @@ impl Keeper {
             while stopping.join_next().await.is_some() {}
             let state = Arc::clone(&self.parts.state);
             if let Err(error) = tokio::task::spawn_blocking(move || state.resume()).await {
-                tracing::error!(%error, "the state was not opened again");
+                tracing::error!(%error, "cannot reopen the state store");
             }
             waiting.extend(running);
         }
@@ -179,7 +179,7 @@ impl Keeper {
                 tracing::error!(
                     shard = %id,
                     most = REBUILDS_MAX,
-                    "a replica was damaged again and again and is not replaced any more: look at the disk, then restart"
+                    "a replica was damaged repeatedly and will not be rebuilt again: check the disk, then restart the node"
                 );
                 continue;
             }
@@ -202,10 +202,10 @@ impl Keeper {
                 node = leader.0,
                 attempt = *rebuilds,
                 most = REBUILDS_MAX,
-                "a damaged replica is replaced by what its owner has"
+                "rebuilding a damaged replica from the shard owner"
             );
             if let Err(error) = shard.begin_anew(self.parts.clone()).await {
-                tracing::error!(shard = %id, %error, "a damaged replica cannot be erased");
+                tracing::error!(shard = %id, %error, "cannot erase a damaged replica");
                 if self.parts.log.admits(Purpose::Upkeep).is_err() {
                     // The disk has become full meanwhile, which says nothing about the replica.
                     *rebuilds -= 1;
@@ -255,7 +255,7 @@ impl Keeper {
             Err(damage) => {
                 self.retry_at
                     .insert(shard, Instant::now() + self.parts.config.snapshots.retry);
-                tracing::warn!(%shard, %damage, "snapshot failed; the log stays");
+                tracing::warn!(%shard, %damage, "snapshot failed; the Raft log is not compacted");
             },
         }
     }

@@ -92,7 +92,7 @@ impl Owners {
     /// Learns from the map which releases the members have. Only the first call counts.
     pub fn follow(&self, map: watch::Receiver<Arc<ClusterMap>>) {
         if self.map.set(map).is_err() {
-            tracing::warn!("the map of the cluster is followed already");
+            tracing::warn!("a cluster map is already attached");
         }
     }
 
@@ -291,7 +291,7 @@ impl Handler for Ear {
         match wire::decode(&body) {
             Ok(notice) => owners.heard(from, notice),
             Err(error) => {
-                tracing::warn!(node = from.0, %error, "an ownership notice is not understood");
+                tracing::warn!(node = from.0, %error, "cannot decode a shard ownership notification");
             },
         }
     }

@@ -105,7 +105,7 @@ impl Lives {
         let lived = match identity::lives(self.log.as_ref()) {
             Ok(lived) => lived,
             Err(error) => {
-                tracing::error!(%error, "the number of this node's lives cannot be read");
+                tracing::error!(%error, "cannot read this node's boot counter");
                 return false;
             },
         };
@@ -115,11 +115,11 @@ impl Lives {
         tracing::error!(
             lived,
             met = life(met),
-            "the disk of this node went back in time: nothing here votes until it has caught up"
+            "this node's disk was rolled back to an older state: its replicas do not vote until they have caught up"
         );
         for shard in self.hosted.all().values() {
             if let Err(error) = shard.begin_probation(self.log.as_ref()).await {
-                tracing::error!(shard = %shard.id, %error, "probation cannot be remembered");
+                tracing::error!(shard = %shard.id, %error, "cannot record that the replica must catch up before it votes");
                 return false;
             }
         }
@@ -152,7 +152,7 @@ impl Lives {
         if let Some(all) = newer
             && let Err(error) = identity::set_met(self.log.as_ref(), &all).await
         {
-            tracing::warn!(%error, "the lives of other nodes cannot be remembered");
+            tracing::warn!(%error, "cannot store the boot counters of other nodes");
         }
         // Remembered first: a vote that counted must not be one that this node forgets it could count.
         self.vouched.answered(node, boot);

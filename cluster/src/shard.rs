@@ -179,7 +179,7 @@ impl Shard {
 
     fn quarantine(&self, damage: &Damage) {
         let remedy = if damage.wants_room() {
-            tracing::error!(shard = %self.id, %damage, "shard waits for room on the disk");
+            tracing::error!(shard = %self.id, %damage, "the shard waits for free disk space");
             Remedy::Room
         } else {
             tracing::error!(shard = %self.id, %damage, "shard quarantined");

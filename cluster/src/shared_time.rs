@@ -99,7 +99,7 @@ impl SharedTime {
                 let by_ms = (right - before) / (SECOND / 1_000);
                 tracing::warn!(
                     by_ms,
-                    "most clocks of the cluster were set: what expires ends earlier or later by as much"
+                    "most clocks in the cluster jumped: expiry times shift by the same amount"
                 );
                 (right, 0)
             },

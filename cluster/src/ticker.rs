@@ -84,10 +84,10 @@ fn show(health: &LocalHealth, was_overloaded: bool) -> bool {
     if is_overloaded && !was_overloaded {
         tracing::warn!(
             multiplier,
-            "this node is late for its timers again and again, and waits longer for silent nodes: look at its processors and disk"
+            "this node's timers are repeatedly late, so it waits longer for unresponsive nodes: check its CPU and disk load"
         );
     } else if was_overloaded && !is_overloaded {
-        tracing::info!("this node is on time again");
+        tracing::info!("this node's timers are on time again");
     }
     is_overloaded
 }

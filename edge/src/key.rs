@@ -70,7 +70,7 @@ impl Key {
         if fs::metadata(path).map_err(failed)?.permissions().mode() & 0o077 != 0
             && let Err(error) = fs::set_permissions(path, Permissions::from_mode(PRIVATE))
         {
-            tracing::warn!(path = %path.display(), %error, "others can read the key");
+            tracing::warn!(path = %path.display(), %error, "other users can read the private key: set its mode to 0600");
         }
         Ok(key)
     }

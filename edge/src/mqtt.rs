@@ -308,7 +308,7 @@ impl Line {
                 let refused = codes.filter(|code| !matches!(code, SubscribeReasonCode::Success(_)));
                 let refused = refused.count();
                 if refused > 0 {
-                    tracing::warn!(refused, "the device's policy refuses subscriptions");
+                    tracing::warn!(refused, "the device's policy denies some subscriptions");
                 }
                 self.state
                     .update(|state| state.acknowledgement = Some(Ok(())));

@@ -124,7 +124,7 @@ impl Live {
         let mut text = serde_json::to_vec(self).unwrap_or_default();
         text.resize(LIVE_BYTES, b' ');
         if let Err(error) = file.write_all_at(&text, 0) {
-            tracing::warn!(%error, "the status cannot be written");
+            tracing::warn!(%error, "cannot write the status file");
         }
     }
 

@@ -57,7 +57,7 @@ impl Definitions for Defined {
 
     fn older(&self, kind: Kind, name: &Name) -> Result<Option<Vec<Resource>>, Refused> {
         self.store.older(kind, name).map_err(|error| {
-            tracing::warn!(%error, "older revisions cannot be read");
+            tracing::warn!(%error, "cannot read older catalog revisions");
             Refused::Internal(error.to_string())
         })
     }
@@ -138,7 +138,7 @@ impl Records for CatalogStore {
 
     fn last_use(&self, token: &Name) -> Option<Timestamp> {
         Self::last_use(self, token).unwrap_or_else(|error| {
-            tracing::warn!(%error, "the last use of a token cannot be read");
+            tracing::warn!(%error, "cannot read when a token was last used");
             None
         })
     }
@@ -158,7 +158,7 @@ pub(crate) fn refused(error: CatalogError) -> Refused {
             Refused::StorageFull
         },
         CatalogError::Meta(MetaError::Failed(why)) => {
-            tracing::warn!(%why, "a change of the catalog could not be decided");
+            tracing::warn!(%why, "cannot commit a catalog change");
             Refused::Internal(why)
         },
     }

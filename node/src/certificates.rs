@@ -352,7 +352,7 @@ fn refused(error: RevocationError) -> catalog::Refused {
             "a node of the cluster runs a release that refuses no certificates: update it first",
         ),
         RevocationError::Meta(MetaError::Failed(why)) => {
-            tracing::warn!(%why, "who is refused could not be decided");
+            tracing::warn!(%why, "cannot commit a change to the certificate revocation list");
             catalog::Refused::Internal(why)
         },
     }

@@ -80,7 +80,7 @@ impl LocalMedia {
 
     async fn clean(&self) {
         if let Err(error) = self.files.measure().await {
-            tracing::warn!(%error, "what media take is not known, so their quota allows too much");
+            tracing::warn!(%error, "cannot measure the disk usage of media files: their quota may be exceeded");
         }
         let mut has_failed = false;
         loop {
@@ -95,7 +95,7 @@ impl LocalMedia {
             let round = expired.and(collected).and(self.settle().await);
             match &round {
                 Err(Uncollected::Media(error)) if !has_failed => {
-                    tracing::warn!(%error, "media files cannot be deleted; it is tried again");
+                    tracing::warn!(%error, "cannot delete media files; will retry");
                 },
                 Err(error) => tracing::debug!(%error, "media files are deleted later"),
                 Ok(()) => {},

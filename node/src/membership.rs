@@ -234,7 +234,10 @@ pub(crate) async fn addressed(link: &Link) {
         if told_at.is_none_or(|at| at.elapsed() >= TELL_EVERY) {
             told_at = Some(Instant::now());
             let why = format!("{error:#}");
-            tracing::error!(why, "the node does not start yet");
+            tracing::error!(
+                why,
+                "the node does not start yet: it cannot resolve its own host name"
+            );
         }
         notify(NotifyState::Status("waits for the address of its name"));
         tokio::time::sleep(RESOLVE_FIRST_EVERY).await;
@@ -265,13 +268,16 @@ async fn follow_name(name: &str, told: &watch::Sender<SocketAddr>) {
                 failing = false;
                 // A name with several addresses is answered in changing order.
                 if let Some(first) = found.first().filter(|_| !found.contains(&told.borrow())) {
-                    tracing::warn!(name, address = %first, "this node is reached at another address");
+                    tracing::warn!(name, address = %first, "this node's host name resolves to a new address");
                     told.send_replace(*first);
                 }
             },
             // The last address stays.
             Err(error) if !failing => {
-                tracing::warn!(error = format!("{error:#}"), "where this node is reached");
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "cannot resolve this node's host name; keeping the last address"
+                );
                 failing = true;
             },
             Err(_) => {},

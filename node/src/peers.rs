@@ -68,7 +68,7 @@ impl Handler for BrokerHandler {
         };
         match wire::decode(&body) {
             Ok(tell) => broker.serve_tell(from, tell),
-            Err(error) => tracing::warn!(peer = from.0, %error, "a notice was not understood"),
+            Err(error) => tracing::warn!(peer = from.0, %error, "cannot decode a peer's message"),
         }
     }
 }
@@ -132,7 +132,7 @@ impl Handler for FleetDoor {
             Ok(verb) => drop(tokio::spawn(async move {
                 drop(router.serve(from, verb).await);
             })),
-            Err(error) => tracing::warn!(peer = from.0, %error, "a notice was not understood"),
+            Err(error) => tracing::warn!(peer = from.0, %error, "cannot decode a peer's message"),
         }
     }
 }
@@ -154,7 +154,7 @@ where
     Box::pin(async move {
         let bytes = answer.await?;
         wire::decode(&bytes).map_err(|error| {
-            tracing::warn!(peer = to.0, %error, "an answer was not understood");
+            tracing::warn!(peer = to.0, %error, "cannot decode a response from a peer");
             PeerError::Unknown(to)
         })
     })

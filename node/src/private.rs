@@ -139,7 +139,7 @@ pub(crate) fn tighten(folder: &Path) -> Result<(), DataError> {
         tracing::warn!(
             files = tightened,
             data_dir = %folder.display(),
-            "others on this machine could read files of the data folder; they are private now"
+            "other users could read files in the data directory; the files are private now"
         );
     }
     Ok(())

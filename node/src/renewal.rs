@@ -54,7 +54,7 @@ pub(crate) fn start(
             let (signers, listeners) = (Arc::clone(&signers), listeners.clone());
             let looking = tokio::task::spawn_blocking(move || look(&signers, &listeners));
             if let Err(error) = looking.await {
-                tracing::error!(%error, "certificates of servers are not renewed");
+                tracing::error!(%error, "the renewal task for server certificates failed");
             }
             tokio::select! {
                 () = sleep(LOOK_EVERY) => {},
@@ -74,7 +74,7 @@ fn look(signers: &Signers, listeners: &TlsListeners) {
             Ok(None) => cautions::not_renewed(&place, None),
             Ok(Some(certificate)) => renewed.push((place, certificate)),
             Err(why) => {
-                tracing::warn!(place, why, "the server's certificate is not renewed yet");
+                tracing::warn!(place, why, "cannot renew the server certificate yet");
                 cautions::not_renewed(&place, Some(why));
             },
         }
@@ -83,11 +83,11 @@ fn look(signers: &Signers, listeners: &TlsListeners) {
         return;
     }
     if let Err(error) = listeners.reload(&config) {
-        tracing::warn!(%error, "renewed certificates are offered after the next reload");
+        tracing::warn!(%error, "cannot load the renewed certificates: they take effect at the next reload");
         return;
     }
     for (place, certificate) in renewed {
-        tracing::info!(place, "the server's certificate is renewed");
+        tracing::info!(place, "server certificate renewed");
         cautions::renewed("server", &certificate);
         cautions::not_renewed(&place, None);
     }

@@ -383,7 +383,7 @@ async fn serve<T>(
         started = &mut *starting => started?,
         never = systemd::ask_for_time() => match never {},
         signal = end_request.come() => {
-            tracing::info!(signal, "ended before it was ready");
+            tracing::info!(signal, "stopped during startup");
             WAS_INTERRUPTED.store(true, Ordering::Release);
             return Ok(End::Asked);
         },
@@ -412,7 +412,7 @@ async fn serve<T>(
                 node = node.id(),
                 said_by,
                 data_dir = %config.node.data_dir.display(),
-                "this node was removed from the cluster and ends: to use the machine again, empty the data folder and join \
+                "this node was removed from the cluster and exits: to reuse the machine, empty the data directory and join \
                  with a new token"
             );
             End::Removed
@@ -439,8 +439,8 @@ fn warn_of_owner(data_dir: &Path) -> bool {
         tracing::warn!(
             user,
             data_dir = %data_dir.display(),
-            "root runs this node in the data folder of another user, who gets its files when it ends; after a crash that user \
-             cannot start it before `chown -R`"
+            "running as root in another user's data directory: the node returns the files to that user when it stops; after a \
+             crash, run `chown -R` before that user starts the node"
         );
     }
     owner.is_some()
@@ -466,10 +466,13 @@ async fn reload_when_asked(mut hangup: Signal, path: Option<PathBuf>, listeners:
         let renewed = renewed.await.map_err(anyhow::Error::from).flatten();
         count_reload(renewed.is_ok());
         match renewed {
-            Ok(()) => tracing::info!("certificates were read again"),
+            Ok(()) => tracing::info!("certificates reloaded"),
             Err(error) => {
                 let why = error_chain(&error);
-                tracing::error!(why, "certificates are not reloaded: those of before stay");
+                tracing::error!(
+                    why,
+                    "certificates not reloaded: the previous ones stay in use"
+                );
             },
         }
     }

@@ -84,7 +84,7 @@ impl Running {
             .await
             .is_err()
         {
-            tracing::warn!("the disk does not answer: spools may lack their last records");
+            tracing::warn!("the disk does not respond: spools may be missing their latest records");
         }
     }
 }
@@ -121,7 +121,7 @@ async fn follow(catalog: Arc<CatalogStore>, sinks: Arc<Sinks>, adopted: watch::S
 fn defined(catalog: &CatalogStore) -> BTreeMap<Name, Defined> {
     let read = |(name, resource): (&Name, &Arc<Resource>)| {
         let sink = Sink::of(resource).inspect_err(|Fault { pointer, detail }| {
-            tracing::error!(sink = %name, pointer, detail, "this release cannot run a sink");
+            tracing::error!(sink = %name, pointer, detail, "this release cannot run the sink");
         });
         let defined = Defined {
             created: Sink::created(resource),

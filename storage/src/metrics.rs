@@ -102,10 +102,10 @@ pub mod log {
         if is_slow {
             tracing::error!(
                 sync_ms,
-                "disk is slow: others should own this node's shards"
+                "disk is slow: other nodes should own this node's shards"
             );
         } else {
-            tracing::info!(sync_ms, "disk is well again");
+            tracing::info!(sync_ms, "disk latency is back to normal");
         }
     }
 

@@ -52,7 +52,7 @@ pub(crate) fn tighten(path: &Path) -> io::Result<()> {
         match fs::set_permissions(path, closed) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 let path = path.display();
-                tracing::warn!(%path, "others may read this, and it belongs to another user");
+                tracing::warn!(%path, "other users can access this path, and another user owns it: restrict its permissions");
             },
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {},

@@ -283,7 +283,7 @@ impl Space {
                 looked.refused = Some(error.to_string());
                 self.set(Level::Nothing, &looked);
             },
-            Err(error) => tracing::warn!(%error, "free disk space is unknown"),
+            Err(error) => tracing::warn!(%error, "cannot determine the free disk space"),
         }
     }
 
@@ -341,7 +341,7 @@ impl Space {
         names::record(free_bytes, reserve_bytes, is_full);
         if is_full && before == Level::Everything && looked.is_read_only {
             tracing::error!(
-                "the file system is read-only: writes are refused; the kernel's log says why"
+                "the file system is read-only, so writes are rejected: check the kernel log for the cause"
             );
         } else if is_full && before == Level::Everything {
             let refused = looked.refused.as_deref();
@@ -349,10 +349,10 @@ impl Space {
                 free_bytes,
                 reserve_bytes,
                 refused,
-                "disk is full: writes are refused until there is room"
+                "disk is full: writes are rejected until you free some space"
             );
         } else if !is_full && before != Level::Everything {
-            tracing::info!(free_bytes, "disk has room again: writes are accepted");
+            tracing::info!(free_bytes, "disk has free space again: writes are accepted");
         }
     }
 }
@@ -374,7 +374,7 @@ fn begin_trial(dir: PathBuf) -> Option<Trial> {
     match begun {
         Ok(_detached) => Some(trial),
         Err(error) => {
-            tracing::warn!(%error, "the disk is tried later");
+            tracing::warn!(%error, "cannot start a write test of the disk; will retry");
             None
         },
     }

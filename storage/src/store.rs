@@ -423,7 +423,7 @@ impl State for StateStore {
     }
 
     fn quarantine(&self, shard: ShardId, detail: &str) {
-        tracing::error!(%shard, detail, "shard is damaged: nothing of it is served until it is rebuilt");
+        tracing::error!(%shard, detail, "shard is damaged: it is unavailable until it is rebuilt");
         if let Ok(shard) = self.shard(shard) {
             shard.set_damaged(detail.to_owned());
         }

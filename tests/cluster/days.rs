@@ -99,7 +99,7 @@ fn f28_a_node_is_added_and_another_drained_and_removed_under_load() {
     assert_eq!(
         again
             .error
-            .matches("was removed from the cluster and ends")
+            .matches("was removed from the cluster and exits")
             .count(),
         1
     );

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use umbel_tests::{Cluster, Member, Outcome, Plan, eventually};
 
 /// In the log of a node that nobody decides for.
-const ASKS_AGAIN: &str = "is said again";
+const ASKS_AGAIN: &str = "has not confirmed this node's roles or zone";
 
 fn ctl(node: &Member, arguments: &[&str]) -> Outcome {
     let server = node.server();

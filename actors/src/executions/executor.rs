@@ -57,7 +57,7 @@ pub(super) async fn run(fleet: LocalFleet, shard: Arc<Shard>) {
         // Nothing of an executor outlives it: the next one begins with the rows.
         drop(AssertUnwindSafe(executor.run()).catch_unwind().await);
         counter!(PANICS).increment(1);
-        tracing::error!(shard = %shard.id, "the executor of rollouts panicked, and starts again");
+        tracing::error!(shard = %shard.id, "the rollout executor panicked; restarting it");
         shard.executions.refuse_all(Refused::Restarting);
         sleep(10 * RETRY_AFTER).await;
     }

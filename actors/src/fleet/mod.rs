@@ -286,6 +286,6 @@ impl LocalFleet {
 
 /// The machine answered something else than was asked: a fault of ours, and the outcome is what it says.
 pub(crate) fn unexpected(client: &ClientId, reply: Option<&Reply>) -> Refused {
-    tracing::error!(device = %client, ?reply, "the device machine gave an answer that does not fit");
+    tracing::error!(device = %client, ?reply, "internal error: unexpected reply from the device state machine");
     Refused::Unknown
 }

@@ -44,7 +44,7 @@ impl LocalFleet {
     /// Says who keeps the history of this node's devices. Only the first call counts.
     pub fn record_to(&self, history: Arc<dyn HistoryPort>) {
         if self.common.history.set(history).is_err() {
-            tracing::warn!("somebody keeps the history already");
+            tracing::warn!("a history recorder is already attached");
         }
     }
 

@@ -61,7 +61,7 @@ impl LocalFleet {
     /// Tells somebody of all that happens from now on. There is one observer to a fleet: the first.
     pub fn observe(&self, observer: Arc<dyn Observer>) {
         if self.common.feed.observer.set(observer).is_err() {
-            tracing::error!("a fleet has two observers");
+            tracing::error!("a fleet observer is already attached");
         }
     }
 }
@@ -86,7 +86,7 @@ impl Running {
             warn!(commands = left, "stopping with commands in flight");
         }
         if root.stop_and_wait(None, Some(patience)).await.is_err() {
-            warn!("the actors did not stop in time");
+            warn!("timed out waiting for the actors to stop");
         }
         fleet.common.forget_idle();
         fleet.common.feed.close();

@@ -243,6 +243,6 @@ fn told(answer: Answer) -> Result<Told, Refused> {
 
 /// An owner answered another question about certificates than was asked: a fault of ours.
 fn strange() -> Refused {
-    tracing::error!("an owner gave an answer about certificates that does not fit");
+    tracing::error!("internal error: unexpected certificate reply from a shard owner");
     Refused::Unknown
 }

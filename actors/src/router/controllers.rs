@@ -213,7 +213,7 @@ impl ControllerStore {
         match edited {
             Err(EditError::Refused(why)) => return Err(why),
             Err(error) => {
-                tracing::warn!(device = %wanted.device, %error, "the registry does not take what the metadata says");
+                tracing::warn!(device = %wanted.device, %error, "the registry rejected the controller's metadata");
             },
             Ok(_) => {},
         }
@@ -315,6 +315,6 @@ fn told(answer: Answer) -> Result<Told, Refused> {
 }
 
 fn unfitting() -> Refused {
-    tracing::error!("the owner of a controller's records gave an answer that does not fit");
+    tracing::error!("internal error: unexpected controller reply from a shard owner");
     Refused::Unknown
 }

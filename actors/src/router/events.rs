@@ -310,6 +310,6 @@ fn page(told: Told) -> Result<EventPage, Refused> {
 
 /// The answer itself is not logged: it may name people.
 fn unfitting() -> Refused {
-    tracing::error!("the owner of events gave an answer that does not fit");
+    tracing::error!("internal error: unexpected event reply from a shard owner");
     Refused::Unknown
 }

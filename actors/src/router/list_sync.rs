@@ -65,7 +65,7 @@ impl Lists {
             tracing::warn!(
                 site = list.site,
                 list = list.name,
-                "entries of the other end have to wait: {why}"
+                "list entries from the other side of the site link are delayed: {why}"
             );
             Refused::TooLarge
         })
@@ -164,6 +164,6 @@ fn told(answer: Answer) -> Result<Told, Refused> {
 
 /// The answer itself is not logged: it may hold biometric data.
 fn unfitting() -> Refused {
-    tracing::error!("the owner of a list gave an answer that does not fit");
+    tracing::error!("internal error: unexpected list reply from a shard owner");
     Refused::Unknown
 }

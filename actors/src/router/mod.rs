@@ -486,6 +486,6 @@ impl Inner {
 
 /// Another node answered something else than was asked: a fault of ours, and the outcome is what it says.
 fn odd(subject: &dyn std::fmt::Display, answer: &Answer) -> Refused {
-    tracing::error!(%subject, ?answer, "an owner gave an answer that does not fit");
+    tracing::error!(%subject, ?answer, "internal error: unexpected reply from a shard owner");
     Refused::Unknown
 }

@@ -80,7 +80,7 @@ impl Rounds {
         }
         self.stop.send_replace(true);
         if let Err(why) = self.task.await {
-            error!(error = %why, "the rounds of the gateway failed");
+            error!(error = %why, "the gateway's reconciliation loop failed");
         }
     }
 }
@@ -409,7 +409,7 @@ impl Round {
             },
             Err(why) => {
                 // Which one is not known: everything is compared again.
-                error!(error = %why, "an errand of the gateway failed");
+                error!(error = %why, "a reconciliation task of the gateway failed");
                 self.comparing.clear();
                 self.telling.clear();
                 self.reviewing.clear();

@@ -286,6 +286,6 @@ fn told(answer: Answer) -> Result<Told, Refused> {
 
 /// The answer itself is not logged: it may hold biometric data.
 fn unfitting() -> Refused {
-    tracing::error!("an owner gave an answer about a site that does not fit");
+    tracing::error!("internal error: unexpected site sync reply from a shard owner");
     Refused::Unknown
 }

@@ -54,7 +54,7 @@ impl FleetRouter {
         let events = super::event_sinks::ToSinks(Arc::clone(&sinks));
         self.0.fleet.observe_events(Arc::new(events));
         if self.0.sinks.set(sinks).is_err() {
-            tracing::warn!("there are sinks already");
+            tracing::warn!("the sinks are already attached");
         }
     }
 

@@ -144,7 +144,7 @@ impl Common {
     /// There is one router to a fleet: the first.
     pub(crate) fn ask_through(&self, gateways: Weak<dyn Gateways>) {
         if self.gateways.set(gateways).is_err() {
-            tracing::error!("a fleet has two routers");
+            tracing::error!("a fleet router is already attached");
         }
     }
 

@@ -132,7 +132,7 @@ impl Actor for Root {
         };
         for (supervisor, shard) in supervisors {
             if *supervisor == child.get_id() && !shard.common.is_stopping() {
-                error!(shard = %shard.id, error = why, "supervisor ended, starting another");
+                error!(shard = %shard.id, error = why, "the shard's supervisor stopped; restarting it");
                 shard.set_supervisor(None);
                 shard.disown_all();
                 *supervisor = start(shard, myself.get_cell()).await?;

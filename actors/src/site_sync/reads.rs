@@ -129,7 +129,7 @@ fn change(shard: &Shard, party: &Party, unsent: Unsent) -> Result<Option<Change>
     };
     if change.weight() > CHANGE_BYTES_MAX {
         metrics::counter!(SITE_SKIPPED).increment(1);
-        tracing::warn!(site = party.site, item = ?change.item(), "it is too large to be sent");
+        tracing::warn!(site = party.site, item = ?change.item(), "site sync skips an item that is too large");
         return Ok(None);
     }
     Ok(Some(change))

@@ -79,7 +79,7 @@ impl Recoveries {
                 self.ended.1 += recovered;
             },
             Err(why) => {
-                error!(error = %why, "the recovery of a shard failed");
+                error!(error = %why, "shard recovery failed");
                 if let Some(shard) = self.under_way.remove(&why.id()) {
                     shard.retry_recovery_at(shard.common.clock.tick() + recover::RETRY);
                 }
@@ -117,7 +117,7 @@ fn let_go(shard: &Arc<Shard>, now: Tick) {
         let was_served = shard.shown().is_some();
         shard.drop_all();
         if was_served {
-            info!(shard = %shard.id, "the shard is no longer served here");
+            info!(shard = %shard.id, "this node no longer serves the shard");
         }
     }
 }

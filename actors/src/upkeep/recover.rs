@@ -85,7 +85,7 @@ pub(crate) async fn shard(shard: &Arc<Shard>) -> Recovered {
     match try_shard(shard).await {
         Ok(recovered) => recovered,
         Err(why) => {
-            warn!(shard = %shard.id, error = %why, "could not recover the shard, trying again later");
+            warn!(shard = %shard.id, error = %why, "shard recovery failed; will retry");
             shard.retry_recovery_at(shard.common.clock.tick() + RETRY);
             Recovered {
                 failed: 1,
@@ -136,7 +136,7 @@ async fn page(
     let mut entry = Entry::default();
     for (key, value) in pairs {
         let Some(client) = records::client_of(&key) else {
-            warn!(shard = %shard.id, "a record's key is no client id");
+            warn!(shard = %shard.id, "the key of a stored record is not a valid client ID");
             return Err(Refused::Unreadable);
         };
         let stored = shard.rows().decode_device(&value)?;

@@ -58,7 +58,7 @@ impl Clockwork {
     pub(crate) async fn stop(self) {
         self.stop.send_replace(true);
         if let Err(why) = self.task.await {
-            error!(error = %why, "the clockwork failed");
+            error!(error = %why, "the timer task failed");
         }
     }
 }

@@ -76,10 +76,10 @@ impl Shell {
         for (what, node) in effects.noticed {
             self.meters.noticed(what);
             match what {
-                Noticed::Up => info!(node = node.0, "gossip: node is there"),
-                Noticed::Down => warn!(node = node.0, "gossip: node is gone"),
+                Noticed::Up => info!(node = node.0, "gossip: node is up"),
+                Noticed::Down => warn!(node = node.0, "gossip: node is down"),
                 Noticed::Renewed => {
-                    warn!("gossip: this node was taken for dead, and says it is not");
+                    warn!("gossip: other nodes declared this node down; announcing that it is up");
                 },
                 Noticed::Again | Noticed::Doubted => {
                     debug!(node = node.0, what = what.name(), "gossip");
@@ -183,12 +183,12 @@ async fn resolve(seeds: Vec<String>, found: watch::Sender<BTreeSet<SocketAddr>>)
                     *failing = false;
                 },
                 Ok(Err(error)) if !*failing => {
-                    warn!(seed, %error, "seed cannot be resolved");
+                    warn!(seed, %error, "cannot resolve the seed address");
                     *failing = true;
                 },
                 Ok(Err(_)) => {},
                 Err(_elapsed) if !*failing => {
-                    warn!(seed, "seed is not resolved in time");
+                    warn!(seed, "timed out resolving the seed address");
                     *failing = true;
                 },
                 Err(_elapsed) => {},

@@ -89,7 +89,7 @@ impl Dispatch {
         };
         let told = catch_unwind(AssertUnwindSafe(|| handler.notice(from, body)));
         if told.is_err() {
-            error!(%from, %service, "a handler panicked over a notice of another node");
+            error!(%from, %service, "a handler panicked on a notification from another node");
         }
         told.is_ok()
     }
@@ -120,6 +120,6 @@ impl Dispatch {
 }
 
 fn failed(from: NodeId, service: Service) -> Begun {
-    error!(%from, %service, "a handler panicked over a request of another node");
+    error!(%from, %service, "a handler panicked on a request from another node");
     Begun::Ended(Outcome::Unknown)
 }

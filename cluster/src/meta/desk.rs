@@ -44,7 +44,7 @@ impl Meta {
         let token = JoinToken::new(identity.cluster, &authority.certificate);
         let hash = token.hash();
         self.command(Command::CreateToken { hash, lives }).await?;
-        tracing::info!(seconds = lives.as_secs(), "join token made");
+        tracing::info!(seconds = lives.as_secs(), "join token created");
         Ok(token)
     }
 
@@ -83,12 +83,12 @@ impl Inner {
         match outcome {
             Ok((node, grant)) => {
                 counter!(JOINS, "outcome" => "admitted").increment(1);
-                tracing::info!(%from, node = node.0, "node admitted");
+                tracing::info!(%from, node = node.0, "node joined the cluster");
                 Ok(grant)
             },
             Err(why) => {
                 counter!(JOINS, "outcome" => "refused").increment(1);
-                tracing::warn!(%from, %why, "node refused");
+                tracing::warn!(%from, %why, "join request rejected");
                 Err(why)
             },
         }

@@ -126,7 +126,7 @@ impl Orders {
         while let Some(done) = self.tasks.try_join_next() {
             match done {
                 Ok(done) => drop(self.busy.remove(&done)),
-                Err(panic) => tracing::error!(%panic, "an order ended"),
+                Err(panic) => tracing::error!(%panic, "a cluster management task failed"),
             }
         }
         if self.tasks.is_empty() {

@@ -128,12 +128,12 @@ impl Meta {
             Ok(view) => view,
             // It comes by itself, and a node that joined has none before the leader has heard of it.
             Err(RowError::Read(_)) if !has_replica => {
-                tracing::info!("this node has no copy of the cluster map yet");
+                tracing::info!("this node has not received the cluster map yet");
                 View::empty()
             },
             // One that is being rebuilt.
             Err(RowError::Read(error)) => {
-                tracing::info!(%error, "the cluster map cannot be read yet");
+                tracing::info!(%error, "cannot read the cluster map yet");
                 View::empty()
             },
             Err(error) => return Err(error),
@@ -326,7 +326,7 @@ impl Inner {
     pub(super) fn refresh(&self) {
         match self.view.refresh(self.groups.as_ref()) {
             Ok(()) | Err(RowError::Read(ReadError::Damaged { .. })) => {},
-            Err(RowError::Read(error)) => tracing::warn!(%error, "cluster map not read"),
+            Err(RowError::Read(error)) => tracing::warn!(%error, "cannot read the cluster map"),
             Err(error) => (self.config.fatal)(error.to_string()),
         }
         for refreshed in [self.catalog.refresh(), self.revocations.refresh()] {
@@ -372,7 +372,7 @@ async fn introduce(inner: Arc<Inner>) {
             Err(error) => {
                 let why = error.to_string();
                 if refused.as_ref() != Some(&why) {
-                    tracing::warn!(%error, "the cluster does not take this node's address");
+                    tracing::warn!(%error, "the cluster rejected this node's address");
                     refused = Some(why);
                 }
                 tokio::time::sleep(REFUSED_AGAIN).await;

@@ -91,7 +91,7 @@ pub(crate) async fn send(
         shard = %GroupId(group),
         node = to.0,
         bytes = which.length,
-        "a snapshot is sent"
+        "sending a snapshot"
     );
     let sender = Sender { transport, to };
     sender.pieces(which, &source).await?;

@@ -356,7 +356,7 @@ impl Group {
     pub(crate) async fn shutdown(&self) {
         self.common.stopping.store(true, Ordering::Release);
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(shard = %self.id, %error, "group ended badly");
+            tracing::warn!(shard = %self.id, %error, "the Raft group failed to shut down cleanly");
         }
         self.machine.close().await;
     }

@@ -76,7 +76,7 @@ pub(crate) fn recover(
     let applied = match found {
         Found::Sound(applied) => applied,
         Found::Rebuild(why) => {
-            tracing::warn!(%shard, %why, "the state is rebuilt from snapshot and log");
+            tracing::warn!(%shard, %why, "rebuilding the shard's state from its snapshot and Raft log");
             rebuild(
                 shard,
                 state,
@@ -130,7 +130,7 @@ pub(crate) fn finish_install(
     if reaches && store.entry(id.index)?.log_id == id {
         return Ok(Received::Committed(id));
     }
-    tracing::warn!(%shard, %id, "the installing of a snapshot was interrupted: it is finished now");
+    tracing::warn!(%shard, %id, "completing an interrupted snapshot installation");
     let behind = match state.health(shard) {
         Health::Damaged(_) => true,
         Health::Sound => state
@@ -190,7 +190,7 @@ pub(crate) fn accept_loss(
     if !applied.members.membership().voter_ids().eq([node]) {
         return Ok(false);
     }
-    tracing::warn!(%shard, %id, "the log has lost its end: the shard goes on from its state");
+    tracing::warn!(%shard, %id, "the end of the Raft log is lost: the shard continues from its stored state");
     let group = GroupId(u64::from(shard.0));
     let vote = store.stored_vote()?.map(|vote| vote.leader_id);
     if vote.is_none_or(|vote| vote < id.leader_id) {
@@ -317,7 +317,7 @@ fn rebuild(
     };
     let Some(purged) = purged else {
         // The log is whole: it alone rebuilds everything.
-        tracing::warn!(%shard, %failure, "the state is rebuilt from the log alone");
+        tracing::warn!(%shard, %failure, "rebuilding the shard's state from the Raft log, without a snapshot");
         state
             .drop_shard(shard)
             .map_err(|error| Damage::of_state("drop the damaged state", &error))?;

@@ -212,7 +212,7 @@ impl Shards {
             while batchers.join_next().await.is_some() {}
         });
         if drained.await.is_err() {
-            tracing::warn!("some commands are still in flight: their outcome stays unknown");
+            tracing::warn!("stopping with commands in flight: their outcome is unknown");
             batchers.abort_all();
         }
         self.end_tasks();
@@ -224,7 +224,7 @@ impl Shards {
             while stopping.join_next().await.is_some() {}
         });
         if stopped.await.is_err() {
-            tracing::warn!("some groups do not stop: the disk does not answer");
+            tracing::warn!("timed out stopping Raft groups: the disk does not respond");
         }
         self.keep_state().await;
     }
@@ -246,8 +246,8 @@ impl Shards {
         let outcome = tokio::task::spawn_blocking(move || state.checkpoint(id).map(drop)).await;
         match outcome {
             Ok(Ok(())) => {},
-            Ok(Err(error)) => tracing::warn!(%error, "last checkpoint failed"),
-            Err(error) => tracing::warn!(%error, "last checkpoint ended"),
+            Ok(Err(error)) => tracing::warn!(%error, "the final checkpoint failed"),
+            Err(error) => tracing::warn!(%error, "the final checkpoint task failed"),
         }
     }
 

@@ -36,7 +36,7 @@ pub(super) fn run(dir: &Path, asked: &RunArgs) -> Result<()> {
             _ = interrupt.recv() => {},
         }
     });
-    tracing::info!("stopping, as soon as no hook runs");
+    tracing::info!("stopping after running hooks finish");
     client.stop();
     Ok(())
 }

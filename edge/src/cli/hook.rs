@@ -85,7 +85,7 @@ impl Hook {
     pub(super) fn tell(&self, delta: &Value) {
         let ending = self.run(&[], format!("{delta}\n").into_bytes());
         if let Err(why) = ending.and_then(|ending| ending.success()) {
-            tracing::warn!(why, "the hook for deltas has failed");
+            tracing::warn!(why, "the delta hook failed");
         }
     }
 
@@ -180,6 +180,6 @@ impl Tail {
 
 fn beside(work: impl FnOnce() + Send + 'static) {
     if let Err(error) = thread::Builder::new().spawn(work) {
-        tracing::error!(%error, "a pipe of a hook cannot be served");
+        tracing::error!(%error, "cannot start a thread for a hook's input or output");
     }
 }

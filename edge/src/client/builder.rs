@@ -289,7 +289,7 @@ impl ClientBuilder {
             queue.set_limits(limits)?;
         }
         if let Err(error) = folder.keep_copy(&access.home) {
-            tracing::warn!(%error, "no copy of the server's address is kept");
+            tracing::warn!(%error, "cannot save a backup copy of the server address");
         }
         if let Ok(Some(floor)) = files::read_json(&folder.file(folder::CLOCK)) {
             access.clock.set_floor(floor);

@@ -97,7 +97,7 @@ impl Trials {
         }
         // The queue is delivered all the same.
         if let Err(error) = trials.rewrite(folder, home) {
-            tracing::error!(%error, "the confirmed configuration cannot be written again");
+            tracing::error!(%error, "cannot restore the confirmed configuration file");
         }
         Ok(())
     }
@@ -109,7 +109,7 @@ impl Trials {
         };
         tracing::warn!(
             version = version(&confirmed),
-            "the configuration file is lost or changed: the confirmed one comes back"
+            "the configuration file is missing or modified: restoring the confirmed version"
         );
         // Going back from a trial tells the application anyway.
         self.is_rewritten = !self.is_on_trial();
@@ -180,7 +180,7 @@ pub(super) fn run(shared: &Shared) {
                 shared.wait_for(&Due::Configuration)
             },
             Err(error) => {
-                tracing::warn!(%error, "the configuration cannot be followed");
+                tracing::warn!(%error, "cannot sync the configuration");
                 shared.rest_after(&error, backoff.rest(None))
             },
         };
@@ -242,7 +242,7 @@ impl Keeper<'_> {
         drop(self.save());
         let confirmed = self.trials.confirmed.clone().unwrap_or_default();
         if let Err(why) = self.apply(&confirmed, self.shared.settings.confirm_within) {
-            tracing::error!(why, "the confirmed configuration cannot be applied again");
+            tracing::error!(why, "cannot reapply the confirmed configuration");
         }
     }
 
@@ -268,14 +268,11 @@ impl Keeper<'_> {
             failure: None,
         });
         self.adopt(begun)?;
-        tracing::info!(version = version(&desired), "a configuration is on trial");
+        tracing::info!(version = version(&desired), "testing a new configuration");
         if let Err(setback) = self.prove(&desired) {
             return self.go_back(setback);
         }
-        tracing::info!(
-            version = version(&desired),
-            "the configuration is confirmed"
-        );
+        tracing::info!(version = version(&desired), "configuration confirmed");
         self.adopt(Trials {
             confirmed: Some(desired),
             ..Trials::default()
@@ -336,7 +333,7 @@ impl Keeper<'_> {
             tracing::warn!(
                 version = version(&candidate.desired),
                 reason,
-                "going back to the last good configuration"
+                "rolling back to the last good configuration"
             );
         }
         // The reason first, if there is room: the handler may end this process. If it does so each time, it is given up.
@@ -347,7 +344,10 @@ impl Keeper<'_> {
         if returns <= RETURNS_MAX
             && let Err(why) = self.apply(&desired, self.shared.settings.confirm_within)
         {
-            tracing::error!(why, "the last good configuration cannot be applied either");
+            tracing::error!(
+                why,
+                "rollback failed: cannot apply the last good configuration"
+            );
         }
         if let Some(candidate) = &mut self.trials.candidate {
             candidate.is_on_trial = false;

@@ -57,7 +57,7 @@ fn connect(shared: &Arc<Shared>, broker: &Broker) -> Result<Arc<Link>> {
             Ok(link) => {
                 // If this fails, the next connect finds the certificate where it is now.
                 if let Err(error) = renewal::adopt(shared, &next) {
-                    tracing::warn!(%error, "the renewed certificate cannot be put in place");
+                    tracing::warn!(%error, "cannot install the renewed certificate");
                 }
                 return Ok(link);
             },

@@ -212,7 +212,7 @@ impl Delivery<'_> {
         tracing::warn!(
             id = entry.id,
             reason,
-            "an item is refused for good, and kept as a dead letter"
+            "item permanently rejected; kept as a dead letter"
         );
         self.refusals += 1;
         self.shared.queue.reject(entry, reason)
@@ -224,7 +224,7 @@ impl Delivery<'_> {
         let known = |state: &mut super::shared::State| state.live.delivery_error(self.lane).clone();
         let is_news = self.shared.state.with(known) != why;
         if let Some(why) = why.as_ref().filter(|_| is_news) {
-            tracing::warn!("the queue waits: {why}");
+            tracing::warn!("queue delivery is delayed: {why}");
         }
         if is_news || matches!(done, Ok(true)) {
             self.shared.note(|live| {

@@ -149,7 +149,7 @@ pub(super) fn resume<P: Protocol>(shared: &Shared) -> bool {
     match files::read_json(&shared.folder.file(file(P::KIND))) {
         Ok(record) => record.is_none_or(|record| complete::<P>(shared, record)),
         Err(error) => {
-            tracing::error!(%error, "what was running before cannot be read");
+            tracing::error!(%error, "cannot read the record of the interrupted command or job");
             true
         },
     }
@@ -170,10 +170,10 @@ pub(super) fn complete<P: Protocol>(shared: &Shared, mut record: Record) -> bool
     };
     let told = match outcome {
         Ok(outcome) => {
-            tracing::info!(?kind, id, status = ?outcome.status, reason = outcome.reason, "an execution has ended");
+            tracing::info!(?kind, id, status = ?outcome.status, reason = outcome.reason, "execution finished");
             record.step = Step::Finished(outcome.clone());
             if let Err(error) = save(shared, &record) {
-                tracing::warn!(%error, "its outcome is not on disk");
+                tracing::warn!(%error, "cannot save the outcome of the execution");
             }
             shared.persist(|link| P::tell(shared, link, &record, &outcome))
         },
@@ -183,11 +183,11 @@ pub(super) fn complete<P: Protocol>(shared: &Shared, mut record: Record) -> bool
         None => return false,
         Some(Ok(())) => {},
         Some(Err(error)) => {
-            tracing::warn!(?kind, id, %error, "the server takes no word of an execution");
+            tracing::warn!(?kind, id, %error, "the server rejected the status update of an execution");
         },
     }
     if let Err(error) = files::remove(&shared.folder.file(file(kind))) {
-        tracing::warn!(%error, "an execution that has ended is still on disk");
+        tracing::warn!(%error, "cannot delete the record of a finished execution");
     }
     true
 }

@@ -37,7 +37,7 @@ fn work_through(shared: &Shared) -> bool {
             None => return false,
             Some(Ok(answer)) => answer.get("execution").and_then(record),
             Some(Err(error)) => {
-                tracing::warn!(%error, "the list of jobs cannot be read");
+                tracing::warn!(%error, "cannot fetch the next job");
                 None
             },
         };

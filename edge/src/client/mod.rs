@@ -186,7 +186,7 @@ impl Client {
         let others = threads.into_iter();
         for other in others.filter(|other| other.thread().id() != thread::current().id()) {
             if other.join().is_err() {
-                tracing::error!("a thread of the client has panicked");
+                tracing::error!("a client thread panicked");
             }
         }
         self.shared.leave_folder();

@@ -36,7 +36,7 @@ pub(super) fn run(shared: &Shared) {
             },
             Err(_) if !shared.rest(Duration::ZERO) => false,
             Err(error) => {
-                tracing::warn!(%error, "the certificate cannot be renewed");
+                tracing::warn!(%error, "cannot renew the certificate");
                 shared.note(|live| live.renewal_error = Some(line(&error.to_string())));
                 shared.rest(backoff.rest(error.retry_after()))
             },
@@ -116,7 +116,7 @@ pub(super) fn adopt(shared: &Shared, chain: &Chain) -> Result<()> {
     let file = |name| shared.folder.file(name);
     files::rename(&file(folder::NEXT_CERTIFICATE), &file(folder::CERTIFICATE))?;
     let until = clock::rfc3339(chain.not_after);
-    tracing::info!(until, "the certificate is renewed");
+    tracing::info!(until, "certificate renewed");
     shared.note(|live| live.renewal_error = None);
     Ok(())
 }

@@ -53,7 +53,7 @@ pub(super) fn run(shared: &Shared) {
                 None => return,
                 Some(Ok(document)) => document.unwrap_or_default(),
                 Some(Err(error)) => {
-                    tracing::warn!(shadow = name.as_deref(), %error, "a shadow cannot be read");
+                    tracing::warn!(shadow = name.as_deref(), %error, "cannot read the shadow");
                     continue;
                 },
             };

@@ -197,7 +197,7 @@ impl Provisioning {
         let _no_client = self.folder.lock_client()?;
         if self.replaces_key() {
             let key = self.folder.file(folder::KEY);
-            tracing::warn!(path = %key.display(), "the key is damaged, and is set aside");
+            tracing::warn!(path = %key.display(), "the private key is damaged; moving it aside");
             files::rename(&key, &files::beside(&key, ".damaged"))?;
         }
         let grant = self.ask(&route)?;
@@ -372,7 +372,7 @@ fn patiently(mut ask: impl FnMut() -> Result<Grant>) -> Result<Grant> {
                 if matches!(error.status(), Some(429 | 503))
                     && error.retry_after().is_none_or(|rest| rest <= REST_MAX) =>
             {
-                tracing::info!(%error, "the server is busy");
+                tracing::info!(%error, "the server is busy; will retry");
                 sleep(backoff.rest(error.retry_after()));
             },
             done => return done,

@@ -316,7 +316,7 @@ impl Queue {
         })?;
         // At 1, 2, 4, 8 and so on: a full queue must not fill the log, too.
         if dropped.checked_ilog2() != before.checked_ilog2() {
-            tracing::warn!(dropped, "the queue is full, and drops its oldest items");
+            tracing::warn!(dropped, "the queue is full: dropping the oldest items");
         }
         Ok(())
     }
@@ -352,7 +352,7 @@ impl Queue {
                 Ok(dropped)
             })?;
             if dropped > 0 {
-                tracing::warn!(dropped, "the queue drops items for their age");
+                tracing::warn!(dropped, "dropped queue items that exceeded the maximum age");
             }
             if dropped < EXPIRED_AT_ONCE {
                 return Ok(());

@@ -86,7 +86,7 @@ pub(super) fn finish(path: &Path) -> Result<(), Fault> {
     for ending in ["-wal", "-shm"] {
         files::remove(&beside(&salvage, ending))?;
     }
-    tracing::warn!(saved, lost, "the queue is repaired");
+    tracing::warn!(saved, lost, "queue file repaired");
     Ok(())
 }
 

@@ -99,7 +99,7 @@ impl Store {
         if let Err(Fault::Sqlite(error)) = &done
             && is_damage(error)
         {
-            tracing::error!(path = %self.path.display(), %error, "the queue is damaged");
+            tracing::error!(path = %self.path.display(), %error, "the queue file is damaged; repairing it");
             self.connection = None;
             repair::begin(&self.path)?;
             done = self.once(work);
@@ -137,7 +137,7 @@ impl Store {
         let is_empty = fs::metadata(&self.path).is_ok_and(|file| file.len() == 0);
         let is_lost = is_empty || !files::exists(&self.path)?;
         if was_whole && is_lost && !repair::has_begun(&self.path)? {
-            tracing::error!(path = %self.path.display(), "the queue is empty or gone: what waited in it is lost");
+            tracing::error!(path = %self.path.display(), "the queue file was emptied or deleted: its items are lost");
             files::open(&self.path)?;
             repair::begin(&self.path)?;
         }

@@ -148,7 +148,7 @@ impl Folder {
         if self.told.lock().insert(path.to_owned()) {
             counter!(DAMAGED).increment(1);
             let path = path.display();
-            tracing::error!(%path, %error, "a history file is damaged; what cannot be read of it is left out");
+            tracing::error!(%path, %error, "a history file is damaged: queries skip the unreadable part");
         }
     }
 

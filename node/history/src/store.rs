@@ -232,7 +232,7 @@ impl History {
         self.shared.work.notify_one();
         let thread = self.thread.lock().take();
         if thread.is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the thread of the history had ended before its time");
+            tracing::error!("the history writer thread panicked");
         }
     }
 }

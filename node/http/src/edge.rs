@@ -184,7 +184,7 @@ impl Edge {
                 Err(Problem::new(Kind::Internal))
             },
             Err(_elapsed) => {
-                tracing::warn!(request = id, "an HTTP request was not answered in time");
+                tracing::warn!(request = id, "an HTTP request timed out");
                 Err(Problem::new(Kind::OutcomeUnknown)
                     .with_detail("no answer in time; whether something was changed is not known"))
             },

@@ -254,7 +254,7 @@ async fn accept(listener: TcpListener, door: Arc<Door>, slots: Arc<Semaphore>) {
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, listener = door.role.label(), "accept failed");
+                tracing::warn!(%error, listener = door.role.label(), "cannot accept a connection");
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             },

@@ -304,7 +304,7 @@ impl Queue {
             self.written.send_replace(u64::MAX);
         });
         if let Err(panic) = closed.await {
-            tracing::error!(%panic, "a spool was not closed");
+            tracing::error!(%panic, "cannot close a spool");
         }
     }
 

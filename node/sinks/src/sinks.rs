@@ -184,8 +184,8 @@ impl Sinks {
             let dir = self.dir.join(&folder);
             let deleted = spawn_blocking(move || fs::remove_dir_all(dir)).await;
             match deleted.unwrap_or_else(|panic| Err(io::Error::from(panic))) {
-                Ok(()) => tracing::info!(folder, "the spool of a deleted sink is gone"),
-                Err(error) => tracing::warn!(folder, %error, "a spool cannot be deleted"),
+                Ok(()) => tracing::info!(folder, "removed the spool of a deleted sink"),
+                Err(error) => tracing::warn!(folder, %error, "cannot delete a spool"),
             }
         }
     }
@@ -262,7 +262,7 @@ impl Sinks {
             queue.upkeep().await;
             let records = queue.stats.status().waiting;
             if records > 0 {
-                tracing::warn!(sink = %name, records, "records wait for the next start of this node");
+                tracing::warn!(sink = %name, records, "undelivered records stay in the spool until this node starts again");
             }
             queue.close().await;
         }

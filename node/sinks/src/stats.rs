@@ -115,7 +115,7 @@ impl Stats {
     pub(crate) fn succeeded(&self, direction: Direction) {
         let has_failed = self.set(direction, State::Ok) == State::Failing;
         if has_failed && std::mem::take(&mut self.inner.lock().is_error_logged) {
-            tracing::info!(sink = self.name, "the sink does not fail any more");
+            tracing::info!(sink = self.name, "the sink has recovered");
         }
     }
 
@@ -137,7 +137,7 @@ impl Stats {
         let mut inner = self.inner.lock();
         if is_due(&mut inner.error_logged_at, at) {
             inner.is_error_logged = true;
-            tracing::warn!(sink = self.name, error = detail, "a sink has trouble");
+            tracing::warn!(sink = self.name, error = detail, "sink error");
         }
         inner.status.last_error = Some(LastError { at, node, detail });
     }
@@ -168,7 +168,12 @@ impl Stats {
         inner.status.last_drop_at = Some(now);
         if is_due(&mut inner.loss_logged_at, now) {
             let (reason, so_far) = (loss.label(), inner.status.dropped);
-            tracing::warn!(sink = self.name, reason, so_far, "a sink drops records");
+            tracing::warn!(
+                sink = self.name,
+                reason,
+                so_far,
+                "the sink is dropping records"
+            );
         }
     }
 

@@ -181,7 +181,7 @@ impl Evaluator {
     /// Nothing was stored, so nothing is sent.
     fn stall(&mut self, why: Refused) {
         if !self.is_stalled() && !matches!(why, Refused::NotOwner | Refused::Stopping) {
-            tracing::warn!(%why, "alerts cannot be stored, and nobody is notified until they can");
+            tracing::warn!(%why, "cannot store alerts: no notifications are sent until this is fixed");
         }
         if why != Refused::NotOwner {
             self.stalled_at = Some(Instant::now());
@@ -378,15 +378,10 @@ impl Step {
                     tracing::info!(channel, delivery, "notification delivered");
                 },
                 DeliveryStatus::Failed => {
-                    tracing::warn!(channel, delivery, error, "notification given up");
+                    tracing::warn!(channel, delivery, error, "notification failed; giving up");
                 },
                 DeliveryStatus::Sending if one.attempts == 1 => {
-                    tracing::warn!(
-                        channel,
-                        delivery,
-                        error,
-                        "notification failed; it is tried again"
-                    );
+                    tracing::warn!(channel, delivery, error, "notification failed; will retry");
                 },
                 DeliveryStatus::Sending => {},
             }

@@ -127,7 +127,7 @@ impl Desk {
         let period = Period::of(&issued.certificate.der);
         let period = period.map_err(|error| Unsigned::Failed(error.to_string()))?;
         self.keep(&issued, order).await?;
-        tracing::info!(device = %order.device, authority = %issued.authority, "a device gets a certificate");
+        tracing::info!(device = %order.device, authority = %issued.authority, "issued a device certificate");
         Ok(Certificate {
             der: issued.certificate.der,
             pem: issued.certificate.pem,
@@ -158,7 +158,7 @@ impl Desk {
             ..known.clone()
         };
         let kept = self.put(wanted, Expect::Revision(known.revision)).await?;
-        tracing::info!(%device, certificate = %kept.id, "a device gets its name");
+        tracing::info!(%device, certificate = %kept.id, "assigned a certificate to a device");
         Ok(Certificate {
             der,
             pem: kept.pem,
@@ -312,7 +312,7 @@ impl Desk {
         door: &str,
     ) -> Result<Made, Unsigned> {
         let (certificate, issued) = self.nobodys(request, status, door).await?;
-        tracing::info!(certificate = %certificate.id, authority = %issued.authority, "a certificate is made that is nobody's yet");
+        tracing::info!(certificate = %certificate.id, authority = %issued.authority, "issued a certificate that is not assigned to a device yet");
         let public = public_key_pem(&issued.certificate.der);
         Ok(Made {
             certificate,

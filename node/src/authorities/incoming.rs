@@ -85,7 +85,7 @@ impl Signers {
         let authority = match umbel_pki::Authority::load(folder) {
             Ok(authority) => authority,
             Err(error) => {
-                tracing::info!(%error, "the authority of this machine signs on this machine only");
+                tracing::info!(%error, "the local CA can sign only on this machine");
                 return;
             },
         };
@@ -94,12 +94,12 @@ impl Signers {
         while !self.authorities().iter().any(signs) {
             match self.found(authority.signer()).await {
                 Ok(()) => {
-                    tracing::info!(authority = FIRST, "every node signs with this authority");
+                    tracing::info!(authority = FIRST, "all nodes now sign with this CA");
                     return;
                 },
                 Err(Refused::Rejected(Rejected::Exists(..))) => return,
                 Err(Refused::Rejected(why)) => {
-                    tracing::warn!(%why, "the authority of this machine is not taken over");
+                    tracing::warn!(%why, "cannot import the local CA into the catalog");
                     return;
                 },
                 Err(error) => tracing::debug!(%error, "there is no authority yet"),

@@ -31,10 +31,10 @@ pub(crate) fn stream(operations: Operations, key: Option<Wrapped>, now: Timestam
     drop(tokio::spawn(async move {
         let writer = Writer { operations, sender };
         match writer.run(key, now).await {
-            Ok(()) => tracing::info!("a backup is complete"),
-            Err(Stop::Gone) => tracing::warn!("the reader of a backup went away"),
+            Ok(()) => tracing::info!("backup complete"),
+            Err(Stop::Gone) => tracing::warn!("backup aborted: the client disconnected"),
             Err(Stop::Failed(why)) => {
-                tracing::warn!(%why, "a backup was given up");
+                tracing::warn!(%why, "backup failed");
                 let told = format!(
                     "{why}. See `umbel ctl shards --trouble` and `umbel ctl nodes`, and begin again when nothing is wrong there"
                 );

@@ -134,7 +134,7 @@ impl CameraSecrets {
             .put_certificate(row, Expect::Anything)
             .await;
         let row = row.map_err(unavailable)?;
-        tracing::info!(certificate = %row.id, authority = %issued.authority, "cameras have a new certificate");
+        tracing::info!(certificate = %row.id, authority = %issued.authority, "issued a new shared camera certificate");
         let pair = Pair {
             certificate: issued.certificate.pem,
             key: key.pem(),
@@ -150,7 +150,7 @@ impl Secrets for CameraSecrets {
             // Written anew from what was read: a key may lie in the same file.
             let ca = spawn_blocking(move || load_certificates(&file)).await;
             let ca = ca.map_err(unavailable)?.map_err(|error| {
-                tracing::warn!(%error, "cameras cannot be told whom to trust");
+                tracing::warn!(%error, "cannot read the CA file for cameras: check `cameras.ca` or `tls.ca`");
                 NoSecret::Missing("the file of `cameras.ca` or `tls.ca` cannot be read".to_owned())
             })?;
             let Pair { certificate, key } = self.pair().await?;

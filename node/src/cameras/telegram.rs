@@ -423,7 +423,7 @@ async fn persist<T, F: Future<Output = Result<T, Failure>>>(
             .retry_after
             .map_or(pause, |asked| asked.max(BACKOFF.first));
         if failure.is_permanent || began.elapsed().saturating_add(pause) > TRIED_FOR {
-            tracing::warn!(%channel, why = failure.detail, "a message about a camera is given up");
+            tracing::warn!(%channel, why = failure.detail, "camera notification failed; giving up");
             counter!(DROPPED).increment(1);
             return None;
         }

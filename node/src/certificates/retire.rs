@@ -36,7 +36,7 @@ impl CertificateDesk {
         }
         over.retain(|one| one.status == Status::Active && one.id != new);
         for one in over {
-            tracing::info!(certificate = %one.id, by = %new, "a certificate was renewed, and is over");
+            tracing::info!(certificate = %one.id, by = %new, "deactivating a certificate that a renewal replaced");
             self.say(one, Status::Inactive).await?;
         }
         let expect = Expect::Revision(known.revision);

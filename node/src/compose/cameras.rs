@@ -37,7 +37,7 @@ pub(super) async fn start(
     }
     if settings.admits_all && !bind.ip().is_loopback() {
         tracing::warn!(
-            "whoever reaches `cameras.bind` gets the key of all cameras and may upload: `devices.admission = \"listed\"` asks for a camera's id"
+            "anyone who can reach `cameras.bind` can get the shared camera key and upload files: set `devices.admission = \"listed\"` to require a listed camera ID"
         );
     }
     camera_port::metrics::describe();

@@ -424,7 +424,7 @@ fn denied(error: MetaError) -> Denied {
             "nobody said in time whether it is done; look before you ask again".to_owned(),
         ),
         MetaError::Failed(_) => {
-            tracing::warn!(%why, "the cluster could not decide");
+            tracing::warn!(%why, "cannot commit a cluster change");
             Denied::Internal(why)
         },
     }

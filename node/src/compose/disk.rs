@@ -271,7 +271,7 @@ impl Store {
 pub(super) fn end(reason: &str) {
     tracing::error!(
         reason,
-        "the node ends, because nothing it says could be trusted"
+        "fatal error: the node exits because its data can no longer be trusted"
     );
     process::exit(1);
 }
@@ -287,7 +287,7 @@ async fn scrub(state: Arc<StateStore>) {
         match step {
             Ok(true) => ticks.reset_after(SCRUB_REST),
             Ok(false) => {},
-            Err(panic) => return tracing::error!(%panic, "scrub stopped"),
+            Err(panic) => return tracing::error!(%panic, "the disk scrub task failed"),
         }
     }
 }

@@ -55,7 +55,9 @@ impl Drainer {
             {
                 return;
             }
-            tracing::info!("an operator empties this node: shards first, then clients");
+            tracing::info!(
+                "draining this node at an operator's request: shards first, then clients"
+            );
             self.empty().await;
         }
     }
@@ -69,13 +71,13 @@ impl Drainer {
             }
         };
         if timeout(SHARDS_FIRST_MAX, moved).await.is_err() {
-            tracing::warn!("the shards of this node do not move; its clients go all the same");
+            tracing::warn!("timed out moving this node's shards; moving its clients anyway");
         }
         while still() {
             if let Some(addresses) = self.other_gateways() {
                 let sent = self.broker.hand_over(self.rate, addresses).await;
                 if sent > 0 {
-                    tracing::info!(sent, "clients were sent to other nodes");
+                    tracing::info!(sent, "moved clients to other nodes");
                 }
             }
             sleep(LOOK_EVERY).await;
@@ -160,16 +162,16 @@ pub(super) async fn hand_over(shards: &Arc<Shards>, nodes: &Arc<dyn Nodes>, with
             match transfer {
                 Ok(Ok(())) => moved += 1,
                 Ok(Err((shard, error))) => {
-                    tracing::info!(%shard, %error, "a shard is not handed over and elects an owner");
+                    tracing::info!(%shard, %error, "cannot transfer shard ownership; the shard will elect an owner");
                 },
-                Err(panic) => tracing::error!(%panic, "a hand-over ended"),
+                Err(panic) => tracing::error!(%panic, "a shard ownership transfer task failed"),
             }
         }
         moved
     };
     match timeout(within, done).await {
-        Ok(moved) => tracing::info!(moved, of = owned.len(), "shards handed over"),
-        Err(_elapsed) => tracing::warn!("some shards are not handed over in time and elect owners"),
+        Ok(moved) => tracing::info!(moved, of = owned.len(), "shard ownership transferred"),
+        Err(_elapsed) => tracing::warn!("shard transfer timed out; the rest will elect owners"),
     }
 }
 

@@ -116,7 +116,7 @@ impl Health {
                 }
                 if !is_told && health.started.elapsed() > READY_WITHIN {
                     let why = why.join("; ");
-                    tracing::warn!(why, "started, and not ready to serve");
+                    tracing::warn!(why, "the node has started but is not ready to serve");
                     is_told = true;
                 }
                 sleep(LOOK_EVERY).await;

@@ -244,7 +244,7 @@ impl Follower {
         }
         if let Err(error) = self.renew_certificate(map).await {
             let why = format!("{error:#}");
-            tracing::warn!(why, "the certificate of this node is not renewed yet");
+            tracing::warn!(why, "cannot renew this node's cluster certificate yet");
             cautions::not_renewed("this node's certificate in the cluster", Some(why));
         }
     }
@@ -253,11 +253,11 @@ impl Follower {
     async fn renewed(&self) {
         match gossip_keys(&self.identity) {
             Ok(keys) => self.gossip.set_keys(keys).await,
-            Err(error) => tracing::warn!(%error, "gossip goes on with the keys it has"),
+            Err(error) => tracing::warn!(%error, "cannot update gossip keys; keeping the old ones"),
         }
         if let Err(error) = self.save(&self.identity).await {
             let why = format!("{error:#}");
-            tracing::warn!(why, "the identity of this node is not saved");
+            tracing::warn!(why, "cannot save this node's identity");
         }
     }
 
@@ -274,7 +274,7 @@ impl Follower {
         let certificate = CertificateDer::from(self.identity.certificate.as_slice());
         cautions::renewed("link", &certificate);
         cautions::not_renewed("this node's certificate in the cluster", None);
-        tracing::info!("the certificate of this node in the cluster is renewed");
+        tracing::info!("this node's cluster certificate was renewed");
         Ok(())
     }
 
@@ -302,11 +302,11 @@ async fn introduce(meta: Arc<Meta>, node: NodeId, profile: Profile) {
                 Ok(_) => break,
                 // Most nodes may be started later than this one.
                 Err(error @ (MetaError::NoQuorum | MetaError::Unknown)) => {
-                    tracing::info!(%error, "what this node is for is said again");
+                    tracing::info!(%error, "the cluster has not confirmed this node's roles or zone; will retry");
                     sleep(SAY_AGAIN).await;
                 },
                 Err(error) => {
-                    tracing::warn!(%error, "the cluster does not take what this node is for");
+                    tracing::warn!(%error, "the cluster rejected this node's roles or zone");
                     break;
                 },
             }

@@ -201,7 +201,9 @@ impl Node {
             .await
             .is_err()
         {
-            tracing::warn!("what was acknowledged last may be sent again after the next start");
+            tracing::warn!(
+                "timed out saving the latest acknowledgments: some messages may be redelivered after the next start"
+            );
         }
         self.cluster.leave().await;
         self.disk.close().await;

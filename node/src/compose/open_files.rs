@@ -41,7 +41,7 @@ pub(super) fn raise_limit(wanted: ConnectionLimits, servers: u64) -> ConnectionL
             files,
             connections = allowed.mqtt,
             wanted = wanted.mqtt,
-            "the limit of open files leaves room for fewer connections than mqtt.max_connections"
+            "the open file limit allows fewer connections than mqtt.max_connections: raise the limit"
         );
     }
     allowed

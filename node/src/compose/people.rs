@@ -42,7 +42,7 @@ pub(super) fn access(
 pub(super) async fn known(cluster: &Cluster, access: &AccessControl) {
     let is_known = *cluster.catalog.watch().borrow() > 0;
     if !is_known && let Err(error) = cluster.catalog.catch_up().await {
-        tracing::warn!(%error, "this node does not know people and policies yet");
+        tracing::warn!(%error, "this node has not loaded users and policies yet");
     }
     cluster.catalog.read(|catalog| access.adopt(catalog));
     access.require(&cluster.freshness);
@@ -74,7 +74,7 @@ pub(super) fn follow(
             // It reads files if there are others.
             let trusted = tokio::task::spawn_blocking(move || trusting.trust(named));
             if let Err(error) = trusted.await {
-                tracing::error!(%error, "the authorities of the catalog are not followed");
+                tracing::error!(%error, "cannot update the trusted CAs from the catalog");
             }
             adopted.send_replace(revision);
             if heard.changed().await.is_err() {

@@ -37,7 +37,10 @@ pub(super) async fn wait(
         if told_at.is_none_or(|at| at.elapsed() >= TELL_EVERY) {
             told_at = Some(Instant::now());
             let why = space.told();
-            tracing::error!(why, "the node does not start yet");
+            tracing::error!(
+                why,
+                "the node does not start yet: it waits for free disk space"
+            );
         }
         notify(NotifyState::Status("waits for room on the disk"));
         tokio::time::sleep(LOOK_EVERY).await;

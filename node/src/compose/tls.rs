@@ -205,10 +205,10 @@ impl TlsListeners {
         let offered = judged.and_then(|()| self.replace(&offer));
         drop(offer);
         match offered {
-            Ok(()) => tracing::info!("the authorities of the catalog are trusted"),
+            Ok(()) => tracing::info!("updated the trusted CAs from the catalog"),
             Err(error) => {
                 count_reload(false);
-                tracing::error!(%error, "listeners do not know the authorities of the catalog until certificates are read again");
+                tracing::error!(%error, "cannot apply the catalog's CAs to the listeners: fix the error, then reload the certificates");
             },
         }
         self.judge_again();
@@ -338,7 +338,7 @@ fn add_named(authorities: &mut RootCertStore, named: &[CertificateDer<'static>])
     if unfit > 0 {
         tracing::warn!(
             unfit,
-            "authorities of the catalog cannot be used in a handshake"
+            "some CAs in the catalog cannot be used for TLS and are ignored"
         );
     }
 }

@@ -182,7 +182,7 @@ pub(super) async fn end(members: Vec<Member>) {
             .await
             .is_err()
         {
-            tracing::warn!("a node did not end in time and is killed");
+            tracing::warn!("timed out waiting for a node to stop; killing it");
             drop(child.kill().await);
         }
     }

@@ -71,7 +71,7 @@ impl LocalHistory {
         let Some(store) = self.store else { return };
         let stopped = spawn_blocking(move || store.stop());
         if timeout(STOP_WITHIN, stopped).await.is_err() {
-            tracing::warn!("the last moments may be missing in the history");
+            tracing::warn!("timed out writing the history: the most recent data may be missing");
         }
     }
 }

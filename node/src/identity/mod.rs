@@ -134,7 +134,7 @@ impl AccessControl {
     /// Says who knows the devices. Only the first call counts.
     pub fn attach(&self, registry: Arc<dyn Registry>) {
         if self.registry.set(registry).is_err() {
-            tracing::warn!("a registry is attached already");
+            tracing::warn!("a registry is already attached");
         }
     }
 

@@ -57,7 +57,7 @@ impl AccessControl {
     /// Says who receives newcomers. Only the first call counts.
     pub(crate) fn receive_by(&self, reception: std::sync::Arc<dyn Reception>) {
         if self.reception.set(reception).is_err() {
-            tracing::warn!("somebody receives newcomers already");
+            tracing::warn!("a just-in-time provisioner is already attached");
         }
     }
 

@@ -59,7 +59,7 @@ impl AccessControl {
     /// Says who knows the list. Only the first call counts.
     pub fn refuse(&self, list: std::sync::Arc<dyn RevocationList>) {
         if self.revoked.set(list).is_err() {
-            tracing::warn!("a list of revoked certificates is attached already");
+            tracing::warn!("a certificate revocation list is already attached");
         }
     }
 

@@ -49,7 +49,7 @@ impl Operations {
             return;
         }
         let Ok(turn) = UNHEARD.try_acquire() else {
-            tracing::warn!(nodes = ?left, "these nodes were not told which policies a certificate has: connections there go on as before");
+            tracing::warn!(nodes = ?left, "cannot notify these nodes of a certificate's policy change: their connections keep the old permissions");
             return;
         };
         let this = self.clone();

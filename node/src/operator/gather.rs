@@ -205,7 +205,7 @@ impl Operations {
             match done {
                 Ok((node, Ok(answer))) => drop(answers.insert(node, answer)),
                 Ok((_, Err(error))) => tracing::debug!(%error, "an operator's question"),
-                Err(panic) => tracing::error!(%panic, "a question to another node ended"),
+                Err(panic) => tracing::error!(%panic, "a request task for another node failed"),
             }
         }
         answers

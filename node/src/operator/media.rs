@@ -57,7 +57,7 @@ impl Operations {
             Ok(chunk) => Ok(MediaAnswer::Chunk(chunk)),
             Err(MediaError::Gone) => Ok(MediaAnswer::Gone),
             Err(error) => {
-                tracing::error!(%error, "a media file cannot be read for another node");
+                tracing::error!(%error, "cannot read a media file for another node");
                 Err(error.to_string())
             },
         }

@@ -51,7 +51,7 @@ pub(crate) fn new_key(data: &Path) -> (String, PathBuf) {
     let (key, path) = (new_secret(Purpose::Machine), data.join(KEY_FILE));
     if let Err(error) = write_private(&path, &key) {
         // A node whose disk is full serves all the same.
-        tracing::warn!(path = %path.display(), %error, "the machine's own key is not written");
+        tracing::warn!(path = %path.display(), %error, "cannot write the machine key for local access");
     }
     (key, path)
 }
@@ -101,7 +101,7 @@ impl FirstUser {
             tracing::warn!(
                 user = ADMIN,
                 password,
-                "the first user was made; the password is told this once"
+                "created the first user; the password is logged only once"
             );
             return;
         };
@@ -109,12 +109,12 @@ impl FirstUser {
             Ok(()) => tracing::info!(
                 user = ADMIN,
                 password_file = %path.display(),
-                "the first user was made"
+                "created the first user"
             ),
             Err(error) => tracing::error!(
                 path = %path.display(),
                 %error,
-                "the password of the first user is not written; `umbel user password admin` makes another"
+                "cannot write the password file of the first user: set a new password with `umbel user password admin`"
             ),
         }
     }
@@ -144,7 +144,7 @@ impl People {
                 secret.reveal()
             );
             if let Err(error) = write_private(path, &text) {
-                tracing::error!(path = %path.display(), %error, "the keys for tools of AWS are not written; `umbel token create NAME --aws` makes others");
+                tracing::error!(path = %path.display(), %error, "cannot write the AWS credentials file: create new keys with `umbel token create NAME --aws`");
             }
         }
     }

@@ -109,7 +109,7 @@ impl People {
                 let refresh = refresh.clone();
                 // With thousands of people it takes a while.
                 if let Err(error) = tokio::task::spawn_blocking(move || refresh(revision)).await {
-                    tracing::error!(%error, "changed people are not known here");
+                    tracing::error!(%error, "cannot apply user changes on this node");
                 }
             }
         });

@@ -44,7 +44,7 @@ impl People {
             .extract_if(.., |role| !is_there(role))
             .collect();
         for role in &missing {
-            tracing::warn!(%role, "[oidc] gives a role that does not exist");
+            tracing::warn!(%role, "[oidc] assigns a role that does not exist: create the role or fix the configuration");
         }
         let refused = |who: &Name, why: &'static str| {
             let (who, why) = (who.to_string(), why.into());

@@ -94,7 +94,7 @@ impl Journal {
         let first = entry.and_then(|entry| self.refusals.lock().add(entry.bounded()));
         let Some(first) = first else { return };
         tracing::info!(client = %asker.client, address = %asker.address, door = door.word(), code = refusal.code, why = refusal.why,
-            "a device gets no identity");
+            "provisioning request rejected");
         self.write(vec![first]);
         self.sum_up_later();
     }
@@ -160,13 +160,13 @@ impl Journal {
             ..entry
         });
         if outcome == Ok(true) {
-            tracing::info!(device, "a controller gets a certificate");
+            tracing::info!(device, "issued a controller certificate");
             return self.write(entry.into_iter().collect());
         }
         let first = entry.and_then(|entry| self.refusals.lock().add(entry.bounded()));
         let Some(first) = first else { return };
         if let Err(Declined { why, .. }) = outcome {
-            tracing::info!(device, why, "a controller gets no certificate");
+            tracing::info!(device, why, "controller certificate request rejected");
         }
         self.write(vec![first]);
         self.sum_up_later();
@@ -233,6 +233,6 @@ async fn note(backend: &dyn Backend, entries: Vec<Entry>) {
     }
     let entries = entries.into_iter().map(Entry::bounded).collect();
     if let Err(error) = backend.note(entries).await {
-        tracing::warn!(%error, "the audit log cannot be written: who got an identity, and who did not, stands in this log only");
+        tracing::warn!(%error, "cannot write the audit log: provisioning results are recorded only in this log");
     }
 }

@@ -189,7 +189,7 @@ async fn steer(catalog: &CatalogStore, rollout: &Rollout, steer: Steer) -> bool 
     };
     let changed = catalog.change(change).await;
     match &changed {
-        Ok(_) => tracing::info!(rollout = %name, ?order, reason, "rollout steered"),
+        Ok(_) => tracing::info!(rollout = %name, ?order, reason, "rollout state changed"),
         Err(error) => tracing::debug!(rollout = %name, %error, "the rollout is looked at again"),
     }
     changed.is_ok()

@@ -71,7 +71,7 @@ impl Sites {
             link.admit(token, secret, now).then_some(link.generation)
         });
         let generation = admitted.await?.ok_or(SPENT)?;
-        tracing::info!(site, "a site has joined");
+        tracing::info!(site, "an edge site has joined");
         Ok(Reply::Joined(generation))
     }
 

@@ -123,7 +123,7 @@ impl Sites {
             .count();
         if rejected > 0 {
             metrics::counter!(SITE_SKIPPED).increment(rejected as u64);
-            tracing::warn!(site, %device, rejected, "there is no room for events of a site: they stay there");
+            tracing::warn!(site, %device, rejected, "no space for events from an edge site: they stay at the site");
         }
         Ok(())
     }

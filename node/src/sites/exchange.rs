@@ -323,9 +323,9 @@ impl Exchanges {
         match (&failure, self.failures) {
             (Some(error), 0) => tracing::warn!(
                 error,
-                "an exchange with the cloud failed; this site goes on, and keeps what changes"
+                "sync with the cloud failed; this site keeps running and stores its changes"
             ),
-            (None, 1..) => tracing::info!("this site is in step with the cloud again"),
+            (None, 1..) => tracing::info!("this site is in sync with the cloud again"),
             (Some(_), 1..) | (None, 0) => {},
         }
         metrics::count_exchange(failure.is_none());

@@ -130,7 +130,7 @@ impl Sites {
         let reviewed: Result<_, LinkError> = Box::pin(reviewed).await;
         if reviewed == Err(Refused::Quarantined.into()) {
             // Nothing else of its shard would go. Its next change is sent like any other.
-            tracing::warn!(site = party.site, %device, "a device in quarantine is not compared with the other end");
+            tracing::warn!(site = party.site, %device, "site sync skips a quarantined device");
             return Some(ticket);
         }
         (verdict(party, reviewed) == Verdict::Settled).then_some(ticket)

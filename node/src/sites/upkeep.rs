@@ -49,7 +49,7 @@ impl Sites {
                 drop(link.take_if(|link| link.left_at.is_some()));
             })
             .await?;
-            tracing::info!(site = party.site, "the link of a site is ended");
+            tracing::info!(site = party.site, "site link removed");
         }
         Ok(())
     }
@@ -93,10 +93,10 @@ fn tell(site: &str, is_silent: bool) {
     if is_silent {
         tracing::warn!(
             site,
-            "a site is silent: its devices that were online are stale"
+            "lost contact with an edge site: its online devices are now stale"
         );
     } else {
-        tracing::info!(site, "a site is back");
+        tracing::info!(site, "an edge site is reachable again");
     }
 }
 
@@ -150,7 +150,7 @@ impl Upkeep {
                 tracing::warn!(
                     site,
                     other_end_ahead_seconds = link.clock_offset_ms / 1_000,
-                    "the clocks of site and cloud differ: the wrong write may win, and certificates of one end may not be valid at the other"
+                    "the clocks of site and cloud differ: the wrong write can win a conflict, and one side can reject the other's certificates; synchronize the clocks"
                 );
             }
         }

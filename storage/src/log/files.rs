@@ -51,7 +51,7 @@ pub(super) fn remove_unused(engine: &Path) -> io::Result<()> {
             if filled(&path)? > HEADER_BYTES as u64 {
                 break;
             }
-            tracing::info!(path = %path.display(), "a file of the log that was never used is removed");
+            tracing::info!(path = %path.display(), "removing an unused Raft log file");
             fs::remove_file(path)?;
         }
     }

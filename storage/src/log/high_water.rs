@@ -33,7 +33,7 @@ impl HighWater {
         let mut bytes = [0; BYTES];
         let number = match file.read_exact_at(&mut bytes, 0) {
             Ok(()) => decode(bytes).unwrap_or_else(|| {
-                tracing::warn!(path = %path.display(), "high-water mark of the log is unreadable");
+                tracing::warn!(path = %path.display(), "cannot read the high-water mark of the Raft log");
                 0
             }),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => 0,

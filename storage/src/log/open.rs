@@ -98,7 +98,7 @@ pub(super) fn recover<F: FileSystem + 'static>(
         if space.refusals() == refusals {
             return error;
         }
-        tracing::warn!(%error, "the log does not open on a full disk");
+        tracing::warn!(%error, "cannot open the Raft log on a full disk: free some space");
         OpenError::Full {
             path: dir.to_owned(),
         }
@@ -139,7 +139,7 @@ fn recover_on<F: FileSystem + 'static>(
         Err(reason) => {
             guard = Some(Closed::before_repair(dir, &engine_dir).map_err(io_error)?);
             let disk = disk::open(name, sizes, Arc::clone(files), false).map_err(damaged)?;
-            tracing::info!(reason, "the log was not closed: its torn end was cut off");
+            tracing::info!(reason, "the Raft log was not closed: torn end truncated");
             disk
         },
     };

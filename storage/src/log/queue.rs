@@ -173,7 +173,7 @@ impl Shared {
         }
         tracing::error!(
             reason,
-            "the log failed: nothing more is acknowledged, the node has to stop"
+            "the Raft log failed: no more writes are acknowledged, and the node must stop"
         );
         (self.fatal)(reason);
         for request in waiting {

@@ -186,7 +186,7 @@ impl Drop for Log {
         for thread in self.threads.drain(..) {
             // the last owner may have been an answer, which the writer itself gives
             if thread.thread().id() != own && thread.join().is_err() {
-                tracing::error!("a thread of the log panicked");
+                tracing::error!("a Raft log thread panicked");
             }
         }
         if self.shared.not_failed().is_err() {
@@ -215,11 +215,11 @@ fn clean_up_until_stopped(shared: &Shared, wanted: &Mutex<Vec<GroupId>>, mut rew
                 *wanted.lock() = groups;
                 if let Err(error) = rewritten.note() {
                     // an old note is a lower bound too
-                    tracing::warn!(%error, "what clean-up rewrote is not noted");
+                    tracing::warn!(%error, "cannot record which Raft log files compaction rewrote");
                 }
             },
             Err(WriteFailure::Full) => {
-                tracing::warn!("the log cannot be cleaned up: the disk is full");
+                tracing::warn!("cannot compact the Raft log: the disk is full");
             },
             Err(WriteFailure::Fatal(reason)) => return shared.fail(&reason),
         }

@@ -189,7 +189,7 @@ impl Writer {
             .shared
             .take_back(pending.iter().map(|request| request.group));
         let requests = pending.len() + waiting.len();
-        tracing::error!(requests, "the disk is full: requests refused");
+        tracing::error!(requests, "the disk is full: requests rejected");
         let refused = pending.into_iter().map(|request| request.done);
         for done in refused.chain(waiting) {
             done(Err(LogError::Full));
@@ -199,7 +199,7 @@ impl Writer {
     fn note_high_water(&self) {
         if let Err(error) = self.high_water.raise(self.flush) {
             // the mark is a lower bound: an old one is still true
-            tracing::warn!(%error, "high-water mark of the log is not written");
+            tracing::warn!(%error, "cannot write the high-water mark of the Raft log");
         }
     }
 }

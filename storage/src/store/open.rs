@@ -59,7 +59,7 @@ pub(super) fn open_rows(options: &StateOptions, space: &Arc<Space>) -> Result<Ch
     tracing::error!(
         reason,
         aside = %aside.display(),
-        "the state does not open: set aside, to be rebuilt from snapshots and log"
+        "cannot open the state store: moved it aside to rebuild it from snapshots and the Raft log"
     );
     open_and_check(&dir, options, space).map_err(|unopened| match unopened {
         Unopened::Full => StateError::Full,
@@ -112,7 +112,7 @@ fn try_to_open(
         match guarded("reading sled", || check(&rows, id)).map_err(Err)? {
             Ok(mark) => shard.applied.lock().mark = mark,
             Err(Fault::Record(detail)) => {
-                tracing::error!(shard = %id, detail, "shard is damaged: to be rebuilt");
+                tracing::error!(shard = %id, detail, "shard is damaged and will be rebuilt");
                 shard.set_damaged(detail);
             },
             Err(fault @ (Fault::Full | Fault::Store(_))) => return Err(Ok(fault)),

@@ -36,7 +36,7 @@ impl StateStore {
             shard.set_behind(true);
         }
         let Some(mut rows) = self.rows.try_write_for(FREE_WITHIN) else {
-            tracing::warn!("the state cannot be opened again yet: it is in use");
+            tracing::warn!("cannot reopen the state store yet: it is in use");
             return Vec::new();
         };
         drop(rows.take());
@@ -47,7 +47,7 @@ impl StateStore {
                 self.compare(found)
             },
             Err(error) => {
-                tracing::error!(%error, "the state does not open again yet");
+                tracing::error!(%error, "cannot reopen the state store yet");
                 Vec::new()
             },
         }
@@ -64,11 +64,11 @@ impl StateStore {
                         let aside = set_aside(&self.options.dir, &dir)
                             .map_err(|error| StateError::Io(error.to_string()))?;
                         tracing::warn!(
-                            "the state is still held: it is rebuilt from snapshots and log"
+                            "the state store is still locked: rebuilding it from snapshots and the Raft log"
                         );
                         if let Err(error) = fs::remove_dir_all(&aside) {
                             let aside = aside.display();
-                            tracing::warn!(%error, %aside, "what is left of it takes room");
+                            tracing::warn!(%error, %aside, "cannot delete the old state store, which still uses disk space");
                         }
                     }
                     waited += TRY_EVERY;
@@ -99,7 +99,7 @@ impl StateStore {
         names::damaged(self.damaged().len());
         tracing::info!(
             behind = behind.len(),
-            "the state was opened again after a full disk"
+            "reopened the state store after a full disk"
         );
         behind
     }

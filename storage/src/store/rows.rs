@@ -187,7 +187,7 @@ impl Rows {
             }
         });
         if let Err(error) = started {
-            tracing::warn!(%error, "the state may take longer to go on");
+            tracing::warn!(%error, "cannot start a recovery thread: the state store may take longer to resume");
         }
     }
 
@@ -326,7 +326,9 @@ impl Drop for Rows {
             CLOSE_WITHIN
         };
         if closing.is_err() || told.recv_timeout(within) == Err(RecvTimeoutError::Timeout) {
-            tracing::warn!("the state does not close: what it did not write is applied again");
+            tracing::warn!(
+                "cannot close the state store: unwritten changes will be replayed from the Raft log"
+            );
         }
     }
 }

@@ -117,7 +117,7 @@ impl Snapshots {
     pub(super) fn is_newer(&self, shard: ShardId, mark: &Mark) -> Result<bool, StateError> {
         match self.latest(shard) {
             Err(StateError::Snapshot { detail, .. }) => {
-                tracing::warn!(%shard, detail, "a damaged snapshot is replaced");
+                tracing::warn!(%shard, detail, "replacing a damaged snapshot");
                 Ok(false)
             },
             latest => Ok(latest?.is_some_and(|latest| latest.mark.index > mark.index)),

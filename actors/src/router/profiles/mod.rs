@@ -67,7 +67,7 @@ impl FleetRouter {
     /// Says who hears when devices say that they come or go. Only the first call counts.
     pub fn observe_presence(&self, observer: Arc<dyn PresenceObserver>) {
         if self.0.profiles.observer.set(observer).is_err() {
-            tracing::warn!("somebody observes presence already");
+            tracing::warn!("a presence observer is already attached");
         }
     }
 
@@ -196,7 +196,7 @@ impl FleetRouter {
             Ok(_) | Err(EditError::Exists) => Ok(true),
             Err(EditError::NotFound) => Ok(false),
             Err(EditError::Invalid(why)) => {
-                tracing::warn!(%device, profile = %profile.name, why, "a device does not get its profile");
+                tracing::warn!(%device, profile = %profile.name, why, "cannot assign the profile to the device");
                 Ok(true)
             },
             // Somebody was quicker, and may have said what it is.

@@ -190,7 +190,7 @@ impl FleetRouter {
                 sleep(LOOK_EVERY * 5).await;
             }
             if let Err(error) = send_all(&executions, &client, requests).await {
-                tracing::warn!(device = %client, %error, "desired state is not restored");
+                tracing::warn!(device = %client, %error, "cannot restore the desired state");
             }
         });
         Ok(())
@@ -204,7 +204,7 @@ async fn send_all(
 ) -> Result<(), Refused> {
     for request in requests {
         if let Err(rejection) = executions.request(device, request).await? {
-            tracing::warn!(%device, why = rejection.message, "desired state is not restored");
+            tracing::warn!(%device, why = rejection.message, "cannot restore the desired state");
         }
     }
     Ok(())

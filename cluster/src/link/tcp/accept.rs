@@ -55,7 +55,7 @@ pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
                 None => shared.meters.refused(Refusal::Limit),
             },
             Err(error) => {
-                error!(%error, "the link accepts nobody");
+                error!(%error, "cannot accept a cluster connection");
                 sleep(PAUSE).await;
             },
         }
@@ -231,7 +231,7 @@ impl Shared {
                 let words = (address.ip(), why);
                 let mut told = self.turned.lock();
                 if told.as_ref() != Some(&words) {
-                    warn!(%address, reason = words.1, "a node is turned away");
+                    warn!(%address, reason = words.1, "rejected a cluster connection");
                     *told = Some(words);
                 }
             },

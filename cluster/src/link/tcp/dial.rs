@@ -124,15 +124,15 @@ async fn link(
     }
     shared.meters.ups.increment(1);
     info!(peer = %peer.node, boot = welcome.boot.0, version = welcome.version,
-        software = welcome.software, "the link is up");
+        software = welcome.software, "connected to peer");
     peer.set_linked(stream.get_ref().0.peer_addr().ok());
     let end = carry(shared, peer, Lane::Control, stream, welcome).await;
     peer.set_linked(None);
     others.shutdown().await;
     if let End::Cut(why) = &end {
-        info!(peer = %peer.node, reason = why, "the link is taken down");
+        info!(peer = %peer.node, reason = why, "closed the connection to peer");
     } else {
-        warn!(peer = %peer.node, reason = %end, "the link is down");
+        warn!(peer = %peer.node, reason = %end, "lost the connection to peer");
     }
     metrics::down(end.label());
 }
@@ -259,12 +259,12 @@ impl Shared {
         match turned {
             Some(Refusal::Identity) => warn!(
                 %peer, reason = why,
-                "who answers at the address of this node is another: is the address book right?"
+                "a different node answers at the peer's address: check the addresses of the nodes"
             ),
             Some(_) => {
-                warn!(%peer, reason = why, "no link to this node: one side turns the other away");
+                warn!(%peer, reason = why, "cannot connect to peer: one side rejects the other");
             },
-            None => info!(%peer, reason = why, "no link to this node yet"),
+            None => info!(%peer, reason = why, "not connected to peer yet"),
         }
         *told = Some(why);
     }

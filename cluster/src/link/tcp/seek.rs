@@ -115,6 +115,6 @@ fn found(shared: &Shared, node: NodeId, socket: SocketAddr) {
     if let Ok(remote) = shared.remote(node)
         && remote.found_at(socket)
     {
-        info!(peer = %node, %socket, "a seed leads to this node");
+        info!(peer = %node, %socket, "found peer through a seed address");
     }
 }

@@ -190,7 +190,7 @@ impl Shared {
                 node = node.0,
                 theirs_ms = timeout.as_millis(),
                 ours_ms = self.election_timeout.as_millis(),
-                "`cluster.election_max` is not the same on all nodes: a lease lasts no longer than the shortest"
+                "`cluster.election_max` differs between nodes, and the shortest value limits leases: set the same value on all nodes"
             );
         }
     }

@@ -71,7 +71,7 @@ impl Keeper {
             Ok(_is_whole) => Ok(()),
             Err(RowError::Read(ReadError::Damaged { .. })) => Ok(()),
             Err(RowError::Read(error)) => {
-                tracing::warn!(%error, "catalog not read");
+                tracing::warn!(%error, "cannot read the catalog");
                 Ok(())
             },
             Err(error) => Err(error),

@@ -30,7 +30,7 @@ impl CatalogStore {
     pub fn known_sealing_key(&self) -> Option<Secret> {
         let found = rows::sealing_key(self.keeper.groups());
         found.unwrap_or_else(|error| {
-            tracing::warn!(%error, "the sealing key cannot be read");
+            tracing::warn!(%error, "cannot read the encryption key for secrets");
             None
         })
     }

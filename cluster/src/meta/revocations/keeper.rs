@@ -74,7 +74,7 @@ impl Keeper {
             Ok(_is_whole) => Ok(()),
             Err(RowError::Read(ReadError::Damaged { .. })) => Ok(()),
             Err(RowError::Read(error)) => {
-                tracing::warn!(%error, "the list of refused certificates is not read");
+                tracing::warn!(%error, "cannot read the certificate revocation list");
                 Ok(())
             },
             Err(error) => Err(error),

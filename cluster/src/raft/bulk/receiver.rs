@@ -116,7 +116,7 @@ impl Group {
                     %shard,
                     node = from.0,
                     index,
-                    "a snapshot was received"
+                    "snapshot received"
                 );
                 if response.vote == vote && !self.heard(vote.leader_id, taken) {
                     return Err("the receiver stands for election".to_owned());

@@ -136,7 +136,7 @@ impl Group {
         tracing::warn!(
             shard = %self.id,
             why = %refusal,
-            "most members store nothing: writes are refused until they do"
+            "a quorum of replicas does not store writes: the shard rejects writes until they recover"
         );
         let index = self.last_log().unwrap_or_default();
         *self.overdue.lock() = Some(Overdue {

@@ -273,12 +273,12 @@ impl Group {
             if self.lease.is_yielded(leader) {
                 tracing::info!(
                     shard = %self.id,
-                    "a hand-over was not finished: this node stops owning the shard"
+                    "an ownership transfer did not complete: this node steps down as shard owner"
                 );
             } else {
                 tracing::warn!(
                     shard = %self.id,
-                    "no majority of the shard's voters answers: this node stops owning it"
+                    "the shard lost its quorum: this node steps down as shard owner"
                 );
             }
             counter!(names::STEP_DOWNS).increment(1);

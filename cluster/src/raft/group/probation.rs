@@ -107,7 +107,7 @@ impl Group {
         tokio::spawn(async move {
             if group.remember_probation(false).await.is_ok() {
                 group.probation.store(false, Ordering::Release);
-                tracing::info!(shard = %group.id, "the replica has caught up and may vote");
+                tracing::info!(shard = %group.id, "the replica has caught up and can vote");
             }
         });
     }

@@ -175,7 +175,7 @@ impl Group {
             Ok(Answer::Done(true)) => Ok(()),
             Ok(_) => Err(ChangeError::Unreachable(to)),
             Err(error) => {
-                tracing::warn!(shard = %self.id, node = to.0, %error, "the new owner did not answer");
+                tracing::warn!(shard = %self.id, node = to.0, %error, "the new shard owner did not respond");
                 Err(ChangeError::Unreachable(to))
             },
         }

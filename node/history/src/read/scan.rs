@@ -72,7 +72,7 @@ impl Trouble {
         if error.is_damage() {
             folder.tell_damage(path, &error);
         } else {
-            tracing::warn!(path = %path.display(), %error, "a history file cannot be read");
+            tracing::warn!(path = %path.display(), %error, "cannot read a history file");
         }
         None
     }

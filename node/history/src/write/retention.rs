@@ -91,7 +91,7 @@ pub(super) fn make_room(
         files::remove(&oldest.path)?;
         counter!(EVICTED).increment(1);
         let (path, why) = (oldest.path.display(), why(room));
-        tracing::warn!(%path, why, "a history file was deleted before its time");
+        tracing::warn!(%path, why, "deleted a history file before the end of its retention period");
     }
 }
 

@@ -140,7 +140,7 @@ impl Rollup {
         for (device, _) in devices.iter().filter(|(_, totals)| totals.is_cut) {
             tracing::warn!(
                 device,
-                "a device has too many different metrics; some get no hourly values"
+                "a device has too many distinct metrics: some get no hourly values"
             );
         }
         Ok(devices)

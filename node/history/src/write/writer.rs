@@ -124,7 +124,7 @@ impl Writer {
             lane.upkeep(&self.shared, now);
         }
         if let Err(error) = self.retire(now) {
-            tracing::warn!(%error, "old history files cannot be deleted");
+            tracing::warn!(%error, "cannot delete old history files");
         }
     }
 
@@ -148,10 +148,10 @@ impl Writer {
         }
         let room = retention::make_room(folders, config, shared.environment.as_ref(), now, needed)?;
         if room == Room::Enough && self.room != Room::Enough {
-            tracing::info!("the history takes reports again");
+            tracing::info!("the history accepts reports again");
         } else if room != Room::Enough && self.room == Room::Enough {
             let why = retention::why(room);
-            tracing::warn!(why, "the history takes no reports");
+            tracing::warn!(why, "the history stopped accepting reports");
         }
         self.room = room;
         if self.rollup.is_none() {
@@ -183,7 +183,7 @@ impl Writer {
             },
             Err(error) => {
                 self.is_rollup_paused = true;
-                tracing::warn!(%error, "hourly values cannot be written; it is tried again");
+                tracing::warn!(%error, "cannot write hourly values; will retry");
             },
         }
     }
@@ -241,7 +241,7 @@ impl Lane {
     fn fail(&mut self, error: &FileError) {
         if !std::mem::replace(&mut self.has_failed, true) {
             let part = self.part.name();
-            tracing::error!(part, %error, "the history cannot be written; what comes is dropped until it can");
+            tracing::error!(part, %error, "cannot write the history: new data is dropped until writes succeed");
         }
     }
 }

@@ -207,7 +207,7 @@ impl Export {
                 .backend
                 .audit_log(export.filter.clone(), export.before, limit);
             let page = page.await.inspect_err(|error| {
-                tracing::warn!(%error, "an export of the audit log was given up");
+                tracing::warn!(%error, "audit log export failed");
             })?;
             export.left -= page.entries.len().min(export.left);
             export.before = page.next;

@@ -194,7 +194,7 @@ async fn set_draining(context: &Context, node: u64, draining: bool) -> Result<St
     tracing::info!(
         peer = node,
         draining,
-        "an operator drains a node or ends that"
+        "an operator started or canceled a node drain"
     );
     Ok(StatusCode::NO_CONTENT)
 }
@@ -261,7 +261,7 @@ pub(super) async fn create_token(
     }
     let ttl = Duration::from_secs(ttl_seconds);
     let token = context.backend.operator().create_token(ttl).await?;
-    tracing::info!(ttl_seconds, "an operator made a token");
+    tracing::info!(ttl_seconds, "an operator created a join token");
     // How long it is good, and never what it is.
     let change = Change::of("ttl_seconds", Value::from(ttl_seconds));
     Ok((StatusCode::CREATED, Extension(change), Json(token)))
@@ -284,7 +284,7 @@ pub(super) async fn rotate_gossip_key(
     Shape(Plain {}): Shape<Plain>,
 ) -> Result<StatusCode, Problem> {
     context.backend.operator().rotate_gossip_key().await?;
-    tracing::info!("an operator rotates the gossip key");
+    tracing::info!("an operator rotated the gossip key");
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -312,7 +312,7 @@ pub(super) async fn set_replace_after(
     context.backend.operator().set_replace_after(after).await?;
     tracing::info!(
         seconds,
-        "an operator said when a node that is away is replaced"
+        "an operator set the delay after which an unreachable node is replaced"
     );
     let seconds = seconds.map_or(Value::Null, Value::from);
     Ok(changed(Change::of("seconds", seconds)))

@@ -54,7 +54,7 @@ pub(super) async fn release(
 ) -> Result<Response, Problem> {
     let id = path.client(QUARANTINED)?;
     if context.backend.release(&id).await? {
-        tracing::info!(client = %id, "released from quarantine by an operator");
+        tracing::info!(client = %id, "an operator released a device from quarantine");
         Ok(StatusCode::NO_CONTENT.into_response())
     } else {
         Err(Problem::not_found(QUARANTINED, id.as_str()))

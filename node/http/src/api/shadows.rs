@@ -457,7 +457,7 @@ fn request(path: &ShadowPath, verb: Verb, payload: Bytes) -> Request {
 fn told<T: DeserializeOwned>(reply: Reply, path: &ShadowPath) -> Result<T, Problem> {
     match reply {
         Reply::Accepted(body) => serde_json::from_slice(&body).map_err(|error| {
-            tracing::error!(%error, "the shadow service answered what cannot be read");
+            tracing::error!(%error, "cannot decode the reply of the shadow service");
             Problem::new(Kind::Internal)
         }),
         Reply::Rejected(rejection) => Err(rejected(rejection.error, path)),

@@ -78,7 +78,7 @@ impl Journal {
         if !self.backend.has_audit_log() {
             return told(
                 &entry,
-                "the cluster keeps an audit log once all its nodes run release 0.2",
+                "audit entry not stored: the audit log requires release 0.2 on all nodes",
             );
         }
         let written = timeout(PATIENCE, self.backend.note(vec![entry.clone()]));
@@ -104,7 +104,7 @@ impl Journal {
             drop(waiting);
             return told(
                 &entry,
-                "the audit log cannot be written; this entry stands here only",
+                "cannot write the audit log: this entry is recorded only here",
             );
         }
         waiting.bytes += entry.weight();
@@ -158,7 +158,7 @@ impl Journal {
         for entry in left {
             told(
                 &entry,
-                "the server stops before this entry of the audit log could be written",
+                "the node is stopping: this audit entry is recorded only here",
             );
         }
     }

@@ -53,13 +53,13 @@ pub(super) async fn certificate(
 ) -> Result<Json<Value>, Problem> {
     let camera = port.admit(&id).await?;
     let given = port.secrets.credentials().await.map_err(|why| {
-        tracing::warn!(%camera, ?why, "a camera gets no certificate");
+        tracing::warn!(%camera, ?why, "cannot give the camera a certificate");
         match why {
             NoSecret::Missing(why) => Problem::new(Kind::NotFound).with_detail(why),
             NoSecret::Unavailable(why) => Problem::new(Kind::NoQuorum).with_detail(why),
         }
     })?;
-    tracing::info!(%camera, "a camera gets the certificate that all of them share");
+    tracing::info!(%camera, "sent the shared camera certificate to a camera");
     let [certificate, key, ca] = [&given.certificate, &given.key, &given.ca].map(|pem| pem.trim());
     Ok(Json(json!({
         "certificatePem": certificate,

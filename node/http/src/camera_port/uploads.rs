@@ -67,10 +67,7 @@ pub(super) async fn presign(
     match address(&port, &headers, body).await {
         Ok(url) => Json(json!({ "url": url })).into_response(),
         Err(problem) if problem.kind.status().is_server_error() => {
-            tracing::warn!(
-                why = problem.detail,
-                "a camera gets no address to upload to"
-            );
+            tracing::warn!(why = problem.detail, "cannot give the camera an upload URL");
             let fault = json!({ "code": "FS2001", "message": "Unexpected Error" });
             (StatusCode::INTERNAL_SERVER_ERROR, Json(fault)).into_response()
         },
@@ -296,7 +293,7 @@ async fn conclude<T>(
             camera.map(umbel_core::json::shown),
             problem.detail.as_deref(),
         );
-        tracing::info!(camera, why, "an upload is not kept");
+        tracing::info!(camera, why, "camera upload not stored");
         // Who waits to be told to go on has sent nothing, and who fell silent will not go on.
         if !headers.contains_key(header::EXPECT) && problem.kind != Kind::RequestTimeout {
             drop(timeout(SILENCE_MAX, edge::discard(body)).await);

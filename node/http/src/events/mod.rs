@@ -126,7 +126,7 @@ impl From<MediaError> for Problem {
             MediaError::Gone => Kind::NotFound,
             MediaError::Store(_) => Kind::Overloaded,
             MediaError::Io(_) => {
-                tracing::error!(%error, "a media file cannot be written or read");
+                tracing::error!(%error, "cannot read or write a media file");
                 return Self::new(Kind::Internal);
             },
         };

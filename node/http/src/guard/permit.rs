@@ -55,7 +55,7 @@ pub(super) async fn permit(
         tracing::error!(
             method,
             path = path.as_str(),
-            "nobody said what this route needs"
+            "internal error: the route has no permission rule"
         );
         return Err(Problem::new(Kind::Forbidden).with_detail("nobody may use this route"));
     };

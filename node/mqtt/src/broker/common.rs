@@ -73,7 +73,7 @@ impl Common {
     /// See [`Broker::provision_by`](super::Broker::provision_by).
     pub(super) fn provision_by(&self, provisioning: Arc<dyn Provisioning>) {
         if self.provisioning.set(provisioning).is_err() {
-            tracing::warn!("somebody gives new devices their identity already");
+            tracing::warn!("a provisioning handler is already attached");
         }
     }
 

@@ -101,5 +101,5 @@ async fn tell_again(common: Weak<Common>, gateway: NodeId, evict: words::Tell) {
             return;
         }
     }
-    tracing::warn!(%gateway, "too busy to be told of an older connection");
+    tracing::warn!(%gateway, "cannot tell the gateway to close an older connection: it is busy");
 }

@@ -124,7 +124,7 @@ impl Common {
                 reason,
                 detail,
                 more,
-                "request refused"
+                "request rejected"
             );
         }
         if let Some(client) = client

@@ -247,7 +247,7 @@ fn encoded<T: Serialize>(value: &T) -> Vec<u8> {
 fn encoded_as<T: Serialize>(format: u8, value: &T) -> Vec<u8> {
     // only a record above 16 MiB can fail, and no packet is that large; an empty row fails to decode, which is seen
     codec::encode(format, value)
-        .inspect_err(|error| tracing::error!(%error, "row does not encode"))
+        .inspect_err(|error| tracing::error!(%error, "cannot encode a row"))
         .unwrap_or_default()
 }
 

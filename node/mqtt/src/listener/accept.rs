@@ -121,7 +121,7 @@ impl<G: Admission> Loop<G> {
                             self.edge.refuse(Refusal::NoFiles, NOBODY, &error);
                         }
                     } else {
-                        tracing::warn!(%error, listener = %self.config.id, "accept failed");
+                        tracing::warn!(%error, listener = %self.config.id, "cannot accept a connection");
                     }
                     // The error stays until files are free again: without a pause this would spin.
                     tokio::select! {

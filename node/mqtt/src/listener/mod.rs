@@ -113,7 +113,10 @@ impl<G: Admission> Listeners<G> {
         self.edge.registry.drain(window).await;
         self.tasks.close();
         if timeout(patience, self.tasks.wait()).await.is_err() {
-            tracing::warn!(left = self.tasks.len(), "connections did not end in time");
+            tracing::warn!(
+                left = self.tasks.len(),
+                "timed out waiting for connections to close"
+            );
         }
     }
 }

@@ -137,7 +137,7 @@ async fn ask(client: &Client, method: Method, path: &[&str], body: Option<&Value
         match client.ask(method.clone(), path, &[], text, None).await {
             Ok(reply) if reply.status < 500 && reply.status != 429 => {
                 if body.is_some() && reply.status >= 400 {
-                    tracing::warn!(?path, answer = %reply.body, "a part of the demo fleet was refused");
+                    tracing::warn!(?path, answer = %reply.body, "a request to set up the demo fleet was rejected");
                 }
                 return reply;
             },

@@ -136,11 +136,7 @@ impl Oidc {
         let issuer = &self.settings.issuer;
         match failure {
             Failure::Provider(why) => {
-                tracing::warn!(
-                    issuer,
-                    why,
-                    "the identity provider does not answer as it should"
-                );
+                tracing::warn!(issuer, why, "a request to the identity provider failed");
                 Err(Denied::Provider(format!(
                     "the identity provider {issuer}: {why}"
                 )))
@@ -149,7 +145,7 @@ impl Oidc {
                 tracing::warn!(
                     issuer,
                     why,
-                    "the word of the identity provider does not count"
+                    "the identity provider's response failed validation"
                 );
                 Err(Denied::Unproven(
                     format!("the identity provider's word on who you are does not count: {why}")

@@ -294,7 +294,7 @@ impl Export {
                 Ok(Some(lines)) => Ok(Some((Bytes::from(lines), Some(export)))),
                 Ok(None) => Ok(Some((export.format.tail(&export.gaps).into(), None))),
                 Err(why) => {
-                    tracing::warn!(why, "an export of history was given up");
+                    tracing::warn!(why, "history export failed");
                     Err(io::Error::other(why))
                 },
             }
@@ -317,9 +317,7 @@ impl Export {
         let lines = self.next().await;
         let lines = lines.map_err(|problem| problem.kind.title().to_owned())?;
         if self.gaps.truncated && !before.truncated {
-            tracing::warn!(
-                "an export leaves out metrics of a device that has too many in one step"
-            );
+            tracing::warn!("a history export omits metrics: a device has too many in one step");
         }
         let before = Gaps {
             truncated: self.gaps.truncated,

@@ -289,7 +289,7 @@ pub(super) fn unsigned(error: Unsigned) -> AwsError {
     match error {
         Unsigned::Unwritten(refused) => refused.into(),
         Unsigned::Failed(why) => {
-            tracing::warn!(%why, "no certificate was made");
+            tracing::warn!(%why, "cannot issue a certificate");
             AwsError::new(Exception::InternalFailure, why)
         },
         Unsigned::Nobody(_) | Unsigned::Unknown(_) => AwsError::invalid(error.to_string()),

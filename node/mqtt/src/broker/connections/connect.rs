@@ -86,7 +86,7 @@ impl Connections {
         let connections = Arc::clone(self);
         let opening = tokio::spawn(async move { connections.open(connect, identity, peer).await });
         let opened = opening.await.unwrap_or_else(|error| {
-            tracing::error!(%error, "opening a session failed");
+            tracing::error!(%error, "cannot open a session");
             Err(ReasonCode::UnspecifiedError)
         });
         opened.map_err(refusal)

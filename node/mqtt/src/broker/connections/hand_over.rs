@@ -33,7 +33,7 @@ impl Connections {
                 tokio::time::sleep(STEP).await;
             }
         }
-        tracing::info!(connections = sent, "connections handed over");
+        tracing::info!(connections = sent, "moved connections to other nodes");
         sent
     }
 

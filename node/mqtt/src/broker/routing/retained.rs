@@ -393,11 +393,11 @@ impl Retained {
             .get(self.shard(topic), Table::Retained, topic.as_bytes())
         {
             Ok(row) => rows::decode_retained(&row?)
-                .inspect_err(|error| tracing::warn!(%error, "retained message does not decode"))
+                .inspect_err(|error| tracing::warn!(%error, "cannot decode a retained message"))
                 .ok()
                 .filter(|message| !message.payload.is_empty()),
             Err(error) => {
-                tracing::warn!(%error, "retained message cannot be read");
+                tracing::warn!(%error, "cannot read a retained message");
                 None
             },
         }

@@ -189,7 +189,7 @@ impl Sessions {
         if self.leftovers.len() > 0 {
             tracing::warn!(
                 messages = self.leftovers.len(),
-                "no member of their shared groups took these before the node stopped"
+                "the node stopped before a shared subscription member accepted these messages"
             );
         }
     }

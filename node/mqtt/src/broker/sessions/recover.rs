@@ -101,7 +101,7 @@ impl Sessions {
         if !recovered.is_empty() {
             tracing::warn!(
                 sessions = recovered.len(),
-                "rows of sessions that are over removed"
+                "removed the stored data of ended sessions"
             );
         }
         recovered.len()
@@ -318,14 +318,14 @@ impl Sessions {
                 Ok(page) => page,
                 Err(error) => {
                     *unreadable += 1;
-                    tracing::error!(%shard, ?table, %error, "table cannot be read");
+                    tracing::error!(%shard, ?table, %error, "cannot read a table");
                     return false;
                 },
             };
             for (key, value) in &page {
                 if !visit(key, value) {
                     *unreadable += 1;
-                    tracing::warn!(%shard, ?table, "row does not decode");
+                    tracing::warn!(%shard, ?table, "cannot decode a row");
                 }
             }
             if page.len() < PAGE {
@@ -360,7 +360,7 @@ impl Sessions {
         let page = match page {
             Ok(page) => page,
             Err(error) => {
-                tracing::warn!(%error, "queued messages cannot be read");
+                tracing::warn!(%error, "cannot read queued messages");
                 return (Vec::new(), false);
             },
         };
@@ -370,7 +370,7 @@ impl Sessions {
             rows::decode_queued(rows::sequence(rest)?, &value)
                 .inspect_err(|error| {
                     metrics::dropped(Drop::Unreadable, 1);
-                    tracing::warn!(%error, "queued message does not decode");
+                    tracing::warn!(%error, "cannot decode a queued message");
                 })
                 .ok()
         });

@@ -38,7 +38,7 @@ impl Sessions {
     /// See [`Broker::judge_wills_by`](crate::broker::Broker::judge_wills_by).
     pub(crate) fn judge_wills_by(&self, rights: Box<Rights>) {
         if self.wills.rights.set(rights).is_err() {
-            tracing::warn!("stored wills are judged already");
+            tracing::warn!("an authorizer for stored wills is already attached");
         }
     }
 
@@ -107,7 +107,7 @@ impl Sessions {
         drop(forbidden);
         if is_it {
             metrics::refused("will");
-            tracing::warn!(client = %author, topic = will.topic, "the policy forbids a stored will: it is not published");
+            tracing::warn!(client = %author, topic = will.topic, "a stored will is not published: the policy denies it");
         }
         is_it
     }

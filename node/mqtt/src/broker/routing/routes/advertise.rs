@@ -191,7 +191,7 @@ impl Routing {
             tracing::warn!(
                 %by,
                 connections = deaf.len(),
-                "this node was out of reach for too long: clients that may have missed messages connect anew"
+                "this node was unreachable for too long: disconnecting clients that may have missed messages"
             );
         }
     }
@@ -454,7 +454,7 @@ async fn say(
             Err(PeerError::Refused { why, .. }) => {
                 // a node that is starting listens soon
                 if pause == HEARD_WITHIN {
-                    tracing::warn!(%to, why, "a node does not listen to what is wanted here");
+                    tracing::warn!(%to, why, "a node rejected this node's subscription update");
                 }
                 time::sleep(pause).await;
                 pause = (pause * 2).min(HEARD_WITHIN);

@@ -85,8 +85,8 @@ impl Routing {
         tracing::warn!(
             %node,
             messages = lost,
-            "a node was out of reach for too long: if it still lives, clients whose sessions end with their connections have \
-             missed messages, and it will have them connect anew"
+            "a node was unreachable for too long: its clients without a persistent session missed messages; if the node is \
+             still running, it will disconnect them"
         );
     }
 

@@ -379,7 +379,10 @@ impl Table {
         let Some(filter) = filter else {
             if source.from == from && !source.is_coarse {
                 source.is_coarse = true;
-                tracing::warn!(?dest, "too many filters: every message is sent there");
+                tracing::warn!(
+                    ?dest,
+                    "too many topic filters: forwarding all messages to this destination"
+                );
                 self.look_around();
             }
             return;

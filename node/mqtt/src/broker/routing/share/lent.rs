@@ -131,7 +131,7 @@ impl Routing {
         if !lost.is_empty() {
             tracing::info!(
                 messages = lost.len(),
-                "members of shared groups died with their nodes: others get what they had"
+                "nodes with shared subscription members failed: redelivering their messages to other members"
             );
         }
         lost

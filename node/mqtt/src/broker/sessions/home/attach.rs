@@ -229,7 +229,7 @@ impl Sessions {
         if !lost.is_empty() {
             tracing::info!(
                 sessions = lost.len(),
-                "sessions detached from gateways that are gone"
+                "detached sessions from failed gateways"
             );
         }
     }

@@ -178,7 +178,7 @@ impl Sessions {
             tokio::time::sleep(TICK).await;
         }
         if ended > 0 {
-            tracing::warn!(%shard, sessions = ended, "rows of sessions that are over removed");
+            tracing::warn!(%shard, sessions = ended, "removed the stored data of ended sessions");
         }
     }
 
