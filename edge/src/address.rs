@@ -1,4 +1,4 @@
-//! Addresses and names as people type them.
+//! Parses and validates addresses and names from user input.
 
 use std::{fmt, net::IpAddr};
 
@@ -8,7 +8,7 @@ use crate::{Error, Result};
 
 const MQTTS_PORT: u16 = 8883;
 
-/// Where the API is: a URL without a slash at its end.
+/// The base URL of the API, without a trailing slash.
 #[derive(Clone, Debug)]
 pub(crate) struct Server {
     pub(crate) url: String,
@@ -29,14 +29,14 @@ impl Server {
         Ok(Self { url, host, is_tls })
     }
 
-    /// Whether nobody on the way can read what is sent to it.
+    /// Whether the connection is safe from eavesdropping: it uses TLS or loopback.
     pub(crate) fn is_private(&self) -> bool {
         let is_loopback = self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         self.is_tls || is_loopback || self.host == "localhost"
     }
 }
 
-/// Where MQTT over TLS is.
+/// The address of MQTT over TLS.
 #[derive(Clone, Debug)]
 pub(crate) struct Broker {
     pub(crate) host: String,
@@ -56,7 +56,7 @@ impl Broker {
         Ok(Self { host, port })
     }
 
-    /// The usual port of the same machine.
+    /// Returns the default MQTT port on the server's host.
     pub(crate) fn beside(server: &Server) -> Self {
         Self {
             host: server.host.clone(),
@@ -82,7 +82,7 @@ fn split_scheme<'a>(text: &'a str, usual: &str) -> (String, &'a str) {
     (scheme.to_ascii_lowercase(), rest.trim_end_matches('/'))
 }
 
-/// A URL with a host, no user, and a port that is one if it has any.
+/// Parses a URL and its host. Requires a host and a valid port, if any, and rejects user info.
 fn authority(url: &str) -> Option<(Uri, String)> {
     let uri: Uri = url.parse().ok()?;
     let (all, host) = (uri.authority()?.as_str(), uri.host()?);
@@ -91,7 +91,7 @@ fn authority(url: &str) -> Option<(Uri, String)> {
     (is_good && !host.is_empty()).then_some((uri, host))
 }
 
-/// Checks the name of a device, a shadow or a template, which becomes a level of topics and paths.
+/// Validates the name of a device, shadow or template. The name becomes a topic level and a path segment.
 pub(crate) fn check_name(what: &str, name: &str) -> Result<()> {
     let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b":_-".contains(&b);
     if (1..=128).contains(&name.len()) && name.bytes().all(is_allowed) {

@@ -1,4 +1,4 @@
-//! Rests between tries, so that a fleet that lost its server does not come back in step.
+//! Retry delays. Jitter keeps a fleet from reconnecting all at once after a server outage.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ impl Backoff {
         }
     }
 
-    /// The next rest: what the server asked for, and a quarter to all of a span that doubles.
+    /// Returns the next delay: the one that the server requested, plus 25% to 100% of an interval that doubles.
     pub(crate) fn rest(&mut self, asked: Option<Duration>) -> Duration {
         let span = self.next;
         self.next = span.saturating_mul(2).min(self.longest);
@@ -29,7 +29,7 @@ impl Backoff {
         asked.unwrap_or_default().saturating_add(jittered)
     }
 
-    /// It has worked.
+    /// Resets the delay after a success.
     pub(crate) fn reset(&mut self) {
         self.next = self.first;
     }

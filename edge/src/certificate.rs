@@ -1,4 +1,4 @@
-//! Certificates: what they say, and their files.
+//! Certificate parsing and PEM files.
 
 use std::{fmt::Write as _, path::Path, time::SystemTime};
 
@@ -16,26 +16,26 @@ const LABEL: &str = "CERTIFICATE";
 
 pub(crate) type Der = CertificateDer<'static>;
 
-/// Who a device is, and for how long it can prove that.
+/// A device's ID and the validity period of its certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Identity {
-    /// Its name.
+    /// The device ID.
     pub device_id: String,
-    /// The id of its certificate on the server: SHA-256, in hex.
+    /// The SHA-256 fingerprint in hex, which is the certificate's ID on the server.
     pub fingerprint: String,
-    /// When the certificate begins.
+    /// Start of the validity period.
     #[serde(serialize_with = "clock::serialize")]
     pub not_before: SystemTime,
-    /// When it ends.
+    /// Expiry time.
     #[serde(serialize_with = "clock::serialize")]
     pub not_after: SystemTime,
-    /// When two thirds of its life are over.
+    /// Time at which renewal is due: after two thirds of the validity period.
     #[serde(serialize_with = "clock::serialize")]
     pub renew_at: SystemTime,
 }
 
-/// A device's certificate, and what leads from it to its authority.
+/// A device certificate and its chain to the CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Chain {
     pub(crate) all: Vec<Der>,
@@ -46,7 +46,7 @@ pub(crate) struct Chain {
 }
 
 impl Chain {
-    /// Of certificates whose first is the device's.
+    /// Parses a chain that starts with the device certificate.
     pub(crate) fn of(all: Vec<Der>) -> Option<Self> {
         let first = all.first()?.clone();
         let (_, leaf) = x509_parser::parse_x509_certificate(&first).ok()?;
@@ -81,7 +81,7 @@ impl Chain {
     }
 }
 
-/// The certificates of a file, which has to have one.
+/// Reads the certificates in a file. Fails if there are none.
 pub(crate) fn read(path: &Path) -> Result<Vec<Der>> {
     let all = parse(&files::read_text(path)?);
     if all.is_empty() {
@@ -95,7 +95,7 @@ pub(crate) fn parse(text: &str) -> Vec<Der> {
     unpem(text, LABEL).into_iter().map(Der::from).collect()
 }
 
-/// Writes each certificate once.
+/// Writes the certificates without duplicates.
 pub(crate) fn write(path: &Path, all: &[Der]) -> Result<()> {
     let numbered = all.iter().enumerate();
     let firsts = numbered.filter(|(n, one)| !all.iter().take(*n).any(|other| other == *one));
@@ -103,7 +103,7 @@ pub(crate) fn write(path: &Path, all: &[Der]) -> Result<()> {
     files::write(path, text.as_bytes(), PUBLIC)
 }
 
-/// The blocks of a PEM text that have this label, however their lines are broken.
+/// Decodes the PEM blocks with this label. Accepts any line breaks.
 pub(crate) fn unpem(text: &str, label: &str) -> Vec<Vec<u8>> {
     let (begin, end) = (
         format!("-----BEGIN {label}-----"),

@@ -1,4 +1,4 @@
-//! Time on a device whose clock may be unset, behind or ahead. Moments are milliseconds since 1970.
+//! Time on a device whose clock may be unset, behind or ahead. Timestamps are milliseconds since 1970.
 
 use std::{
     fs,
@@ -14,23 +14,23 @@ use time::{
     format_description::well_known::{Rfc2822, Rfc3339},
 };
 
-/// A clock that shows less than 2025 was never set.
+/// A clock that shows a time before 2025 was never set.
 pub(crate) const SET_FROM: i64 = 1_735_689_600_000;
-/// A clock that is nearer than this to the server's is right: the server's time comes in whole seconds, and late.
+/// A clock within this distance of the server's counts as correct. The server's time arrives late and in whole seconds.
 pub(crate) const TOLERANCE: i64 = 60_000;
 pub(crate) const DAY: i64 = 86_400_000;
 
-/// The best that a device knows of the time.
+/// The device's best estimate of the time.
 #[derive(Debug, Default)]
 pub(crate) struct Clock(Mutex<Knowledge>);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Knowledge {
-    /// What the server said, and the uptime then.
+    /// The last time received from the server, and the uptime at that moment.
     heard: Option<(i64, i64)>,
-    /// What the server said before this process began.
+    /// The last time received from the server before this process started.
     floor: i64,
-    /// When the device's certificate begins and ends.
+    /// The validity period of the device certificate.
     validity: Option<(i64, i64)>,
 }
 
@@ -53,31 +53,31 @@ impl Knowledge {
 }
 
 impl Clock {
-    /// The server's time if it has told it, else the system's if that can be, else the last time that is sure.
+    /// Returns the server's time if known, else the system time if plausible, else the latest time known to have passed.
     pub(crate) fn now(&self) -> i64 {
         self.0.lock().now(system(), uptime())
     }
 
-    /// The system's time, unless it is before the device got its certificate.
+    /// Returns the system time, unless it is earlier than the start of the device certificate's validity.
     pub(crate) fn credible_system(&self) -> Option<i64> {
         let begin = self.0.lock().validity.map_or(0, |(begin, _)| begin);
         Some(system()).filter(|now| *now >= begin)
     }
 
-    /// The server says which second it is.
+    /// Records the server's time, which has a resolution of one second.
     pub(crate) fn hear(&self, server: i64) {
         if (SET_FROM..SET_FROM * 100).contains(&server) {
             self.0.lock().heard = Some((server + 500, uptime()));
         }
     }
 
-    /// Whether the server has told the time within the last day.
+    /// Whether the server's time was received within the last day.
     pub(crate) fn is_fresh(&self) -> bool {
         let heard = self.0.lock().heard;
         heard.is_some_and(|(_, then)| uptime() - then < DAY)
     }
 
-    /// When the machine started by the server's clock, if that is known. With the uptime, any process can tell the time from it.
+    /// Returns the boot time by the server's clock, if known. Any process can add the uptime to get the current time.
     pub(crate) fn booted_at(&self) -> Option<i64> {
         self.0.lock().heard.map(|(server, then)| server - then)
     }
@@ -91,7 +91,7 @@ impl Clock {
     }
 }
 
-/// What the system's clock shows.
+/// Reads the system clock.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one place of this crate that reads it"
@@ -100,7 +100,7 @@ pub(crate) fn system() -> i64 {
     millis_of(SystemTime::now())
 }
 
-/// Milliseconds since the machine started, which nobody can set.
+/// Returns the milliseconds since boot. This clock cannot be set.
 pub(crate) fn uptime() -> i64 {
     #[cfg(target_os = "linux")]
     let now = clock_gettime(ClockId::Boottime);
@@ -109,7 +109,7 @@ pub(crate) fn uptime() -> i64 {
     millis(Duration::try_from(now).unwrap_or_default())
 }
 
-/// A number for this start of the machine: uptimes compare only within one.
+/// Returns the ID of this boot. Uptimes are comparable only within one boot.
 pub(crate) fn boot() -> i64 {
     static BOOT: LazyLock<i64> = LazyLock::new(|| {
         let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
@@ -145,12 +145,12 @@ pub(crate) fn rfc3339(millis: i64) -> String {
     text.unwrap_or_else(|| "9999-12-31T23:59:59Z".to_owned())
 }
 
-/// A moment for people, to the second.
+/// Formats a time for display, in whole seconds.
 pub(crate) fn shown(moment: SystemTime) -> String {
     rfc3339(millis_of(moment) / 1000 * 1000)
 }
 
-/// Reads the date of an HTTP header.
+/// Parses the date in an HTTP header.
 pub(crate) fn http_date(text: &str) -> Option<i64> {
     let moment = OffsetDateTime::parse(text.trim(), &Rfc2822).ok()?;
     Some(moment.unix_timestamp() * 1000)

@@ -1,4 +1,4 @@
-//! What can go wrong, by cause.
+//! Errors, classified by cause.
 
 use std::{
     fmt::Display,
@@ -7,137 +7,137 @@ use std::{
     time::Duration,
 };
 
-/// The result of a call of this crate.
+/// The result type of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a call failed. The text is for people, and holds no secret.
+/// The error type of this crate. Messages are meant for people and contain no secrets.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// An argument, or a file that one names, cannot be used.
+    /// An argument, or a file that it refers to, is invalid.
     #[error("{what}: {reason}")]
     #[non_exhaustive]
     Invalid {
-        /// Which.
+        /// The argument or file.
         what: String,
-        /// Why not.
+        /// Why it is invalid.
         reason: String,
     },
-    /// The system refused something.
+    /// A file system operation or another system call failed.
     #[error("{}: {error}", path.display())]
     #[non_exhaustive]
     File {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// There is no room on the disk. Nothing was changed.
+    /// The disk is full. Nothing was changed.
     #[error("{}: the disk is full", path.display())]
     #[non_exhaustive]
     DiskFull {
-        /// What was to be written.
+        /// The file that could not be written.
         path: PathBuf,
     },
-    /// The [`Limits`](crate::Limits) of the queue leave no room. Nothing was queued.
+    /// The item does not fit within the queue's [`Limits`](crate::Limits). Nothing was queued.
     #[error("the queue has no room within its limits")]
     #[non_exhaustive]
     QueueFull {},
-    /// The queue can neither be used nor repaired at the moment.
+    /// The queue cannot be used or repaired at the moment.
     #[error("{}: {reason}", path.display())]
     #[non_exhaustive]
     Database {
-        /// Its file.
+        /// The queue file.
         path: PathBuf,
-        /// What SQLite said.
+        /// SQLite's error message.
         reason: String,
     },
-    /// The folder is not that of a device yet.
+    /// The device directory is not provisioned.
     #[error("{} is not provisioned: {reason}", dir.display())]
     #[non_exhaustive]
     NotProvisioned {
-        /// The folder.
+        /// The device directory.
         dir: PathBuf,
         /// What is missing.
         reason: String,
     },
-    /// Another client, or a provisioning, works in the folder.
+    /// Another client or a provisioning run is using the directory.
     #[error("{} is in use by another client; stop that first", dir.display())]
     #[non_exhaustive]
     InUse {
-        /// The folder.
+        /// The device directory.
         dir: PathBuf,
     },
-    /// The [`Secret`](crate::Secret) is missing, cannot be had, or does not open the key.
+    /// The [`Secret`](crate::Secret) is missing, cannot be read, or does not decrypt the key.
     #[error("passphrase: {reason}")]
     #[non_exhaustive]
     Passphrase {
-        /// Which of these.
+        /// The specific cause.
         reason: String,
     },
-    /// No connection came about, or it broke.
+    /// The connection failed or was lost.
     #[error("{server} cannot be reached: {reason}")]
     #[non_exhaustive]
     Unreachable {
-        /// Its address.
+        /// The server's address.
         server: String,
-        /// What happened.
+        /// The cause.
         reason: String,
     },
-    /// The device does not believe the server.
+    /// The device does not trust the server's certificate.
     #[error("{server} is not trusted: {reason}")]
     #[non_exhaustive]
     Untrusted {
-        /// Its address.
+        /// The server's address.
         server: String,
-        /// What is wrong with its certificate.
+        /// Why the certificate failed verification.
         reason: String,
     },
-    /// The server does not let the device connect.
+    /// The server rejected the device's connection.
     #[error("{server} does not let this device in: {reason}")]
     #[non_exhaustive]
     Denied {
-        /// Its address.
+        /// The server's address.
         server: String,
-        /// What it said.
+        /// The server's reason.
         reason: String,
     },
-    /// The server said no to a request.
+    /// The server rejected a request.
     #[error("the server answers {status}: {reason}")]
     #[non_exhaustive]
     Refused {
-        /// The HTTP status, or the one that means the same as the answer over MQTT.
+        /// The HTTP status, or its equivalent for an MQTT response.
         status: u16,
-        /// Its words.
+        /// The server's error message.
         reason: String,
-        /// When it wants to be asked again.
+        /// The retry delay that the server requested.
         retry_after: Option<Duration>,
     },
-    /// The server's answer is not what the protocol says.
+    /// The server's response violates the protocol.
     #[error("the server's answer cannot be used: {reason}")]
     #[non_exhaustive]
     Protocol {
-        /// What is wrong with it.
+        /// What is wrong with the response.
         reason: String,
     },
-    /// The call needs a connection, and there is none.
+    /// The call requires a connection, and the client is not connected.
     #[error("not connected: {reason}")]
     #[non_exhaustive]
     NotConnected {
-        /// Why not.
+        /// Why the client is not connected.
         reason: String,
     },
-    /// Time ran out. What was asked for may still happen.
+    /// The call timed out. The operation may still take effect.
     #[error("timed out waiting for {what}")]
     #[non_exhaustive]
     Timeout {
-        /// What did not come.
+        /// What the call was waiting for.
         what: String,
     },
 }
 
 impl Error {
-    /// Whether the same call may succeed later without anybody changing anything.
+    /// Whether a retry of the same call can succeed without any intervention.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Refused { status, .. } => matches!(status, 408 | 425 | 429 | 500..),
@@ -199,7 +199,7 @@ impl Error {
         Self::Timeout { what }
     }
 
-    /// The status, if the server refused.
+    /// Returns the status if the server rejected the request.
     pub(crate) fn status(&self) -> Option<u16> {
         let Self::Refused { status, .. } = self else {
             return None;
@@ -207,7 +207,7 @@ impl Error {
         Some(*status)
     }
 
-    /// The rest that the server asked for.
+    /// Returns the retry delay that the server requested.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         let Self::Refused { retry_after, .. } = self else {
             return None;
@@ -216,7 +216,7 @@ impl Error {
     }
 }
 
-/// Somebody else's text as one short line, which is safe in a log and on a terminal.
+/// Reduces untrusted text to one short line that is safe in a log and on a terminal.
 pub(crate) fn line(text: &str) -> String {
     const CHARACTERS_MAX: usize = 400;
     let characters = text.trim().chars().take(CHARACTERS_MAX);

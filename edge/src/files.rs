@@ -1,4 +1,4 @@
-//! Files that are whole after a power cut, and room for them on a full disk.
+//! File writes that survive a power failure, and reserved space for a full disk.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
@@ -17,20 +17,20 @@ use crate::{Error, Result, monitor::sleep};
 pub(crate) const PRIVATE: u32 = 0o600;
 pub(crate) const PUBLIC: u32 = 0o644;
 
-/// The folder of a file.
+/// Returns the directory of a file.
 pub(crate) fn parent(path: &Path) -> &Path {
     let parent = path.parent().filter(|p| !p.as_os_str().is_empty());
     parent.unwrap_or_else(|| Path::new("."))
 }
 
-/// The same name with something behind it.
+/// Appends a suffix to a path.
 pub(crate) fn beside(path: &Path, ending: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(ending);
     name.into()
 }
 
-/// Makes a folder and those above it, durably.
+/// Creates a directory and its parents, durably.
 pub(crate) fn create_folder(path: &Path) -> Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -42,7 +42,7 @@ pub(crate) fn create_folder(path: &Path) -> Result<()> {
     sync_folder(path)
 }
 
-/// Opens a file for its owner alone, which is made if it is not there.
+/// Opens a file. If it does not exist, creates it with access for its owner only.
 pub(crate) fn open(path: &Path) -> Result<File> {
     let is_new = !path.exists();
     let mut options = OpenOptions::new();
@@ -54,7 +54,7 @@ pub(crate) fn open(path: &Path) -> Result<File> {
     Ok(file)
 }
 
-/// Opens a file and holds its lock; nothing if somebody else does.
+/// Opens and locks a file. Returns `None` if the lock is already held.
 pub(crate) fn lock(path: &Path) -> Result<Option<File>> {
     let file = open(path)?;
     // Who only asks whether it is held holds it for a moment.
@@ -68,7 +68,7 @@ pub(crate) fn lock(path: &Path) -> Result<Option<File>> {
     Ok(None)
 }
 
-/// Replaces a file at once: after a power cut it is the old one or the new one.
+/// Replaces a file atomically: after a power failure, it has either the old or the new content.
 pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
     let new = beside(path, ".new");
     remove_quietly(&new);
@@ -97,7 +97,7 @@ pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {
     sync_folder(to)
 }
 
-/// Removes a file durably, if it is there.
+/// Removes a file durably, if it exists.
 pub(crate) fn remove(path: &Path) -> Result<()> {
     match fs::remove_file(path) {
         Ok(()) => sync_folder(path),
@@ -106,23 +106,23 @@ pub(crate) fn remove(path: &Path) -> Result<()> {
     }
 }
 
-/// Removes what does no harm if it stays.
+/// Removes a file and ignores errors.
 pub(crate) fn remove_quietly(path: &Path) {
     drop(fs::remove_file(path));
 }
 
-/// Whether a file is there. Not to be allowed to look is an error, and no absence.
+/// Whether a file exists. A denied permission is an error, not a missing file.
 pub(crate) fn exists(path: &Path) -> Result<bool> {
     path.try_exists().map_err(|error| Error::file(path, error))
 }
 
-/// Reads text as editors save it.
+/// Reads a text file in UTF-8 or UTF-16.
 pub(crate) fn read_text(path: &Path) -> Result<String> {
     let bytes = fs::read(path).map_err(|error| Error::file(path, error))?;
     decode(bytes).ok_or_else(|| Error::invalid(path.display(), "it is not text"))
 }
 
-/// Reads JSON; nothing if the file is not there.
+/// Reads a JSON file. Returns `None` if it does not exist.
 pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
     if !exists(path)? {
         return Ok(None);
@@ -131,7 +131,7 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
     value.map_err(|error| Error::invalid(path.display(), error))
 }
 
-/// UTF-8, or UTF-16 with a byte order mark.
+/// Decodes UTF-8, or UTF-16 with a byte order mark.
 pub(crate) fn decode(bytes: Vec<u8>) -> Option<String> {
     let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
@@ -145,14 +145,14 @@ pub(crate) fn decode(bytes: Vec<u8>) -> Option<String> {
     }
 }
 
-/// Makes the name of a file durable.
+/// Makes a file's directory entry durable.
 pub(crate) fn sync_folder(of: &Path) -> Result<()> {
     let folder = parent(of);
     let synced = File::open(folder).and_then(|folder| folder.sync_all());
     synced.map_err(|error| Error::file(folder, error))
 }
 
-/// Whatever root makes in somebody's folder is theirs: one `sudo` must not lock the service out.
+/// Gives a file that root creates to the directory's owner, so that one `sudo` does not lock the service out.
 fn inherit_owner(path: &Path) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
@@ -164,22 +164,22 @@ fn inherit_owner(path: &Path) -> io::Result<()> {
     lchown(path, Some(folder.uid()), Some(folder.gid()))
 }
 
-/// A file that only takes room, and lends it to whoever delivers when the disk is full: to delete from the queue needs room, and so does the
-/// note of the command that cleans up.
+/// A file that reserves disk space. On a full disk, delivery uses the space to delete items from the queue and to record a
+/// command that frees space.
 #[derive(Clone, Debug)]
 pub(crate) struct Reserve(PathBuf);
 
 impl Reserve {
     const BYTES: u64 = 512 << 10;
-    /// What is lent at once. Whatever has filled the disk may take it first.
+    /// Bytes released per step. The program that filled the disk may take them first.
     const SLICE: u64 = 128 << 10;
 
-    /// That of the queue in this file.
+    /// Returns the reserve of this queue file.
     pub(crate) fn of(queue: &Path) -> Self {
         Self(beside(queue, ".reserve"))
     }
 
-    /// Whether so many bytes can be written beside the reserve, which is made whole if it is not.
+    /// Whether this many bytes fit on the disk in addition to the reserve. Refills the reserve if necessary.
     pub(crate) fn leaves(&self, bytes: u64) -> bool {
         let Ok(disk) = rustix::fs::statvfs(parent(&self.0)) else {
             return true;
@@ -192,7 +192,7 @@ impl Reserve {
         free >= bytes.saturating_add(missing) && (missing == 0 || self.fill().is_some())
     }
 
-    /// Does something again with more and more of the reserve while it fails for want of room, and takes back what is left.
+    /// Retries an operation that fails on a full disk, releasing more of the reserve each time. Then reclaims the unused space.
     pub(crate) fn spend<T>(&self, mut work: impl FnMut() -> Result<T>) -> Result<T> {
         let is_full = |done: &Result<T>| matches!(done, Err(Error::DiskFull { .. }));
         let mut done = work();
@@ -219,7 +219,7 @@ impl Reserve {
         file.sync_all().ok()
     }
 
-    /// Takes what is missing. Nothing if that fails, and then it keeps what it got.
+    /// Refills the reserve. On failure, keeps what it has written and returns `None`.
     fn fill(&self) -> Option<()> {
         let (file, held) = self.hold()?;
         let missing = usize::try_from(Self::BYTES.saturating_sub(held)).ok()?;
@@ -230,7 +230,7 @@ impl Reserve {
         file.sync_all().and(written).ok()
     }
 
-    /// The file, locked, and its length.
+    /// Returns the locked file and its length.
     fn hold(&self) -> Option<(File, u64)> {
         let file = open(&self.0).ok()?;
         file.lock().ok()?;

@@ -1,7 +1,7 @@
-//! The folder of a device, laid out as `umbel device` does it.
+//! The device directory, with the same layout as `umbel device` uses.
 //!
-//! The key is written first and the certificate last: a folder without a certificate is that of a device that still has to be
-//! provisioned, whatever else is in it.
+//! The key is written first and the certificate last. A directory without a certificate is not provisioned, regardless of its
+//! other files.
 
 use std::{
     collections::BTreeMap,
@@ -21,28 +21,28 @@ use crate::{
 
 pub(crate) const KEY: &str = "certs/device.key";
 pub(crate) const CERTIFICATE: &str = "certs/device.pem";
-/// A renewed certificate that has not worked yet.
+/// A renewed certificate that has not been used successfully yet.
 pub(crate) const NEXT_CERTIFICATE: &str = "certs/device.next.pem";
 pub(crate) const AUTHORITIES: &str = "certs/ca_chain.pem";
-/// Certificates of fleet provisioning that wait for the device's name.
+/// Certificates from fleet provisioning that are not registered to a device yet.
 pub(crate) const CLAIMS: &str = "certs/claims.json";
-/// Held by whoever provisions, `umbel device` included.
+/// Locked during provisioning, also by `umbel device`.
 pub(crate) const PROVISIONING_LOCK: &str = "certs/lock";
 pub(crate) const CONFIGURATION: &str = "config/device_config.json";
-/// The file to go back to while another configuration is on trial.
+/// The rollback file, kept while a new configuration is tested.
 pub(crate) const LAST_GOOD: &str = "config/last_good.json";
 pub(crate) const QUEUE: &str = "data/pending_events.db";
-/// Held by the client that runs, which writes into it how it is.
+/// Locked by the running client, which writes its status into it.
 pub(crate) const CLIENT: &str = "data/client.lock";
 pub(crate) const TRIALS: &str = "data/configuration.json";
 pub(crate) const COMMAND: &str = "data/command.json";
 pub(crate) const JOB: &str = "data/job.json";
-/// The server's time when it was last noted.
+/// The last recorded server time.
 pub(crate) const CLOCK: &str = "data/clock.json";
-/// A copy of [`Home`]: a configuration file that somebody has spoilt must not cut the device off.
+/// A copy of [`Home`], so that the device can still connect if its configuration file is damaged.
 const HOME: &str = "data/home.json";
 
-/// Members of the configuration file that are not the configuration's to say.
+/// Fields of the configuration file that a configuration cannot change.
 const RESERVED: [&str; 6] = [
     "device_id",
     "broker_url",
@@ -51,7 +51,7 @@ const RESERVED: [&str; 6] = [
     "broker_door",
     "config_version",
 ];
-/// The value of `broker_ca` for the authorities of the system.
+/// The value of `broker_ca` that selects the system's CAs.
 pub(crate) const SYSTEM: &str = "system";
 
 pub(crate) type Object = Map<String, Value>;
@@ -59,7 +59,7 @@ pub(crate) type Object = Map<String, Value>;
 #[derive(Clone, Debug)]
 pub(crate) struct Folder(PathBuf);
 
-/// Who a device is and where it goes, as the configuration file has it.
+/// The device ID and server settings in the configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Home {
@@ -74,7 +74,7 @@ pub(crate) struct Home {
     pub(crate) broker_door: Option<RenewalDoor>,
 }
 
-/// Where a device renews, if not by registering again.
+/// The renewal method, if the device does not renew by registering again.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RenewalDoor {
@@ -95,7 +95,7 @@ impl Home {
         address.map(Broker::parse).transpose()
     }
 
-    /// What the configuration file holds with this `desired` of the shadow.
+    /// Builds the content of the configuration file from the shadow's `desired` section.
     pub(crate) fn file_with(&self, desired: &Object) -> Object {
         let mut file = desired.clone();
         file.retain(|name, _| !RESERVED.contains(&name.as_str()));
@@ -137,7 +137,7 @@ impl Folder {
         files::lock(&self.file(name))?.ok_or(Error::InUse { dir })
     }
 
-    /// Keeps other clients out, and wipes what the one before has said of itself.
+    /// Locks out other clients, and clears the previous client's status.
     pub(crate) fn lock_client(&self) -> Result<File> {
         self.lock(CLIENT)
             .inspect(|file| Live::default().write(file))
@@ -167,14 +167,14 @@ impl Folder {
         files::write_json(&path, home)
     }
 
-    /// Whether the configuration file says this, whatever it says of the device's home.
+    /// Whether the configuration file has this content, ignoring the reserved fields.
     pub(crate) fn holds(&self, desired: &Object) -> bool {
         let mut body = desired.clone();
         body.retain(|name, _| !RESERVED.contains(&name.as_str()));
         self.desired().is_ok_and(|file| file == body)
     }
 
-    /// The configuration in the file, as `desired` of the shadow had it.
+    /// Reads the configuration file, in the format of the shadow's `desired` section.
     pub(crate) fn desired(&self) -> Result<Object> {
         let mut file: Object = files::read_json(&self.file(CONFIGURATION))?.unwrap_or_default();
         if let Some(version) = file.remove("config_version") {

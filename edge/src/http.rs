@@ -1,4 +1,4 @@
-//! Requests to the API, over the TLS of [`crate::tls`].
+//! HTTP API requests, with TLS from [`crate::tls`].
 
 use std::{
     io::{Read as _, Write as _},
@@ -28,20 +28,20 @@ use crate::{
     tls::Failure,
 };
 
-/// The whole enrolment list of a large site fits.
+/// Large enough for the whole enrollment list of a large site.
 const ANSWER_BYTES_MAX: u64 = 256 << 20;
 /// One TLS record.
 const BUFFER_BYTES: usize = 16 << 10;
 /// A node closes a connection after 20 idle seconds.
 const IDLE_MAX: Duration = Duration::from_secs(15);
-/// A wrong `Retry-After` must not silence a device for days.
+/// Upper limit, so that a wrong `Retry-After` cannot pause a device for days.
 const RETRY_AFTER_MAX: Duration = Duration::from_hours(1);
-/// The time for a request grows with its size, as on a line this slow.
+/// The slowest link assumed. A request's timeout grows with its size at this rate.
 const BYTES_PER_SECOND_MIN: usize = 2000;
 
 pub(crate) const JSON: &str = "application/json";
 
-/// What the server answered to [`Client::request`](crate::Client::request).
+/// The server's response to [`Client::request`](crate::Client::request).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Response {
@@ -49,18 +49,18 @@ pub struct Response {
     pub status: u16,
     /// The body.
     pub body: Vec<u8>,
-    /// How long the server wants to be left alone; an hour at most.
+    /// The delay from the `Retry-After` header, limited to one hour.
     pub retry_after: Option<Duration>,
 }
 
 impl Response {
-    /// The body as JSON.
+    /// Parses the body as JSON.
     pub fn json(&self) -> Result<Value> {
         let wrong = |error| Error::protocol(format_args!("it is not JSON: {error}"));
         serde_json::from_slice(&self.body).map_err(wrong)
     }
 
-    /// Itself if the status is 2xx, else the refusal in the server's words.
+    /// Returns the response if its status is 2xx, or else an error with the server's message.
     pub(crate) fn success(self) -> Result<Self> {
         if (200..300).contains(&self.status) {
             return Ok(self);
@@ -77,7 +77,7 @@ impl Response {
     }
 }
 
-/// The API of one server, as one caller. Clones share their connections.
+/// An API client for one server and one identity. Clones share their connections.
 #[derive(Clone)]
 pub(crate) struct Http {
     agent: Agent,
@@ -119,7 +119,7 @@ impl Http {
         }
     }
 
-    /// Shows a token with each request.
+    /// Sends a bearer token with each request.
     pub(crate) fn with_token(self, token: &str) -> Result<Self> {
         if !self.server.is_private() {
             let reason = "over http:// everybody on the way could read it; use https://";
@@ -136,7 +136,7 @@ impl Http {
         Ok(self)
     }
 
-    /// Asks once. A body comes with its content type.
+    /// Sends a request without retries. `body` is the content type and the bytes.
     pub(crate) fn send(
         &self,
         method: &str,
@@ -182,12 +182,12 @@ impl Http {
         })
     }
 
-    /// Ends the requests that are on their way.
+    /// Aborts the requests in flight.
     pub(crate) fn shut_down(self) {
         self.agent.shutdown();
     }
 
-    /// `Retry-After` is seconds or a date.
+    /// Parses `Retry-After`, which is a number of seconds or a date.
     fn rest(&self, text: &str) -> Option<Duration> {
         let seconds = text.trim().parse().ok().map(Duration::from_secs);
         let date = || Some(clock::duration(clock::http_date(text)? - self.clock.now()));
@@ -204,7 +204,7 @@ impl Http {
     }
 }
 
-/// Puts our TLS on a connection of `ureq`, whose own cannot be told the time.
+/// Adds this crate's TLS to a `ureq` connection. The built-in TLS of `ureq` cannot use a custom clock.
 #[derive(Debug)]
 struct Tls {
     tls: Arc<ClientConfig>,

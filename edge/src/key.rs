@@ -1,4 +1,4 @@
-//! The private key of a device: made here or brought along, plain or encrypted.
+//! The device's private key: generated or imported, and optionally encrypted.
 
 use std::{
     fs::{self, Permissions},
@@ -20,7 +20,7 @@ use crate::{
 
 const PLAIN: &str = "PRIVATE KEY";
 const ENCRYPTED: &str = "ENCRYPTED PRIVATE KEY";
-/// Rounds of PBKDF2, which a small ARM core pays at each start. scrypt would take more memory than all the rest.
+/// PBKDF2 rounds, which a small ARM core computes at each start. scrypt would use more memory than the rest of the program.
 const ROUNDS: u32 = 100_000;
 
 const RSA: &[u64] = &[1, 2, 840, 113_549, 1, 1, 1];
@@ -28,7 +28,7 @@ const EC: &[u64] = &[1, 2, 840, 10045, 2, 1];
 const P256: &[u64] = &[1, 2, 840, 10045, 3, 1, 7];
 const P384: &[u64] = &[1, 3, 132, 0, 34];
 
-/// A key that TLS can sign with.
+/// A private key for TLS client authentication.
 pub(crate) struct Key {
     pkcs8: Zeroizing<Vec<u8>>,
     public: Vec<u8>,
@@ -60,7 +60,7 @@ impl Key {
         key.ok_or_else(|| wrong("the key is not P-256, P-384, Ed25519 or RSA from 2,048 bits"))
     }
 
-    /// Reads the device's own key, and protects it if it came without.
+    /// Reads the device's own key. Encrypts it if there is a secret, and restricts its permissions.
     pub(crate) fn own(path: &Path, secret: Option<&Secret>) -> Result<Self> {
         let key = Self::read(path, secret)?;
         if secret.is_some() && !key.was_encrypted {
@@ -75,7 +75,8 @@ impl Key {
         Ok(key)
     }
 
-    /// The device's own key. A new one is on disk before anybody hears of it: the server knows a device by its key.
+    /// Reads or generates the device's key. A new key is saved before it is used, because the server identifies a device by its
+    /// key.
     pub(crate) fn own_or_new(path: &Path, secret: Option<&Secret>) -> Result<Self> {
         if files::exists(path)? {
             return Self::own(path, secret);
@@ -99,12 +100,12 @@ impl Key {
         files::write(path, text.as_bytes(), PRIVATE)
     }
 
-    /// Whether a certificate is for this key.
+    /// Whether a certificate matches this key.
     pub(crate) fn fits(&self, chain: &Chain) -> bool {
         self.public == chain.public_key
     }
 
-    /// A request for a certificate (PKCS #10).
+    /// Creates a CSR (PKCS #10).
     pub(crate) fn request(&self, common_name: &str) -> Result<CertificateSigningRequest> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -116,7 +117,7 @@ impl Key {
         request.map_err(|error| Error::invalid("the request for a certificate", error))
     }
 
-    /// The same in PEM.
+    /// Creates a CSR in PEM format.
     pub(crate) fn request_pem(&self, common_name: &str) -> Result<String> {
         Ok(pem("CERTIFICATE REQUEST", self.request(common_name)?.der()))
     }
@@ -135,7 +136,7 @@ impl Key {
     }
 }
 
-/// A key of an older format as PKCS #8 (RFC 5208, 5).
+/// Converts a key in an older format to PKCS #8 (RFC 5208, section 5).
 fn wrap(algorithm: &[u64], curve: Option<&[u64]>, key: &[u8]) -> Zeroizing<Vec<u8>> {
     Zeroizing::new(yasna::construct_der(|writer| {
         writer.write_sequence(|info| {

@@ -1,9 +1,11 @@
-//! The device's side of Umbel: a certificate that is renewed in time, configurations that go back by themselves, commands and
-//! jobs that run at most once, and a queue on disk that outlives power cuts and months without a network.
+//! Umbel's device SDK and agent.
 //!
-//! All that a device has lies in one folder. [`Provisioning`] fills it, a [`Client`] works in it, and [`Status`] reads it, also
-//! from another process. Calls block and need no async runtime; handles can be shared between threads. The crate logs with
-//! `tracing`, and runs on Unix.
+//! It provisions the device and renews its certificate, rolls back configurations that fail, and runs commands and jobs at most
+//! once. Its disk queue survives power failures and months without a network.
+//!
+//! All state of a device is stored in one directory. [`Provisioning`] sets it up, a [`Client`] uses it, and [`Status`] reads it,
+//! also from another process. Calls are blocking and need no async runtime. Handles can be shared between threads. The crate logs
+//! with `tracing` and runs on Unix.
 //!
 //! ```no_run
 //! use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The program `umbel-edge`.
+//! The `umbel-edge` program.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! A value that threads change and wait for.
+//! A shared value that threads can change and wait on.
 
 use std::time::{Duration, Instant};
 
@@ -12,19 +12,19 @@ pub(crate) struct Monitor<T> {
 }
 
 impl<T> Monitor<T> {
-    /// Looks at it, or changes what nobody waits for.
+    /// Accesses the value without waking waiters.
     pub(crate) fn with<R>(&self, look: impl FnOnce(&mut T) -> R) -> R {
         look(&mut self.value.lock())
     }
 
-    /// Changes it, and wakes all who wait.
+    /// Changes the value and wakes all waiters.
     pub(crate) fn update<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
         let result = self.with(change);
         self.changed.notify_all();
         result
     }
 
-    /// Waits until `look` finds something; `Duration::MAX` is for ever.
+    /// Waits until `look` returns `Some`. `Duration::MAX` means no timeout.
     pub(crate) fn wait<R>(
         &self,
         within: Duration,
@@ -47,7 +47,7 @@ impl<T> Monitor<T> {
     }
 }
 
-/// Lets time pass.
+/// Blocks the current thread.
 #[expect(
     clippy::disallowed_methods,
     reason = "a plain thread has no runtime to block"

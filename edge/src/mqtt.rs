@@ -1,7 +1,7 @@
-//! One MQTT 5 connection, for plain threads.
+//! One MQTT 5 connection with a blocking interface.
 //!
-//! It never reconnects and never sends anything again: the queue on disk decides that. One packet at a time waits for its
-//! acknowledgement, so that a message that the server refuses for the moment is not overtaken by the next.
+//! It never reconnects or resends: retries are up to the disk queue. Only one packet is unacknowledged at a time, so the next
+//! message cannot overtake one that the server rejects temporarily.
 
 use std::{sync::Arc, thread, time::Duration};
 
@@ -27,31 +27,31 @@ use crate::{
     Error, Result, address::Broker, clock::Clock, error::line, monitor::Monitor, tls::Failure,
 };
 
-/// Short enough for the address translation of mobile networks.
+/// Short enough for the NAT timeouts of mobile networks.
 const KEEP_ALIVE: Duration = Duration::from_mins(1);
 /// More than the largest shadow with its metadata.
 const INCOMING_BYTES_MAX: u32 = 1 << 20;
-/// rumqttc sets memory aside for so many packets, and for 65,535 if it is not told.
+/// rumqttc preallocates memory for this many packets. Its default is 65,535.
 const IN_FLIGHT: u16 = 4;
-/// What a PUBLISH has beside topic and payload, at most.
+/// Maximum size of a PUBLISH packet without its topic and payload.
 const HEADER_BYTES: usize = 10;
-/// How long a DISCONNECT may take to leave.
+/// Timeout for sending DISCONNECT.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// Takes the messages that answer no request, by topic and payload. It must not block.
+/// Receives the topic and payload of each message that is not a response. Must not block.
 pub(crate) type Inbox = Box<dyn Fn(&str, &[u8]) + Send>;
 
-/// A connection, which ends when it is dropped.
+/// A connection. Dropping it disconnects.
 pub(crate) struct Link {
     client: AsyncClient,
     line: Arc<Line>,
-    /// Held from a packet to its acknowledgement.
+    /// Held from sending a packet until its acknowledgment.
     turn: Mutex<()>,
     server: String,
     timeout: Duration,
 }
 
-/// What callers share with the thread of the connection.
+/// State that callers share with the connection's thread.
 #[derive(Default)]
 struct Line {
     state: Monitor<State>,
@@ -61,9 +61,9 @@ struct Line {
 
 #[derive(Default)]
 struct State {
-    /// The largest packet that the server takes, once it has let the device in.
+    /// The server's maximum packet size. Set when the server accepts the connection.
     packet_bytes_max: Option<usize>,
-    /// The client id, if the server has chosen it.
+    /// The client ID, if the server assigned it.
     assigned_id: Option<String>,
     end: Option<Failure>,
     acknowledgement: Option<Result<()>>,
@@ -71,7 +71,7 @@ struct State {
     waiters_made: u64,
 }
 
-/// A request that waits for its answer.
+/// A request that waits for its response.
 struct Waiter {
     number: u64,
     accepted: String,
@@ -81,7 +81,7 @@ struct Waiter {
 }
 
 impl Link {
-    /// Begins to connect; [`Link::wait_open`] says how it went.
+    /// Starts to connect. [`Link::wait_open`] returns the result.
     pub(crate) fn dial(
         (broker, tls): (&Broker, Arc<ClientConfig>),
         clock: &Arc<Clock>,
@@ -137,7 +137,7 @@ impl Link {
         self.line.state.with(|state| state.assigned_id.clone())
     }
 
-    /// Waits until it has ended, and says why.
+    /// Waits until the connection closes, and returns the reason.
     pub(crate) fn wait_end(&self) -> Error {
         loop {
             if let Err(why) = self.wait::<()>(Duration::MAX, |_| None) {
@@ -146,13 +146,13 @@ impl Link {
         }
     }
 
-    /// Subscribes. What the policy does not allow is logged and done without.
+    /// Subscribes. Subscriptions that the policy denies are logged and skipped.
     pub(crate) fn subscribe(&self, filters: &[String]) -> Result<()> {
         let filters = filters.iter().map(|one| Filter::new(one, QoS::AtLeastOnce));
         self.exchange(|| self.client.try_subscribe_many(filters).map_err(Box::new))
     }
 
-    /// Publishes with QoS 1, and waits for the acknowledgement.
+    /// Publishes with QoS 1, and waits for the acknowledgment.
     pub(crate) fn publish(&self, topic: &str, payload: Vec<u8>) -> Result<()> {
         let most = self.line.state.with(|state| state.packet_bytes_max);
         let size = topic.len() + payload.len() + HEADER_BYTES;
@@ -168,13 +168,13 @@ impl Link {
         })
     }
 
-    /// Asks as AWS is asked: the answer comes on `accepted` or `rejected` below the topic.
+    /// Sends an AWS-style request. The response arrives on the subtopic `accepted` or `rejected`.
     pub(crate) fn request(&self, topic: &str, body: &Value) -> Result<Value> {
         let answers = |word| format!("{topic}/{word}");
         self.request_on(topic, body, answers)
     }
 
-    /// The same, where `answers` makes the topic of the answer from one of these words.
+    /// Sends a request. `answers` builds the response topics from `accepted` and `rejected`.
     pub(crate) fn request_on(
         &self,
         topic: &str,
@@ -204,7 +204,7 @@ impl Link {
         answer
     }
 
-    /// Says goodbye if it can, and ends.
+    /// Sends DISCONNECT if possible, and closes the connection.
     pub(crate) fn close(&self) {
         let is_open = |state: &mut State| state.packet_bytes_max.is_some() && state.end.is_none();
         if self.line.state.with(is_open) && self.client.try_disconnect().is_ok() {
@@ -248,7 +248,7 @@ impl Drop for Link {
 }
 
 impl Line {
-    /// Ends the connection. The first cause counts.
+    /// Closes the connection. Only the first reason is kept.
     fn end(&self, why: Failure) {
         self.state.update(|state| {
             state.end.get_or_insert(why);
@@ -327,7 +327,7 @@ impl Line {
 }
 
 impl State {
-    /// Gives a message to the request that waits for it, if any does.
+    /// Passes a message to the request that waits for it, if any.
     fn answer(&mut self, topic: &str, payload: &[u8], clock: &Clock) -> bool {
         let waiters = self.waiters.iter_mut();
         let mut waiters = waiters
@@ -375,7 +375,7 @@ fn verdict(told: &PubAck) -> Result<()> {
     Err(Error::refused(status, &words))
 }
 
-/// Shadows, jobs, commands and provisioning each have their own names for the same.
+/// Parses an error response. Shadows, jobs, commands and provisioning use different field names.
 fn rejection(body: &Value) -> Error {
     let text = |names: &[&str]| names.iter().find_map(|name| body.get(name)?.as_str());
     let mut numbers = ["code", "statusCode"].into_iter();

@@ -1,4 +1,4 @@
-//! Where the passphrase of a key comes from.
+//! Passphrase sources for the private key.
 
 use std::{
     ffi::OsString,
@@ -11,10 +11,10 @@ use zeroize::Zeroizing;
 
 use crate::{Error, Result, error::line};
 
-/// What the device's key is encrypted with: a passphrase, or a key store that has one.
+/// The source of the passphrase that encrypts the device's private key, such as a file or a key store.
 ///
-/// The key is PKCS #8 with PBKDF2 and AES-256, which `openssl pkey` reads. Of a file, a credential or the output of a command,
-/// one line break at the end is left out.
+/// The key format is PKCS #8 with PBKDF2 and AES-256, which `openssl pkey` can read. One trailing line break is removed from a
+/// file, a credential or a command's output.
 ///
 /// ```
 /// use umbel_edge::Secret;
@@ -33,17 +33,17 @@ enum Source {
 }
 
 impl Secret {
-    /// This text.
+    /// Uses this string as the passphrase.
     pub fn passphrase(passphrase: &str) -> Self {
         Self(Source::Passphrase(Zeroizing::new(passphrase.to_owned())))
     }
 
-    /// What a file holds.
+    /// Reads the passphrase from a file.
     pub fn file(path: impl AsRef<Path>) -> Self {
         Self(Source::File(path.as_ref().to_owned()))
     }
 
-    /// What a program prints. No shell is involved.
+    /// Runs a program, without a shell, and uses its output as the passphrase.
     pub fn command(
         program: impl Into<OsString>,
         arguments: impl IntoIterator<Item = impl Into<OsString>>,
@@ -52,7 +52,7 @@ impl Secret {
         Self(Source::Command(program.into(), arguments))
     }
 
-    /// A credential that systemd gives the service (`LoadCredentialEncrypted=`).
+    /// Reads the passphrase from a systemd credential of the service (`LoadCredentialEncrypted=`).
     pub fn systemd_credential(name: &str) -> Self {
         Self(Source::Credential(name.to_owned()))
     }

@@ -1,4 +1,4 @@
-//! How a device is, for people and for monitoring.
+//! Device status, for operators and monitoring.
 
 use std::{
     fmt,
@@ -23,10 +23,10 @@ use crate::{
     queue::Lane,
 };
 
-/// The size of what a client writes of itself. It is always the same, so that a full disk has room for it.
+/// Size of the status that a client writes. It is fixed, so that the write succeeds on a full disk.
 const LIVE_BYTES: usize = 8192;
 
-/// How a device is. It prints as a few lines for people.
+/// The status of a device. `Display` prints a short summary.
 ///
 /// ```no_run
 /// let status = umbel_edge::Status::read("/var/lib/door")?;
@@ -38,47 +38,47 @@ const LIVE_BYTES: usize = 8192;
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct Status {
-    /// Its name.
+    /// The device ID.
     pub device_id: Option<String>,
-    /// Whether a client works in the folder.
+    /// Whether a client is running in the directory.
     pub is_running: bool,
-    /// Whether MQTT is connected; for a client without MQTT, whether its last delivery has worked.
+    /// Whether MQTT is connected. For a client without MQTT, whether its last delivery succeeded.
     pub is_connected: bool,
-    /// Where it connects to.
+    /// The address that the client connects to.
     pub server: Option<String>,
-    /// For how long it has been connected, or not.
+    /// Time since the client connected or disconnected.
     pub since_seconds: Option<u64>,
-    /// Why it is not connected.
+    /// Why the client is not connected.
     pub connection_error: Option<String>,
-    /// Why the queue is not being emptied.
+    /// Why queue delivery is failing.
     pub delivery_error: Option<String>,
-    /// Why the certificate is not renewed.
+    /// Why certificate renewal is failing.
     pub renewal_error: Option<String>,
-    /// By how much the system's clock is ahead of the server's, if that is a minute or more either way.
+    /// How far the system clock is ahead of the server's (negative if behind). `None` unless the offset is at least a minute.
     pub clock_offset_seconds: Option<i64>,
-    /// Its certificate.
+    /// The device certificate.
     pub certificate: Option<Identity>,
-    /// Its configuration.
+    /// The configuration versions.
     pub configuration: ConfigurationStatus,
-    /// Its queue.
+    /// The queue statistics.
     pub queue: QueueStats,
 }
 
-/// Which versions of the configuration a device has dealt with.
+/// The confirmed, tested and failed configuration versions of a device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ConfigurationStatus {
-    /// The last one that has proved itself.
+    /// The last version that passed its test.
     pub confirmed: Option<String>,
-    /// The one that is being tried.
+    /// The version that is being tested.
     pub on_trial: Option<String>,
-    /// The one that the device has gone back from.
+    /// The version that was rolled back.
     pub failed: Option<String>,
-    /// Why.
+    /// The reason for the rollback.
     pub failure: Option<String>,
 }
 
-/// What only the running client knows.
+/// The part of the status that only the running client knows.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Live {
@@ -89,7 +89,7 @@ pub(crate) struct Live {
     events_error: Option<String>,
     messages_error: Option<String>,
     pub(crate) renewal_error: Option<String>,
-    /// By the server's clock.
+    /// The boot time by the server's clock.
     booted_at: Option<i64>,
 }
 
@@ -102,7 +102,7 @@ impl Live {
         self.connection_error = state.err();
     }
 
-    /// Unless it only wavers: each change is a write.
+    /// Ignores small fluctuations, because each change causes a write.
     pub(crate) fn set_booted_at(&mut self, at: Option<i64>) {
         if self
             .booted_at
@@ -128,7 +128,7 @@ impl Live {
         }
     }
 
-    /// Nothing if no client holds the file.
+    /// Returns `None` if no client has locked the file.
     fn read(path: &Path) -> Result<Option<Self>> {
         let file = match File::open(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -151,7 +151,7 @@ impl Live {
 }
 
 impl Status {
-    /// Reads the folder of a device, whether or not a client works in it. It needs no passphrase and no network.
+    /// Reads the status from a device directory, whether or not a client is running. This needs no passphrase and no network.
     pub fn read(dir: impl AsRef<Path>) -> Result<Self> {
         let folder = Folder::new(dir.as_ref());
         let live = Live::read(&folder.file(folder::CLIENT))?;
@@ -197,7 +197,7 @@ impl Status {
         })
     }
 
-    /// What needs attention now, a sentence each. Empty if all is well.
+    /// Returns one sentence for each current problem. Empty if the device is healthy.
     pub fn problems(&self) -> Vec<String> {
         let ConfigurationStatus {
             failed, failure, ..
@@ -225,7 +225,7 @@ impl Status {
         all.into_iter().flatten().collect()
     }
 
-    /// Milliseconds until a certificate ends.
+    /// Returns the milliseconds until a certificate expires.
     fn left(&self, certificate: &Identity) -> i64 {
         let now = clock::system() - self.clock_offset_seconds.unwrap_or(0) * 1000;
         clock::millis_of(certificate.not_after) - now

@@ -1,4 +1,4 @@
-//! TLS for both HTTPS and MQTT: what is spoken, whom a device believes when its clock is wrong, and why it failed.
+//! TLS for HTTPS and MQTT: protocol settings, server verification with a wrong clock, and classification of failures.
 
 use std::{error::Error as StdError, io, sync::Arc};
 
@@ -25,21 +25,21 @@ use crate::{
     key::Key,
 };
 
-/// Certificates of a chain that may each begin later than the one before.
+/// Maximum number of certificates in a chain whose validity can each start later than the previous one's.
 const CHAIN_MAX: usize = 4;
 
-/// Whom a device believes that it is the server.
+/// The CAs that the device trusts to identify the server.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trust {
     pub(crate) authorities: Vec<Der>,
-    /// Also those that the system knows.
+    /// Also trust the system's CAs.
     pub(crate) has_system: bool,
-    /// Anybody.
+    /// Skip verification.
     pub(crate) is_blind: bool,
 }
 
 impl Trust {
-    /// The settings of a connection in which the device shows this certificate, or none.
+    /// Builds the TLS configuration, with an optional client certificate.
     pub(crate) fn config(
         &self,
         clock: &Arc<Clock>,
@@ -93,10 +93,10 @@ fn provider() -> CryptoProvider {
     }
 }
 
-/// The checks of rustls, at the best time that the device knows.
+/// Runs the checks of rustls with the device's best estimate of the time.
 #[derive(Debug)]
 struct Verifier {
-    /// None: anybody is believed.
+    /// `None` accepts any server.
     roots: Option<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
     clock: Arc<Clock>,
@@ -163,7 +163,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Why a connection did not come about, or ended.
+/// Why a connection failed or closed.
 #[derive(Clone, Debug)]
 pub(crate) enum Failure {
     Unreachable(String),
@@ -172,7 +172,7 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// By the innermost cause, which is what people can act on.
+    /// Classifies an error by its root cause, which is what an operator can act on.
     pub(crate) fn of(error: &(dyn StdError + 'static)) -> Self {
         let mut cause = error;
         loop {

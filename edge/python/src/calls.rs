@@ -1,7 +1,7 @@
-//! The crate's handlers, as questions that threads of Python fetch and answer.
+//! Passes handler calls from the crate's threads to Python threads, and the results back.
 //!
-//! An interpreter that ends stops its other threads where they stand, by unwinding them; through frames of Rust that aborts the
-//! process. So a thread of the crate only waits here, and the handler runs in a thread that Python has made.
+//! When the interpreter exits, it stops its other threads by unwinding them. Unwinding through Rust frames aborts the process. A
+//! thread of the crate therefore only waits here, and the handler runs on a thread that Python created.
 
 use std::sync::mpsc::{self, Receiver, SyncSender};
 
@@ -11,7 +11,7 @@ use umbel_edge::{ClientBuilder, Execution, Outcome};
 
 use crate::convert::invalid;
 
-/// The name of a kind of handler, and for deltas that of the shadow.
+/// The handler kind and, for deltas, the shadow name.
 pub(crate) type Hook = (String, Option<String>);
 
 /// One call of a handler.
@@ -64,7 +64,7 @@ impl Answer {
     }
 }
 
-/// Where calls are put; `None` says that the client has stopped.
+/// Sender of handler calls. `None` signals that the client has stopped.
 pub(crate) type Calls = SyncSender<Option<Call>>;
 
 struct Caller {
@@ -96,12 +96,12 @@ impl Caller {
     }
 }
 
-/// Each caller waits for its answer, so there are no more calls than the crate has threads.
+/// Creates the call channel. Each caller waits for its result, so the crate's thread count bounds the pending calls.
 pub(crate) fn channel() -> (Calls, Receiver<Option<Call>>) {
     mpsc::sync_channel(1)
 }
 
-/// Lets the client call Python for this hook.
+/// Registers a handler that calls Python for this hook.
 pub(crate) fn connect(
     builder: ClientBuilder,
     hook: Hook,

@@ -21,7 +21,7 @@ use crate::{
     wait::{briefly, interruptibly},
 };
 
-/// A status as JSON, its problems, and its text.
+/// A status as JSON, as a list of problems, and as text.
 type Told = (String, Vec<String>, String);
 
 #[derive(FromPyObject)]
@@ -86,14 +86,14 @@ impl Options {
     }
 }
 
-/// Stopping waits for handlers, which need the GIL, and Python holds the GIL when it frees an object. So a thread of its own
-/// stops the client, once `keep_running` is dropped.
+/// Runs the client. Stopping waits for handlers, which need the GIL, but Python holds the GIL when it frees an object. A separate
+/// thread therefore stops the client when `keep_running` is dropped.
 #[pyclass(frozen, module = "umbel_edge._native")]
 pub(crate) struct Client {
     inner: Arc<umbel_edge::Client>,
     calls: Mutex<Receiver<Option<Call>>>,
     keep_running: Mutex<Option<SyncSender<()>>>,
-    /// Its sender is dropped when the client has stopped.
+    /// Disconnects when the client has stopped.
     stopped: Mutex<Receiver<()>>,
 }
 
@@ -225,7 +225,7 @@ impl Client {
     }
 }
 
-/// An answer of the server.
+/// An HTTP response from the server.
 #[pyclass(frozen, module = "umbel_edge")]
 pub(crate) struct Response(umbel_edge::Response);
 
@@ -246,7 +246,7 @@ impl Response {
         self.0.retry_after.map(|pause| pause.as_secs_f64())
     }
 
-    /// The body as JSON.
+    /// Parses the body as JSON.
     fn json<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
         let text = self.0.json().map_err(raise)?.to_string();
         py.import("json")?.call_method1("loads", (text,))

@@ -1,4 +1,4 @@
-//! Errors, JSON and durations, between the crate and Python.
+//! Converts errors, JSON and durations between the crate and Python.
 
 use std::{fmt::Display, time::Duration};
 
@@ -7,10 +7,10 @@ use serde::Serialize;
 use serde_json::Value;
 use umbel_edge::Error;
 
-/// Longer times could not be added to an instant.
+/// Upper limit of a duration. Adding a longer one to an instant could overflow.
 const SECONDS_MAX: f64 = 1e9;
 
-/// An exception of `umbel_edge.errors`.
+/// Creates an exception of a class in `umbel_edge.errors`.
 pub(crate) fn exception(class: &str, text: impl Display, is_transient: bool) -> PyErr {
     let made = Python::attach(|py| {
         let class = py.import("umbel_edge.errors")?.getattr(class)?;
@@ -25,7 +25,7 @@ pub(crate) fn invalid(text: impl Display) -> PyErr {
     exception("InvalidError", text, false)
 }
 
-/// The exception for the cause of an error.
+/// Converts an error to the matching exception.
 pub(crate) fn raise(error: Error) -> PyErr {
     let class = match &error {
         Error::Invalid { .. } => "InvalidError",

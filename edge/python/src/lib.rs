@@ -1,8 +1,8 @@
-//! The Python binding of `umbel-edge`: the module `umbel_edge._native`, which `python/umbel_edge` wraps and `_native.pyi` there
-//! describes.
+//! Python binding of `umbel-edge`: the module `umbel_edge._native`. `python/umbel_edge` wraps it, and `_native.pyi` there
+//! declares its types.
 //!
-//! Two rules keep the interpreter sound. Nothing waits while it holds the GIL ([`wait`]), and no thread of the crate runs Python
-//! ([`calls`]). JSON crosses as text.
+//! Two rules keep the interpreter safe: no call blocks while it holds the GIL ([`wait`]), and no thread of the crate runs Python
+//! code ([`calls`]). JSON is passed as text.
 #![expect(
     clippy::needless_pass_by_value,
     reason = "PyO3 makes owned values of Python's arguments"
@@ -37,7 +37,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(run_program, module)?)
 }
 
-/// Runs the program `umbel-edge`, and gives its exit code.
+/// Runs the `umbel-edge` program and returns its exit code.
 #[pyfunction]
 fn run_program(py: Python<'_>, arguments: Vec<OsString>) -> u8 {
     py.detach(|| umbel_edge::cli::run(arguments))

@@ -1,4 +1,4 @@
-//! What the crate logs, as records that a thread of Python fetches for `logging`.
+//! Buffers the crate's log records until a Python thread passes them to `logging`.
 
 use std::{
     fmt::{self, Write as _},
@@ -14,10 +14,10 @@ use tracing_subscriber::{
     layer::{Context, SubscriberExt as _},
 };
 
-/// Records that wait. More are dropped: a slow log must not hold the device up.
+/// Maximum number of buffered records. Further ones are dropped, so that slow logging does not block the device.
 const RECORDS_MAX: usize = 1024;
 
-/// A level as `logging` numbers them, and the text.
+/// A `logging` level number and the message.
 type Record = (u8, String);
 
 struct Forwarder(SyncSender<Record>);
@@ -42,7 +42,7 @@ impl<S: Subscriber> Layer<S> for Forwarder {
     }
 }
 
-/// The first one that is made gets the records of the process.
+/// Source of log records. Only the first instance in a process receives them.
 #[pyclass(frozen, module = "umbel_edge._native")]
 pub(crate) struct Log(Mutex<Receiver<Record>>);
 

@@ -1,4 +1,4 @@
-//! How a device gets its certificate.
+//! Device provisioning.
 
 use std::{collections::BTreeMap, ffi::OsString, path::PathBuf};
 
@@ -10,37 +10,37 @@ use crate::{
     wait::interruptibly,
 };
 
-/// What lets a device in, and by which way.
+/// A provisioning method with its credentials.
 #[pyclass(frozen, module = "umbel_edge")]
 pub(crate) struct Door(umbel_edge::Door);
 
 #[pymethods]
 impl Door {
-    /// Registration with a maker's certificate for bootstrap.
+    /// Register with the manufacturer's bootstrap certificate.
     #[staticmethod]
     fn bootstrap(cert_file: PathBuf, key_file: PathBuf) -> Self {
         Self(umbel_edge::Door::bootstrap(cert_file, key_file))
     }
 
-    /// Registration with the token of somebody who may change devices.
+    /// Register with an API token that has permission to change devices.
     #[staticmethod]
     fn token(token: String) -> Self {
         Self(umbel_edge::Door::token(&token))
     }
 
-    /// EST with a certificate for bootstrap.
+    /// Use EST with a bootstrap certificate.
     #[staticmethod]
     fn est(cert_file: PathBuf, key_file: PathBuf) -> Self {
         Self(umbel_edge::Door::est(cert_file, key_file))
     }
 
-    /// EST with a token.
+    /// Use EST with an API token.
     #[staticmethod]
     fn est_token(token: String) -> Self {
         Self(umbel_edge::Door::est_token(&token))
     }
 
-    /// Fleet provisioning as on AWS, over MQTT.
+    /// Use AWS fleet provisioning by claim, over MQTT.
     #[staticmethod]
     #[pyo3(signature = (cert_file, key_file, template, parameters = None))]
     fn claim(
@@ -55,32 +55,32 @@ impl Door {
         ))
     }
 
-    /// A certificate that names the device already.
+    /// Use a certificate that the device already has.
     #[staticmethod]
     fn certificate(cert_file: PathBuf, key_file: PathBuf) -> Self {
         Self(umbel_edge::Door::certificate(cert_file, key_file))
     }
 }
 
-/// What the device's key is encrypted with.
+/// The source of the passphrase that encrypts the device's private key.
 #[pyclass(frozen, module = "umbel_edge")]
 pub(crate) struct Secret(pub(crate) umbel_edge::Secret);
 
 #[pymethods]
 impl Secret {
-    /// This text.
+    /// Use this string as the passphrase.
     #[staticmethod]
     fn passphrase(passphrase: String) -> Self {
         Self(umbel_edge::Secret::passphrase(&passphrase))
     }
 
-    /// What stands in a file.
+    /// Read the passphrase from a file.
     #[staticmethod]
     fn file(path: PathBuf) -> Self {
         Self(umbel_edge::Secret::file(path))
     }
 
-    /// What a program prints, such as that of a key store.
+    /// Run a program, such as the tool of a key store, and use its output as the passphrase.
     #[staticmethod]
     #[pyo3(signature = (program, *arguments))]
     fn command(program: PathBuf, arguments: Vec<PathBuf>) -> Self {
@@ -90,7 +90,7 @@ impl Secret {
         ))
     }
 
-    /// A credential that systemd gives to the service.
+    /// Read the passphrase from a systemd credential of the service.
     #[staticmethod]
     fn systemd_credential(name: String) -> Self {
         Self(umbel_edge::Secret::systemd_credential(&name))

@@ -1,4 +1,4 @@
-//! The queue on disk, and what goes in and out.
+//! The disk queue and its items.
 
 use std::{
     path::PathBuf,
@@ -46,7 +46,7 @@ impl Item {
     }
 }
 
-/// Something that waits in a queue.
+/// An item in a queue.
 #[pyclass(frozen, module = "umbel_edge")]
 pub(crate) struct Entry(umbel_edge::Entry);
 

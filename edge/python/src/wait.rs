@@ -1,4 +1,4 @@
-//! Calls that block, made so that other Python threads run meanwhile.
+//! Runs blocking calls without the GIL, so that other Python threads can run.
 
 use std::{
     sync::mpsc::{self, RecvTimeoutError},
@@ -10,10 +10,10 @@ use pyo3::{exceptions::PyRuntimeError, prelude::*};
 
 use crate::convert::raise;
 
-/// How long Ctrl-C may go unnoticed.
+/// Interval between checks for Ctrl-C.
 const SLICE: Duration = Duration::from_millis(100);
 
-/// For what waits for the disk, or for a short time.
+/// Runs work that waits for the disk, or only for a short time.
 pub(crate) fn briefly<T: Send>(
     py: Python<'_>,
     work: impl FnOnce() -> umbel_edge::Result<T> + Send,
@@ -21,7 +21,7 @@ pub(crate) fn briefly<T: Send>(
     py.detach(work).map_err(raise)
 }
 
-/// For what waits for the network. After Ctrl-C the work goes on by itself, and its result is dropped.
+/// Runs work that waits for the network. After Ctrl-C, the work continues in the background and its result is dropped.
 pub(crate) fn interruptibly<T: Send + 'static>(
     py: Python<'_>,
     work: impl FnOnce() -> umbel_edge::Result<T> + Send + 'static,

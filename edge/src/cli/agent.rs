@@ -1,4 +1,4 @@
-//! `umbel-edge run`: a client whose handlers are other programs.
+//! `umbel-edge run`: a client whose handlers are shell commands.
 
 use std::{path::Path, time::Duration};
 

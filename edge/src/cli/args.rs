@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -6,17 +6,17 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::Secret;
 
-/// Has no flag: everybody can see the arguments of a process.
+/// The passphrase has no flag, because all users can see the arguments of a process.
 pub(super) const PASSPHRASE: &str = "UMBEL_EDGE_PASSPHRASE";
 pub(super) const TOKEN: &str = "UMBEL_TOKEN";
 
-const EXIT_CODES: &str = "Exit codes: 0 done; 1 try again later (status: something needs attention); 2 the command or what it \
-                          names is wrong; 3 the device is not provisioned, or may not enrol again.";
+const EXIT_CODES: &str = "Exit codes: 0 success; 1 retry later (status: something needs attention); 2 invalid argument, file or \
+                          credential; 3 the device is not provisioned, or is not allowed to be provisioned again.";
 
 #[derive(Parser)]
-#[command(name = "umbel-edge", version, about = "The device's side of Umbel", after_help = EXIT_CODES)]
+#[command(name = "umbel-edge", version, about = "The Umbel device agent", after_help = EXIT_CODES)]
 pub(super) struct Cli {
-    /// The device's folder
+    /// The device directory
     #[arg(
         long,
         global = true,
@@ -30,63 +30,64 @@ pub(super) struct Cli {
 
 #[derive(Subcommand)]
 pub(super) enum Command {
-    /// Get the device its key and certificate; does nothing if it has them
+    /// Create the device's key and get its certificate. Does nothing if the device has them
     Provision(Box<ProvisionArgs>),
-    /// Stay connected: send the queue, follow configurations, take commands and jobs, renew the certificate
+    /// Run the agent: deliver the queue, apply configurations, run commands and jobs, and renew the certificate
     Run(Box<RunArgs>),
-    /// Say whether the device is connected or why not, and how queue, certificate and configuration are
+    /// Show the state of the connection, queue, certificate and configuration
     Status {
-        /// As JSON
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Put something into the queue, and print its id once it is on disk
+    /// Queue an item, and print its ID as soon as it is on disk
     #[command(subcommand)]
     Send(What),
-    /// List what the server has refused for good, as lines of JSON
+    /// List the items that the server rejected permanently, as JSON lines
     DeadLetters(DeadLetterArgs),
 }
 
 #[derive(Args)]
 pub(super) struct ProvisionArgs {
-    /// The device's id; a template or its own certificate can give it
+    /// The device ID. Optional with --template or --own
     pub(super) device: Option<String>,
     #[command(flatten)]
     pub(super) place: Place,
-    /// The certificate that lets the device in: one for bootstrap, unless --own is given
+    /// The bootstrap or claim certificate. With --own, the device's own certificate
     #[arg(long, value_name = "FILE", requires = "key")]
     pub(super) cert: Option<PathBuf>,
-    /// Its key
+    /// The private key of --cert
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub(super) key: Option<PathBuf>,
-    /// In place of a certificate: the token of somebody who may change devices
+    /// An API token with permission to change devices, as an alternative to --cert
     #[arg(long, env = TOKEN, hide_env_values = true)]
     pub(super) token: Option<String>,
-    /// Enrol by EST
+    /// Provision with EST
     #[arg(long, group = "door")]
     pub(super) est: bool,
-    /// Enrol by AWS fleet provisioning, with this template
+    /// Use AWS fleet provisioning with this template
     #[arg(long, value_name = "NAME", group = "door", requires = "cert")]
     pub(super) template: Option<String>,
-    /// A parameter of the template
+    /// A template parameter. Can be repeated
     #[arg(long, value_name = "NAME=VALUE", requires = "template", value_parser = pair)]
     pub(super) parameter: Vec<(String, String)>,
-    /// The certificate is the device's own already: its maker's, or one of `umbel ca issue`
+    /// Use --cert as the device's own certificate, from its manufacturer or from `umbel ca issue`
     #[arg(long, group = "door", requires = "cert")]
     pub(super) own: bool,
-    /// What the device is
+    /// The device type
     #[arg(long = "type", value_name = "TYPE", conflicts_with = "door")]
     pub(super) kind: Option<String>,
-    /// Its site
+    /// The device's site
     #[arg(long, conflicts_with = "door")]
     pub(super) site: Option<String>,
-    /// Its zone in the site
+    /// The device's zone within the site
     #[arg(long, conflicts_with = "door")]
     pub(super) zone: Option<String>,
-    /// A JSON object with more that the device says of itself
+    /// A file with a JSON object of further device properties to register
     #[arg(long, value_name = "FILE", conflicts_with = "door")]
     pub(super) facts: Option<PathBuf>,
-    /// Ask for a certificate although there is one: after it was revoked or has ended, for a damaged key, or to change --server, --mqtt or --ca
+    /// Provision a device that already has a certificate: after revocation or expiry, to replace a damaged key, or to change
+    /// --server, --mqtt or --ca
     #[arg(long)]
     pub(super) again: bool,
     #[command(flatten)]
@@ -95,36 +96,36 @@ pub(super) struct ProvisionArgs {
 
 #[derive(Args)]
 pub(super) struct Place {
-    /// The server's API, like `https://fleet.example.com:8444`
+    /// The URL of the server's API, such as `https://fleet.example.com:8444`
     #[arg(long, value_name = "URL", env = "UMBEL_EDGE_SERVER")]
     pub(super) server: Option<String>,
-    /// MQTT over TLS, if it is not where the server says, or on its port 8883
+    /// The address of MQTT over TLS. Default: the address that the server returns, or else its port 8883
     #[arg(long, value_name = "HOST:PORT", env = "UMBEL_EDGE_MQTT")]
     pub(super) mqtt: Option<String>,
-    /// Who has signed the server's certificate, if the system does not know them
+    /// The CA certificate of the server, if the system does not trust it
     #[arg(long, value_name = "FILE", env = "UMBEL_EDGE_CA")]
     pub(super) ca: Option<PathBuf>,
 }
 
 #[derive(Args)]
 #[group(multiple = false)]
-#[command(next_help_heading = "The passphrase of the key (or UMBEL_EDGE_PASSPHRASE)")]
+#[command(next_help_heading = "Private key passphrase (or UMBEL_EDGE_PASSPHRASE)")]
 pub(super) struct Passphrase {
-    /// A file that holds it
+    /// Read the passphrase from this file
     #[arg(
         long = "passphrase-file",
         value_name = "FILE",
         env = "UMBEL_EDGE_PASSPHRASE_FILE"
     )]
     file: Option<PathBuf>,
-    /// A shell command that prints it
+    /// Run this shell command and use its output as the passphrase
     #[arg(
         long = "passphrase-command",
         value_name = "COMMAND",
         env = "UMBEL_EDGE_PASSPHRASE_COMMAND"
     )]
     printer: Option<String>,
-    /// A credential of systemd
+    /// Read the passphrase from this systemd credential
     #[arg(
         long = "passphrase-credential",
         value_name = "NAME",
@@ -152,13 +153,13 @@ impl Passphrase {
 pub(super) struct RunArgs {
     #[command(flatten)]
     pub(super) place: Place,
-    /// Speak HTTPS only: events and renewal
+    /// Use only HTTPS: deliver events and renew the certificate
     #[arg(long, env = "UMBEL_EDGE_WITHOUT_MQTT", value_parser = clap::builder::BoolishValueParser::new())]
     pub(super) without_mqtt: bool,
-    /// The longest rest between two tries to connect or deliver
+    /// The maximum delay between attempts to connect or deliver
     #[arg(long, value_name = "TIME", env = "UMBEL_EDGE_BACKOFF_MAX", default_value = "2m", value_parser = duration)]
     pub(super) backoff_max: Duration,
-    /// The shadow that has the configuration
+    /// The name of the shadow that holds the configuration
     #[arg(
         long,
         value_name = "NAME",
@@ -176,48 +177,48 @@ pub(super) struct RunArgs {
 
 #[derive(Args)]
 #[command(
-    next_help_heading = "Hooks: shell commands, which read what the server says from standard input"
+    next_help_heading = "Hooks (shell commands that receive the server's data on standard input)"
 )]
 pub(super) struct Hooks {
-    /// Makes the application run a configuration: a new one, or the last good one
+    /// Makes the application load a configuration: a new one, or the last good one
     #[arg(long, value_name = "COMMAND", env = "UMBEL_EDGE_ON_CONFIG")]
     pub(super) on_config: Option<String>,
-    /// Exits with 0 if the application is well
+    /// Checks the application. Exit code 0 means healthy
     #[arg(long, value_name = "COMMAND", env = "UMBEL_EDGE_HEALTH_CHECK")]
     pub(super) health_check: Option<String>,
-    /// How long a new configuration has to prove itself
+    /// The time in which a new configuration must pass its test, or be rolled back
     #[arg(long, value_name = "TIME", env = "UMBEL_EDGE_CONFIRM_WITHIN", default_value = "2m", value_parser = duration)]
     pub(super) confirm_within: Duration,
-    /// How long the health check has to pass for that [default: 10s, or a quarter of --confirm-within if that is less]
+    /// How long the health check must pass continuously [default: 10s, or a quarter of --confirm-within if that is less]
     #[arg(long, value_name = "TIME", env = "UMBEL_EDGE_HEALTHY_FOR", value_parser = duration)]
     pub(super) healthy_for: Option<Duration>,
-    /// Carries out a command: exit code 0 succeeded, 64 rejected, any other failed
+    /// Runs a command. Exit code 0 means succeeded, 64 rejected, and any other failed
     #[arg(long, value_name = "COMMAND", env = "UMBEL_EDGE_ON_COMMAND")]
     pub(super) on_command: Option<String>,
-    /// Carries out a job, with the same exit codes
+    /// Runs a job. Same exit codes as --on-command
     #[arg(long, value_name = "COMMAND", env = "UMBEL_EDGE_ON_JOB")]
     pub(super) on_job: Option<String>,
-    /// Says after a start how a command or job has ended that was cut off, with the same exit codes
+    /// Determines the result of an interrupted command or job at the next start. Same exit codes as --on-command
     #[arg(long, value_name = "COMMAND", env = "UMBEL_EDGE_ON_INTERRUPTED")]
     pub(super) on_interrupted: Option<String>,
-    /// Hears the delta of the classic shadow
+    /// Receives the delta of the classic shadow
     #[arg(long, value_name = "COMMAND", env = "UMBEL_EDGE_ON_DELTA")]
     pub(super) on_delta: Option<String>,
-    /// When the hook of a command, job or delta is killed
+    /// The time after which the agent kills a command, job or delta hook
     #[arg(long = "hook-timeout", value_name = "TIME", env = "UMBEL_EDGE_HOOK_TIMEOUT", default_value = "1h", value_parser = duration)]
     pub(super) timeout: Duration,
 }
 
 #[derive(Args)]
-#[command(next_help_heading = "The queue")]
+#[command(next_help_heading = "Queue")]
 pub(super) struct QueueArgs {
-    /// How much it holds
+    /// The maximum size of the queue
     #[arg(long = "queue-size", value_name = "SIZE", env = "UMBEL_EDGE_QUEUE_SIZE", default_value = "64MiB", value_parser = size)]
     pub(super) size: u64,
-    /// How long it keeps an item
+    /// The maximum age of an item, counted in uptime
     #[arg(long = "queue-age", value_name = "TIME", env = "UMBEL_EDGE_QUEUE_AGE", default_value = "180d", value_parser = duration)]
     pub(super) age: Duration,
-    /// What it does when it is full
+    /// What to do when the queue is full
     #[arg(
         long = "queue-overflow",
         env = "UMBEL_EDGE_QUEUE_OVERFLOW",
@@ -235,29 +236,29 @@ pub(super) enum WhenFull {
 
 #[derive(Subcommand)]
 pub(super) enum What {
-    /// Events, like `{"kind": "door_opened", "door": 3}`
+    /// Queue events, such as `{"kind": "door_opened", "door": 3}`
     Event {
-        /// An object or an array of them; without it, any number of these from standard input
+        /// A JSON object or an array of objects. Default: read any number of these from standard input
         json: Option<String>,
     },
-    /// Metrics, like `{"celsius": 21.5}`
+    /// Queue metrics, such as `{"celsius": 21.5}`
     Telemetry {
-        /// An object or an array of them; without it, any number of these from standard input
+        /// A JSON object or an array of objects. Default: read any number of these from standard input
         json: Option<String>,
     },
-    /// Values for `reported` of a shadow
+    /// Queue values for the `reported` section of a shadow
     Report {
-        /// An object or an array of them; without it, any number of these from standard input
+        /// A JSON object or an array of objects. Default: read any number of these from standard input
         json: Option<String>,
-        /// The name of the shadow; without it, the classic one
+        /// The shadow name. Default: the classic shadow
         #[arg(long, value_name = "NAME")]
         shadow: Option<String>,
     },
-    /// One MQTT message
+    /// Queue one MQTT message
     Message {
-        /// Its topic
+        /// The topic
         topic: String,
-        /// Its payload; without it, all of standard input
+        /// The payload. Default: all of standard input
         #[arg(allow_hyphen_values = true)]
         payload: Option<String>,
     },
@@ -266,10 +267,10 @@ pub(super) enum What {
 #[derive(Args)]
 #[group(multiple = false)]
 pub(super) struct DeadLetterArgs {
-    /// Put them back into the queue
+    /// Queue the dead letters again
     #[arg(long)]
     pub(super) retry: bool,
-    /// Delete them
+    /// Delete the dead letters
     #[arg(long)]
     pub(super) clear: bool,
 }

@@ -1,5 +1,5 @@
-//! A shell command of the device's owner. What the server says reaches it as data, on standard input and in variables, and is
-//! never part of what the shell reads.
+//! Runs hooks, which are shell commands that the device's owner configures. Data from the server is passed on standard input and
+//! in environment variables, never in the command line.
 
 use std::{
     io::{self, Read, Write as _},
@@ -20,12 +20,12 @@ use crate::{
     monitor::{Monitor, sleep},
 };
 
-/// `EX_USAGE` of sysexits.h: the hook does not know what is asked of it.
+/// `EX_USAGE` from sysexits.h: the hook does not support the request.
 const REJECTED: i32 = 64;
-/// The end of what a hook prints is kept.
+/// Number of bytes kept from the end of a hook's output.
 const OUTPUT_BYTES: usize = 1000;
 const POLL_MAX: Duration = Duration::from_millis(100);
-/// How long output may come after a hook has ended. A daemon that it has started keeps the pipe open for ever.
+/// How long to wait for output after a hook exits. A daemon that the hook started can keep the pipe open forever.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
 pub(super) struct Hook {
@@ -41,7 +41,7 @@ struct Ending {
 }
 
 impl Hook {
-    /// Nothing for an empty line, as a file of settings may have one.
+    /// Returns `None` for an empty command line, which a settings file can contain.
     pub(super) fn new(line: &str, folder: &Folder, timeout: Duration) -> Option<Self> {
         (!line.trim().is_empty()).then(|| Self {
             line: line.to_owned(),
@@ -134,7 +134,7 @@ impl Hook {
 }
 
 impl Ending {
-    /// Else its last line, or its exit code.
+    /// On failure, returns the hook's last line of output, or else its exit status.
     fn success(&self) -> Result<(), String> {
         if self.status.success() {
             return Ok(());
@@ -151,7 +151,7 @@ impl Ending {
     }
 }
 
-/// The end of what comes through a pipe, and whether that was all.
+/// The last bytes read from a pipe, and whether the pipe has closed.
 struct Tail(Arc<Monitor<(Vec<u8>, bool)>>);
 
 impl Tail {

@@ -1,4 +1,4 @@
-//! `umbel-edge send`: from the command line or a pipe into the queue.
+//! `umbel-edge send`: queues items from the command line or a pipe.
 
 use std::{
     io::{self, BufRead as _, BufReader, Cursor, Read},
@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::{args::What, queue, say};
 use crate::{Error, Item, Queue, Result, files, queue::ITEM_BYTES_MAX};
 
-/// What has come at once is written at once, up to so much.
+/// Input that is available at once is queued in one write, up to this size.
 const BUFFER_BYTES: usize = 64 << 10;
 const READ_MAX: u64 = ITEM_BYTES_MAX as u64 + 1;
 
@@ -35,7 +35,7 @@ pub(super) fn send(dir: &Path, what: &What) -> Result<()> {
 
 type Make<'a> = dyn Fn(Value) -> Result<Item> + 'a;
 
-/// What stands before a fault is queued, and its ids are printed.
+/// Queues JSON input. Items before an invalid one are still queued, and their IDs are printed.
 fn send_json(queue: &Queue, given: Option<&str>, make: &Make<'_>) -> Result<()> {
     let source = match given {
         // A variable of a script that was never set.
@@ -71,7 +71,7 @@ fn send_json(queue: &Queue, given: Option<&str>, make: &Make<'_>) -> Result<()> 
     }
 }
 
-/// The values of the next line, or of the next lines if one goes on there; those of an array one by one. Nothing at the end.
+/// Reads the values of the next line, or of several lines if a value spans them. Flattens arrays. Returns `None` at the end.
 fn next(
     reader: &mut BufReader<impl Read>,
     line: &mut usize,
@@ -119,7 +119,7 @@ fn spread(value: Value) -> Vec<Value> {
     }
 }
 
-/// As UTF-8, also if it is a file that Windows has saved as UTF-16.
+/// Returns standard input as UTF-8. Converts UTF-16 files from Windows.
 fn standard_input<'a>() -> Result<Box<dyn Read + 'a>> {
     let mut input = io::stdin().lock();
     if !matches!(

@@ -1,4 +1,4 @@
-//! The log: standard error, and for the agent `logs/device.log`, which never grows beyond two files.
+//! Logs to standard error. The agent also logs to `logs/device.log`, and keeps at most one rotated file.
 
 use std::{
     fs,
@@ -54,7 +54,7 @@ impl<'a> MakeWriter<'a> for Log {
 }
 
 impl Write for &Log {
-    /// A line that finds no room is lost, and nothing else.
+    /// Never fails: a line that cannot be written is dropped.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         drop(io::stderr().write_all(line));
         let file = self.0.lock();

@@ -1,4 +1,4 @@
-//! The program `umbel-edge` as a function, for packages that offer it under their own roof.
+//! The `umbel-edge` program as a function, for packages that embed it.
 
 mod agent;
 mod args;
@@ -23,14 +23,14 @@ use crate::{
 };
 
 const DONE: u8 = 0;
-/// The network, the server, the disk; for `status`, something that needs attention.
+/// A problem with the network, the server or the disk. For `status`: something needs attention.
 const TRY_LATER: u8 = 1;
-/// The command, or what it shows, has to be another.
+/// Invalid arguments, or an invalid file or credential in them.
 const WRONG: u8 = 2;
-/// The device has no identity, and it takes somebody to give it one.
+/// The device is not provisioned, and an operator must act.
 const NO_IDENTITY: u8 = 3;
 
-/// Runs the program with these arguments, of which the first is its name, and returns its exit code.
+/// Runs the program and returns its exit code. The first argument is the program name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
     let cli = match Cli::try_parse_from(arguments) {
         Ok(cli) => cli,
@@ -188,7 +188,7 @@ fn status(dir: &Path, is_json: bool) -> Result<u8> {
     Ok(if problems.is_empty() { DONE } else { TRY_LATER })
 }
 
-/// The queue of a folder that is there: a mistyped `--dir` must not begin one that nobody sends.
+/// Opens the queue of an existing directory. A mistyped `--dir` must not create a queue that no agent delivers.
 fn queue(dir: &Path) -> Result<Queue> {
     let folder = Folder::new(dir);
     if !files::exists(folder.path())? {

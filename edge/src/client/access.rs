@@ -1,6 +1,6 @@
-//! Who the device is, where it goes, and what it shows there.
+//! The device's ID, server addresses and credentials.
 //!
-//! Certificates are read from their files for each connection, so that a renewal by anybody is followed.
+//! Certificates are read from disk for each connection, so a renewal by another process takes effect.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -27,21 +27,21 @@ pub(super) struct Access {
     pub(super) server: Option<Server>,
     pub(super) broker: Option<Broker>,
     pub(super) clock: Arc<Clock>,
-    /// The file of the certificate, and its key.
+    /// The certificate file and its private key.
     shown: Option<(PathBuf, Key)>,
-    /// Whether that is the folder's own, and so ours to renew.
+    /// Whether the certificate is the one in the device directory, which the client renews.
     is_own: bool,
     token: Option<Zeroizing<String>>,
     authorities: Authorities,
     timeout: Duration,
-    /// With the certificate that it shows.
+    /// The cached HTTP client and the certificate that it presents.
     http: Mutex<Option<(Option<Chain>, Http)>>,
 }
 
 enum Authorities {
     Any,
     Named(PathBuf),
-    /// Those in the folder if it has any, and perhaps those of the system.
+    /// The CAs in the device directory, if any, and whether to trust the system's CAs too.
     Own(PathBuf, bool),
 }
 
@@ -108,7 +108,7 @@ impl Access {
         Ok(access)
     }
 
-    /// The certificate that the device has now.
+    /// Reads the device's current certificate.
     pub(super) fn chain(&self) -> Result<Option<Chain>> {
         let Some((path, _)) = &self.shown else {
             return Ok(None);
@@ -118,7 +118,7 @@ impl Access {
         Ok(Some(chain))
     }
 
-    /// The key, if its certificate is ours to renew.
+    /// Returns the private key if the client renews its certificate.
     pub(super) fn own_key(&self) -> Option<&Key> {
         let shown = self.shown.as_ref().filter(|_| self.is_own);
         shown.map(|(_, key)| key)
@@ -142,7 +142,7 @@ impl Access {
         trust.config(&self.clock, chain.zip(key))
     }
 
-    /// The API, over the connections that are open as long as the certificate is the same.
+    /// Returns the API client. It reuses open connections until the certificate changes.
     pub(super) fn http(&self) -> Result<Http> {
         let chain = self.chain()?;
         let mut kept = self.http.lock();
@@ -166,7 +166,7 @@ impl Access {
         }
     }
 
-    /// Ends the requests that are on their way.
+    /// Aborts the requests in flight.
     pub(super) fn hang_up(&self) {
         let kept = self.http.lock().take();
         if let Some((_, http)) = kept {

@@ -1,4 +1,4 @@
-//! What an application can say about its client.
+//! Client settings.
 
 use std::{
     fmt,
@@ -22,14 +22,14 @@ use crate::{
     folder::{self, Folder},
 };
 
-/// What the server takes in one request.
+/// Maximum number of events that the server accepts in one request.
 const BATCH_MAX: usize = 1000;
-/// Longer times are taken as this one, so that they can be added to a moment.
+/// Upper limit of a duration, so that adding it to an instant cannot overflow.
 const YEAR: Duration = Duration::from_hours(365 * 24);
 
-/// Describes a [`Client`]. A provisioned folder needs nothing but [`start`](Self::start).
+/// Configures a [`Client`]. For a provisioned directory, only [`start`](Self::start) is required.
 ///
-/// Handlers run on the client's threads, one call of each at a time. A handler that panics has failed.
+/// Handlers run on the client's threads. Each handler runs one call at a time. A panic counts as a failure.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -57,7 +57,7 @@ pub struct ClientBuilder {
     handlers: Handlers,
 }
 
-/// What is to be otherwise than the folder says.
+/// Overrides of the settings in the device directory.
 #[derive(Default)]
 pub(super) struct Wishes {
     pub(super) device: Option<String>,
@@ -100,112 +100,114 @@ impl ClientBuilder {
         }
     }
 
-    /// Opens the device's key. A key in the folder that is not encrypted yet gets encrypted.
+    /// Sets the passphrase of the device's private key. If the key in the directory is not encrypted, the client encrypts it.
     pub fn secret(mut self, secret: Secret) -> Self {
         self.wishes.secret = Some(secret);
         self
     }
 
-    /// The limits of the queue. Without this, those in its file stay.
+    /// Sets the queue limits. Default: the limits stored in the queue file.
     pub fn limits(mut self, limits: Limits) -> Self {
         self.limits = Some(limits);
         self
     }
 
-    /// The server's API, in place of the one in the folder. It may have a path, which goes before all others.
+    /// Overrides the URL of the server's API. A path in the URL becomes the prefix of all request paths.
     pub fn server(mut self, url: &str) -> Self {
         self.wishes.server = Some(url.to_owned());
         self
     }
 
-    /// MQTT over TLS, in place of the address in the folder.
+    /// Overrides the address of MQTT over TLS.
     pub fn mqtt(mut self, address: &str) -> Self {
         self.wishes.mqtt = Some(address.to_owned());
         self
     }
 
-    /// Speaks HTTPS only: events, requests and renewal work, and other items wait for a client that speaks MQTT.
+    /// Uses only HTTPS. Events, API requests and renewal work. Other items stay queued until a client with MQTT runs.
     pub fn without_mqtt(mut self) -> Self {
         self.wishes.is_without_mqtt = true;
         self
     }
 
-    /// A file with the authorities that may have signed the server's certificate, in place of those in the folder.
+    /// Verifies the server against the CAs in this file instead of those in the device directory.
     pub fn ca(mut self, file: impl AsRef<Path>) -> Self {
         self.wishes.ca = Some(file.as_ref().to_owned());
         self
     }
 
-    /// Believes anybody who claims to be the server. For trying things, never for a fleet.
+    /// Disables verification of the server's certificate. Use this only for experiments, never in production.
     pub fn danger_accept_any_server(mut self, is_any: bool) -> Self {
         self.wishes.is_blind = is_any;
         self
     }
 
-    /// The name of the device. With this and [`server`](Self::server) a folder need not be provisioned; a device without a
-    /// certificate speaks no MQTT.
+    /// Sets the device ID. With this and [`server`](Self::server), the directory does not need to be provisioned. A device
+    /// without a certificate cannot use MQTT.
     pub fn device_id(mut self, id: &str) -> Self {
         self.wishes.device = Some(id.to_owned());
         self
     }
 
-    /// A token to show with each request to the API.
+    /// Sends this API token with each API request.
     pub fn token(mut self, token: &str) -> Self {
         self.wishes.token = Some(token.to_owned().into());
         self
     }
 
-    /// A certificate and its key that lie outside the folder. Somebody else renews them.
+    /// Uses a certificate and private key from outside the device directory. The client does not renew this certificate.
     pub fn certificate(mut self, certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
         let (certificate, key) = (certificate.as_ref(), key.as_ref());
         self.wishes.certificate = Some((certificate.to_owned(), key.to_owned()));
         self
     }
 
-    /// How long the server may be silent when it owes an answer. 30 seconds by default.
+    /// Sets how long the client waits for data when it expects a response. Default: 30 seconds.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.settings.timeout = timeout.clamp(Duration::from_millis(1), YEAR);
         self
     }
 
-    /// The rests between tries double from `first` to `longest`, and each is drawn from a quarter to all of that. One second
-    /// and two minutes by default.
+    /// Sets the retry backoff. The interval doubles from `first` to `longest`, and each delay is a random 25% to 100% of it.
+    /// Default: one second and two minutes.
     pub fn backoff(mut self, first: Duration, longest: Duration) -> Self {
         self.settings.backoff = Backoff::new(first.min(YEAR), longest.min(YEAR));
         self
     }
 
-    /// Sends up to `size` events in a request (100; at most 1,000), and lets fewer wait so long for more (not at all).
+    /// Sends up to `size` events per request (default: 100, maximum: 1,000). A smaller batch waits up to `linger` for more events
+    /// (default: zero).
     pub fn event_batch(mut self, size: usize, linger: Duration) -> Self {
         self.settings.batch = size.clamp(1, BATCH_MAX);
         self.settings.linger = linger;
         self
     }
 
-    /// How long a new configuration has to be applied and prove itself before the device goes back. Two minutes by default.
+    /// Sets the time in which a new configuration must be applied and pass its test, or be rolled back. Default: two minutes.
     pub fn confirm_within(mut self, time: Duration) -> Self {
         self.settings.confirm_within = time.min(YEAR);
         self
     }
 
-    /// How long the health check has to pass without a break for that. Ten seconds by default.
+    /// Sets how long the health check must pass continuously to confirm a configuration. Default: ten seconds.
     pub fn healthy_for(mut self, time: Duration) -> Self {
         self.settings.healthy_for = time;
         self
     }
 
-    /// The shadow that has the configuration, if the server does not call it `config`.
+    /// Sets the name of the shadow that holds the configuration. Default: `config`.
     pub fn configuration_shadow(mut self, name: &str) -> Self {
         name.clone_into(&mut self.settings.shadow);
         self
     }
 
-    /// Makes the application run a configuration: a new one, or the last good one, to go back or because its file was lost
-    /// or changed. The file has it by then. An error makes the device go back at once, and is what operators see as the
-    /// reason.
+    /// Sets the handler that makes the application load a configuration.
     ///
-    /// It is not called at each start: [`Client::configuration`] says what to start with. A call that outlasts
-    /// [`confirm_within`](Self::confirm_within) has failed, and the next one does not wait for it.
+    /// It receives a new configuration, or the last good one after a rollback or after the file was lost or modified. The file is
+    /// written before the call. An error causes an immediate rollback, and operators see it as the reason.
+    ///
+    /// The handler is not called at every start: read the initial configuration with [`Client::configuration`]. A call that takes
+    /// longer than [`confirm_within`](Self::confirm_within) counts as failed, and the next call does not wait for it.
     pub fn on_configuration(
         mut self,
         handler: impl Fn(&Configuration) -> Result<(), String> + Send + Sync + 'static,
@@ -214,7 +216,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Says whether the application is well. It is asked each second while a configuration is on trial.
+    /// Sets the application's health check. The client calls it every second while it tests a configuration.
     pub fn health_check(
         mut self,
         handler: impl Fn() -> Result<(), String> + Send + Sync + 'static,
@@ -223,7 +225,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Carries out a command, at most once whatever is killed when. Without a handler, commands are rejected.
+    /// Sets the command handler. A command runs at most once, even after a crash. Without a handler, commands are rejected.
     pub fn on_command(
         mut self,
         handler: impl Fn(&Execution) -> Outcome + Send + Sync + 'static,
@@ -232,7 +234,8 @@ impl ClientBuilder {
         self
     }
 
-    /// The same for jobs. The client does the job `{"operation": "renew-certificate"}` itself.
+    /// Sets the job handler, with the same rules as for commands. The client runs the job `{"operation": "renew-certificate"}`
+    /// itself.
     pub fn on_job(
         mut self,
         handler: impl Fn(&Execution) -> Outcome + Send + Sync + 'static,
@@ -241,8 +244,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Says after a start what has become of a command or job that was running when the process ended: of an update that
-    /// reboots, say. Without a handler, it has failed.
+    /// Sets the handler that determines, at the next start, the outcome of an interrupted command or job, such as an update that
+    /// reboots the device. Without a handler, the execution fails.
     pub fn on_interrupted(
         mut self,
         handler: impl Fn(&Execution) -> Outcome + Send + Sync + 'static,
@@ -251,7 +254,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Hears where `desired` of a shadow differs from `reported`: when that changes, and after each connect.
+    /// Sets the handler for a shadow's delta, the part of `desired` that differs from `reported`. The client calls it when the
+    /// delta changes and after each connect.
     pub fn on_delta(
         mut self,
         shadow: Option<&str>,
@@ -262,7 +266,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Starts the client. It needs no network for that. A folder has one client at a time.
+    /// Starts the client. This needs no network. Only one client can use a directory at a time.
     pub fn start(self) -> Result<Client> {
         let Self {
             folder,

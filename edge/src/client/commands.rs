@@ -1,4 +1,4 @@
-//! Commands, on the topics of AWS, one after the other.
+//! Runs commands from the AWS command topics, one at a time.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{Result, folder::Object, mqtt::Link};
 
-/// Twice what the server lets a device have. One that is left out comes again with the next connect.
+/// Twice the server's limit per device. A command beyond this is delivered again at the next connect.
 const WAITING_MAX: usize = 64;
 
 struct Commands;
@@ -25,7 +25,7 @@ pub(super) fn filters(shared: &Shared) -> Vec<String> {
     rests.map(|rest| prefix(shared) + rest).into()
 }
 
-/// Takes a message if it is a command.
+/// Queues the message if it is a command, and returns whether it is one.
 pub(super) fn receive(shared: &Shared, topic: &str, payload: &[u8]) -> bool {
     let mut levels = topic
         .strip_prefix(&prefix(shared))

@@ -1,7 +1,7 @@
-//! Confirm or go back.
+//! Tests new configurations, and confirms them or rolls them back.
 //!
-//! A trial is on disk before the new file is, and ends on disk only after the application runs what the file says. So whenever
-//! the power is cut, the next start finds either no trial, or one that it ends by going back.
+//! A trial is recorded on disk before the new file is written. The record is cleared only after the application has loaded the
+//! file. After a power failure, the next start therefore finds either no trial, or one that it rolls back.
 
 use std::{
     net::{TcpStream, ToSocketAddrs as _},
@@ -25,19 +25,19 @@ use crate::{
 };
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// One power cut may be chance. A configuration that is cut off twice is taken for the cause.
+/// One power failure can be a coincidence. A configuration that is interrupted twice counts as the cause.
 const ATTEMPTS_MAX: u8 = 2;
 const RETURNS_MAX: u8 = 3;
-/// The member of `reported` by which a rollout learns of a failure.
+/// The field in `reported` that tells a rollout about a failure.
 const ERROR: &str = "config_error";
 
-/// What a device is to run.
+/// A configuration for the device's application.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Configuration {
-    /// Like `v1.2`. None until the server has given the device a configuration.
+    /// The version, such as `v1.2`. `None` until the server has sent a configuration.
     pub version: Option<String>,
-    /// What it says: a JSON object.
+    /// The settings, as a JSON object.
     pub body: Value,
 }
 
@@ -52,14 +52,14 @@ impl Configuration {
     }
 }
 
-/// What has become of configurations, each as `desired` of the shadow had it.
+/// The state of configuration trials. Each configuration is stored as it appeared in the shadow's `desired` section.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Trials {
     confirmed: Option<Object>,
-    /// The one that was tried last, unless it was confirmed.
+    /// The configuration that was tested last, unless it was confirmed.
     candidate: Option<Candidate>,
-    /// The file was written anew from `confirmed`, and the application has not been told.
+    /// The file was restored from `confirmed`, and the application has not been notified yet.
     is_rewritten: bool,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Trials {
 struct Candidate {
     desired: Object,
     attempts: u8,
-    /// How often the device has begun to go back from this attempt.
+    /// Number of rollbacks started for this attempt.
     returns: u8,
     is_on_trial: bool,
     failure: Option<String>,
@@ -89,7 +89,7 @@ impl Trials {
         self.candidate.as_ref().is_some_and(|one| one.is_on_trial)
     }
 
-    /// Brings the last good file back if a trial was cut off or the file is another, before the application can start with it.
+    /// Restores the last good file before the application starts, if a trial was interrupted or the file was modified.
     pub(super) fn restore(folder: &Folder, home: &Home) -> Result<()> {
         let trials = Self::read(folder);
         if trials.is_on_trial() {
@@ -102,7 +102,7 @@ impl Trials {
         Ok(())
     }
 
-    /// Makes the file say what is reported. Until a version is confirmed, it is its owner's.
+    /// Restores the confirmed version in the file. Leaves the file unchanged until a version is confirmed.
     fn rewrite(mut self, folder: &Folder, home: &Home) -> Result<()> {
         let Some(confirmed) = self.confirmed.clone().filter(|one| !folder.holds(one)) else {
             return Ok(());
@@ -138,7 +138,7 @@ impl Trials {
         }
     }
 
-    /// Why this cannot be run, if it has failed.
+    /// Returns the reason if this configuration has failed.
     fn failure(&self, desired: &Object) -> Option<&str> {
         let candidate = self.candidate.as_ref();
         candidate
@@ -147,7 +147,7 @@ impl Trials {
             .as_deref()
     }
 
-    /// The patch that makes `reported` say what is so; nothing if it does.
+    /// Returns the patch that brings `reported` up to date, or `None` if it is current.
     fn report(&self, desired: &Object, reported: &Object) -> Option<Object> {
         let mut truth = self.confirmed.clone().unwrap_or_default();
         if let Some(reason) = self.failure(desired) {
@@ -158,7 +158,7 @@ impl Trials {
     }
 }
 
-/// Why a trial has ended without a confirmation.
+/// Why a trial ended without confirmation.
 enum Setback {
     Failed(String),
     Interrupted,
@@ -191,7 +191,7 @@ pub(super) fn run(shared: &Shared) {
 }
 
 impl Keeper<'_> {
-    /// Brings file and report in line with the shadow.
+    /// Reconciles the file and `reported` with the shadow's `desired` section.
     fn step(&mut self) -> Result<()> {
         // Before anything that needs the network: the trial may be what has taken it away.
         if self.trials.is_on_trial() {
@@ -280,7 +280,7 @@ impl Keeper<'_> {
         files::remove(&folder.file(folder::LAST_GOOD))
     }
 
-    /// Applies a configuration, and waits until the application has been well for long enough and the server is reached.
+    /// Applies a configuration, then waits until the application has been healthy for long enough and the server is reachable.
     fn prove(&self, desired: &Object) -> Result<(), Setback> {
         let (shared, settings) = (self.shared, &self.shared.settings);
         let deadline = Instant::now() + settings.confirm_within;
@@ -373,7 +373,7 @@ impl Keeper<'_> {
             .spend(|| files::write_json(&folder.file(name), &file))
     }
 
-    /// Persists, then adopts.
+    /// Saves the new state, and keeps the old one if that fails.
     fn adopt(&mut self, trials: Trials) -> Result<()> {
         let before = std::mem::replace(&mut self.trials, trials);
         self.save().inspect_err(|_| self.trials = before)
@@ -384,7 +384,7 @@ impl Keeper<'_> {
     }
 }
 
-/// Whether the server answers, and a new connection can be made, too: one that is open outlives a wrong name server or firewall.
+/// Checks that the server responds and accepts a new connection. An open connection survives wrong DNS or firewall settings.
 fn reach(shared: &Shared, within: Duration) -> Result<()> {
     let link = shared.link()?;
     let Some(broker) = shared.access.broker.clone() else {
@@ -417,7 +417,7 @@ fn version(desired: &Object) -> Option<&str> {
     desired.get("version")?.as_str()
 }
 
-/// The merge patch (RFC 7396) that makes one object of another.
+/// Returns the merge patch (RFC 7396) that turns `from` into `to`.
 fn difference(from: &Object, to: &Object) -> Object {
     let gone = from.keys().filter(|name| !to.contains_key(*name));
     let mut patch: Object = gone.map(|name| (name.clone(), Value::Null)).collect();

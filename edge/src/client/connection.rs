@@ -1,4 +1,4 @@
-//! Keeps the MQTT connection up. Sessions are clean: after each connect the device asks for what it may have missed.
+//! Maintains the MQTT connection. Sessions are clean, so the device fetches what it may have missed after each connect.
 
 use std::{
     sync::Arc,
@@ -11,7 +11,8 @@ use super::{
 };
 use crate::{Error, Result, address::Broker, certificate::Chain, mqtt::Link};
 
-/// A connection that ends sooner counts as a failure: two devices with one id must not chase each other at full speed.
+/// A shorter connection counts as a failure, so that two devices with the same ID back off instead of evicting each other in a
+/// loop.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 pub(super) fn run(shared: &Arc<Shared>) {
@@ -50,7 +51,7 @@ pub(super) fn run(shared: &Arc<Shared>) {
     }
 }
 
-/// With a renewed certificate if there is one, which is the device's from the moment that it has worked.
+/// Connects, with the renewed certificate if there is one. That certificate replaces the old one as soon as it works.
 fn connect(shared: &Arc<Shared>, broker: &Broker) -> Result<Arc<Link>> {
     if let Some(next) = renewal::next(shared) {
         match open(shared, broker, Some(&next)) {
@@ -102,7 +103,7 @@ fn open(shared: &Arc<Shared>, broker: &Broker, chain: Option<&Chain>) -> Result<
     Ok(link)
 }
 
-/// Lets the others use a connection until it ends.
+/// Shares a connection with the other threads until it closes.
 fn serve(shared: &Shared, link: Arc<Link>) -> Error {
     // Before anything is sent with its own time.
     jobs::ask_time(shared, &link);
@@ -120,7 +121,7 @@ fn serve(shared: &Shared, link: Arc<Link>) -> Error {
     why
 }
 
-/// Notices only say that there is something to ask for, so any number of them takes no room.
+/// Handles an incoming message. A notification only marks something to fetch, so notifications need no buffer.
 fn receive(shared: &Shared, topic: &str, payload: &[u8]) {
     if commands::receive(shared, topic, payload) {
         return;

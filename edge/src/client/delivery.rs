@@ -1,5 +1,5 @@
-//! Empties a lane of the queue. An item leaves it only after the server has acknowledged it or refused it for good, and nothing
-//! is sent before that which is behind it.
+//! Delivers one lane of the queue, in order. An item is removed only after the server has acknowledged it or rejected it
+//! permanently.
 
 use std::time::{Duration, Instant};
 
@@ -9,18 +9,18 @@ use serde_json::{Value, json};
 use super::{shadow, shared::Shared};
 use crate::{Entry, Error, Kind, Result, http::JSON, queue::Lane};
 
-/// How often the file is looked at for what other processes have pushed.
+/// Poll interval for items that other processes have queued.
 const POLL: Duration = Duration::from_millis(500);
-/// A request with events: small enough for the memory of a device and for a slow line.
+/// Size limit of an event batch, small enough for a device's memory and a slow link.
 const EVENT_BYTES: usize = 256 << 10;
-/// A message with telemetry: within what a broker takes by default.
+/// Item and byte limits of a telemetry message, within a broker's default limits.
 const TELEMETRY: (usize, usize) = (100, 64 << 10);
 
-/// After so many refusals in a row the fault is hardly the items'. The rest goes slowly, so that somebody can notice before the
-/// oldest dead letters are deleted.
+/// After this many consecutive rejections, the items are unlikely to be the cause. Delivery then slows down, so that an operator
+/// can notice before the oldest dead letters are deleted.
 const REFUSALS_BRAKE: usize = 500;
 
-/// The answer of the store of events.
+/// The event store's response.
 #[derive(Deserialize)]
 struct Receipt {
     accepted: usize,
@@ -37,11 +37,11 @@ struct Refusal {
 struct Delivery<'a> {
     shared: &'a Shared,
     lane: Lane,
-    /// Items that go one by one, because the server has refused a batch with them as a whole.
+    /// Number of items to send individually, because the server rejected their batch as a whole.
     suspects: usize,
-    /// Items that were refused since one was taken.
+    /// Number of rejections since the last accepted item.
     refusals: usize,
-    /// Since when a batch waits to grow, and how often `flush` had been called before.
+    /// When the batch started to wait for more items. `flushes` is the number of earlier calls of `flush`.
     lingering: Option<Instant>,
     flushes: u64,
     has_asked_time: bool,
@@ -82,7 +82,7 @@ pub(super) fn run(shared: &Shared, lane: Lane) {
 }
 
 impl Delivery<'_> {
-    /// Sends the next batch. False if there is nothing to do.
+    /// Sends the next batch. Returns false if there is nothing to send.
     fn step(&mut self) -> Result<bool> {
         let shared = self.shared;
         let (count, bytes) = match self.lane {
@@ -139,7 +139,7 @@ impl Delivery<'_> {
         !is_full && !is_flushed && since.elapsed() < self.shared.settings.linger
     }
 
-    /// Events that were queued under a wrong clock get their true time only once the server has told it.
+    /// Fetches the server's time, which is required to correct the timestamps of events queued with a wrong clock.
     fn ask_time(&mut self) -> Result<()> {
         let access = &self.shared.access;
         if !access.clock.is_fresh() {
@@ -237,7 +237,7 @@ impl Delivery<'_> {
     }
 }
 
-/// Whether the fault is the item's own. What is said of the device, or by a proxy, somebody can mend: the items wait for that.
+/// Whether the item itself caused the error. An error about the device, or from a proxy, can be fixed, so the item stays queued.
 fn is_final(kind: Kind, error: &Error) -> bool {
     match (kind, error.status()) {
         // Most events that it refuses, the store names in an answer that is a success.
@@ -249,7 +249,7 @@ fn is_final(kind: Kind, error: &Error) -> bool {
     }
 }
 
-/// The payloads, which are JSON, with commas between them.
+/// Joins the JSON payloads with commas.
 fn list(before: &[u8], entries: &[Entry], after: &[u8]) -> Vec<u8> {
     let payloads: Vec<&[u8]> = entries.iter().map(|one| one.payload.as_slice()).collect();
     [before, &payloads.join(&b','), after].concat()

@@ -1,7 +1,7 @@
-//! What commands and jobs have in common: each step is on disk before it is taken, so that none is taken twice.
+//! Shared logic of commands and jobs. Each step is recorded on disk before it runs, so that none runs twice.
 //!
-//! The handler is called only after the server has accepted `IN_PROGRESS`, which it does not for what has ended. So nothing has
-//! to be remembered of an execution once the server has its outcome.
+//! The handler is called only after the server has accepted `IN_PROGRESS`, which it rejects for a finished execution. The device
+//! can therefore forget an execution as soon as the server has its outcome.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::{handlers::call, shared::Shared};
 use crate::{Result, error::line, files, folder, mqtt::Link};
 
-/// What AWS takes: ten details, of which one is the reason.
+/// AWS accepts ten details, and the reason uses one of them.
 const DETAILS_MAX: usize = 9;
 const NAME_BYTES_MAX: usize = 32;
 const TEXT_BYTES_MAX: usize = 1024;
@@ -20,28 +20,28 @@ const TEXT_BYTES_MAX: usize = 1024;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Execution {
-    /// The execution id of a command, or the name of a job.
+    /// The execution ID of a command, or the name of a job.
     pub id: String,
-    /// Which of the two it is.
+    /// Whether this is a command or a job.
     pub kind: ExecutionKind,
-    /// What is to be done; `Null` if the payload is not JSON.
+    /// The payload as JSON, or `Null` if it is not JSON.
     pub document: Value,
-    /// The same as bytes.
+    /// The raw payload.
     pub payload: Vec<u8>,
 }
 
-/// How an [`Execution`] has come.
+/// The kind of an [`Execution`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ExecutionKind {
-    /// Pushed to the device.
+    /// A command that the server pushed to the device.
     Command,
-    /// From its list of jobs.
+    /// A job from the device's job queue.
     Job,
 }
 
-/// How a command or job has ended.
+/// The result of a command or job.
 ///
 /// ```
 /// use umbel_edge::Outcome;
@@ -66,22 +66,23 @@ pub(super) enum Verdict {
 }
 
 impl Outcome {
-    /// It is done.
+    /// The execution succeeded.
     pub fn succeeded() -> Self {
         Self::of(Verdict::Succeeded, "")
     }
 
-    /// It was tried and did not work. A rollout may try it again.
+    /// The execution failed. A rollout can retry it.
     pub fn failed(reason: impl AsRef<str>) -> Self {
         Self::of(Verdict::Failed, reason.as_ref())
     }
 
-    /// This device does not do that.
+    /// The device does not support or accept the request.
     pub fn rejected(reason: impl AsRef<str>) -> Self {
         Self::of(Verdict::Rejected, reason.as_ref())
     }
 
-    /// Adds a value for the operator. Nine are kept, with 32 bytes of `a-z A-Z 0-9 : _ -` for a name and 1,024 for a text.
+    /// Adds a detail for the operator. At most nine are kept. The name is limited to 32 bytes of `a-z A-Z 0-9 : _ -`, and the
+    /// text to 1,024 bytes.
     pub fn with(mut self, name: &str, text: impl AsRef<str>) -> Self {
         let is_allowed = |c: &char| c.is_ascii_alphanumeric() || matches!(c, ':' | '_' | '-');
         let name: String = name
@@ -109,11 +110,11 @@ fn cut(text: &str) -> String {
     text.get(..end).unwrap_or_default().to_owned()
 }
 
-/// The one command, or the one job, that the device is at.
+/// The command or job that the device is working on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) execution: Execution,
-    /// Which attempt at a job this is.
+    /// The attempt number of a job.
     pub(super) number: Option<u64>,
     pub(super) step: Step,
 }
@@ -123,28 +124,28 @@ pub(super) struct Record {
 pub(super) enum Step {
     /// The handler has not been called.
     Received,
-    /// It may have been.
+    /// The handler may have been called.
     Started,
-    /// The server may not know yet.
+    /// The server may not have the outcome yet.
     Finished(Outcome),
 }
 
-/// Where commands and jobs differ.
+/// The parts in which commands and jobs differ.
 pub(super) trait Protocol {
     const KIND: ExecutionKind;
 
-    /// Tells the server how it is.
+    /// Reports the status to the server.
     fn tell(shared: &Shared, link: &Link, record: &Record, outcome: &Outcome) -> Result<()>;
 
     fn execute(shared: &Shared, execution: &Execution) -> Outcome;
 
-    /// Whether it does no harm to begin again.
+    /// Whether it is safe to run the execution again.
     fn is_repeatable(_execution: &Execution) -> bool {
         false
     }
 }
 
-/// Completes what the process before this one has left. False if the client stops.
+/// Completes the execution that the previous process left unfinished. Returns false if the client stops.
 pub(super) fn resume<P: Protocol>(shared: &Shared) -> bool {
     match files::read_json(&shared.folder.file(file(P::KIND))) {
         Ok(record) => record.is_none_or(|record| complete::<P>(shared, record)),
@@ -155,7 +156,7 @@ pub(super) fn resume<P: Protocol>(shared: &Shared) -> bool {
     }
 }
 
-/// Takes an execution from its step to its end. False if the client stops.
+/// Runs an execution from its current step to the end. Returns false if the client stops.
 pub(super) fn complete<P: Protocol>(shared: &Shared, mut record: Record) -> bool {
     let (kind, id) = (P::KIND, record.execution.id.clone());
     let outcome = match &record.step {
@@ -192,7 +193,7 @@ pub(super) fn complete<P: Protocol>(shared: &Shared, mut record: Record) -> bool
     true
 }
 
-/// The outcome, or why the server does not want it done any more. Nothing if the client stops.
+/// Returns the outcome, or the server's reason for rejecting the start. Returns `None` if the client stops.
 fn begin<P: Protocol>(shared: &Shared, record: &mut Record) -> Option<Result<Outcome>> {
     let unsafe_to_run = |error| Ok(Outcome::failed(format!("it was not begun: {error}")));
     // A command that was answered is not sent again, so it is on disk first.

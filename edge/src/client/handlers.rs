@@ -1,4 +1,4 @@
-//! The application's code, and how it is called: it may panic, and it may never return.
+//! Calls the application's handlers, which may panic or never return.
 
 use std::{
     collections::BTreeMap,
@@ -24,16 +24,16 @@ pub(super) struct Handlers {
     pub(super) command: Option<Execute>,
     pub(super) job: Option<Execute>,
     pub(super) interrupted: Option<Execute>,
-    /// By the name of the shadow.
+    /// Keyed by shadow name.
     pub(super) deltas: BTreeMap<Option<String>, Notice>,
 }
 
-/// Calls a handler; a panic is its failure.
+/// Calls a handler, and converts a panic to an error.
 pub(super) fn call<T>(handler: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(handler)).map_err(|_panic| "the handler panicked".to_owned())
 }
 
-/// Calls a handler on a thread of its own, which is left behind if time runs out.
+/// Calls a handler on its own thread, which is abandoned on timeout.
 pub(super) fn call_within(
     within: Duration,
     handler: impl FnOnce() -> Result<(), String> + Send + 'static,

@@ -1,4 +1,4 @@
-//! Jobs, on the topics of AWS: the device works through its list.
+//! Runs the device's job queue over the AWS job topics.
 
 use serde_json::{Value, json};
 
@@ -29,7 +29,7 @@ pub(super) fn run(shared: &Shared) {
     }
 }
 
-/// False if the client stops.
+/// Runs all pending jobs. Returns false if the client stops.
 fn work_through(shared: &Shared) -> bool {
     let (mut last, mut backoff) = (None, shared.settings.backoff);
     loop {
@@ -56,7 +56,7 @@ fn work_through(shared: &Shared) -> bool {
     }
 }
 
-/// Lets the clock hear the server's time, unless it knows it: each answer about jobs has it, also one that there are none.
+/// Fetches the server's time unless it is known. Every job response has a timestamp, even if there are no jobs.
 pub(super) fn ask_time(shared: &Shared, link: &Link) {
     if !shared.access.clock.is_fresh() {
         drop(next(shared, link));

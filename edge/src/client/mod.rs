@@ -1,13 +1,13 @@
-//! The client: a thread for each concern, around one connection and one [`shared::Shared`].
+//! The client: one thread per task. The threads share one connection and one [`shared::Shared`].
 //!
-//! | thread | does |
+//! | Thread | Task |
 //! | --- | --- |
-//! | [`connection`] | keeps MQTT up, and turns messages into work for the others |
-//! | [`delivery`], twice | empties the two lanes of the queue |
-//! | [`configuration`] | tries configurations, and goes back |
-//! | [`commands`], [`jobs`] | carry out each [`execution`] at most once |
-//! | [`shadow`] | tells the application of deltas |
-//! | [`renewal`] | renews the certificate, and notes the time |
+//! | [`connection`] | Maintains the MQTT connection and dispatches messages to the other threads |
+//! | [`delivery`], twice | Delivers the two lanes of the queue |
+//! | [`configuration`] | Tests configurations and rolls them back |
+//! | [`commands`], [`jobs`] | Run each [`execution`] at most once |
+//! | [`shadow`] | Passes deltas to the application |
+//! | [`renewal`] | Renews the certificate and records the server's time |
 
 mod access;
 mod builder;
@@ -42,11 +42,12 @@ pub use self::{
 };
 use crate::{Error, Identity, Item, Queue, Response, Result, Status, http::JSON, queue::Lane};
 
-/// How often [`Client::flush`] looks at the queue.
+/// Poll interval of [`Client::flush`].
 const FLUSH_POLL: Duration = Duration::from_millis(20);
 
-/// A device at work: it stays connected, delivers its queue, renews its certificate and calls the application's handlers, all
-/// on threads of its own and whether or not there is a network when it starts. Dropping it stops it.
+/// A running device client. It stays connected, delivers the queue, renews the certificate and calls the application's handlers.
+///
+/// It runs on its own threads, and starts without a network. Dropping the client stops it.
 ///
 /// ```no_run
 /// use serde_json::json;
@@ -61,12 +62,12 @@ const FLUSH_POLL: Duration = Duration::from_millis(20);
 /// ```
 pub struct Client {
     shared: Arc<Shared>,
-    /// Those that call handlers. The others may hang in the network, and are not waited for.
+    /// The threads that call handlers. The others can block on the network, so they are not joined.
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Client {
-    /// Begins to describe the client of the device whose folder this is.
+    /// Returns a builder for the device with this directory.
     pub fn builder(dir: impl AsRef<Path>) -> ClientBuilder {
         ClientBuilder::new(dir.as_ref())
     }
@@ -90,24 +91,24 @@ impl Client {
         Ok(client)
     }
 
-    /// The name of the device.
+    /// Returns the device ID.
     pub fn device_id(&self) -> &str {
         &self.shared.access.device
     }
 
-    /// Queues an item, and returns its id once it is on disk. It is sent as soon as it can be, at least once.
+    /// Queues an item, and returns its ID as soon as it is on disk. The client delivers it as soon as possible, at least once.
     pub fn send(&self, item: &Item) -> Result<String> {
         let id = self.shared.queue.push(item)?;
         self.shared.state.update(|state| state.pushes += 1);
         Ok(id)
     }
 
-    /// Its queue. What is pushed there, also by another process, is noticed within half a second.
+    /// Returns the queue. The client notices new items within half a second, including those from other processes.
     pub fn queue(&self) -> &Queue {
         &self.shared.queue
     }
 
-    /// Waits until the queue is empty. [`Error::Timeout`] loses nothing: the rest is sent later.
+    /// Waits until the queue is empty. After [`Error::Timeout`], the remaining items stay queued and are sent later.
     pub fn flush(&self, within: Duration) -> Result<()> {
         let (shared, began) = (&self.shared, Instant::now());
         shared.state.update(|state| state.flushes += 1);
@@ -120,41 +121,42 @@ impl Client {
         Ok(())
     }
 
-    /// Waits until MQTT is connected, or says why it is not.
+    /// Waits until MQTT is connected. On timeout, the error gives the reason.
     pub fn wait_connected(&self, within: Duration) -> Result<()> {
         self.shared.link_within(within).map(drop)
     }
 
-    /// Reads a shadow: the one with this name, or the classic one. The document has `state`, `metadata` and `version`.
+    /// Reads a named shadow, or the classic shadow for `None`. The document has `state`, `metadata` and `version`.
     pub fn shadow(&self, name: Option<&str>) -> Result<Option<Value>> {
         shadow::get(&self.shared, &*self.shared.link()?, name)
     }
 
-    /// Changes a shadow now, by a `state` like `{"reported": {…}}`, and returns the server's answer. Without a connection it
-    /// fails; [`Item::report`] waits for one.
+    /// Updates a shadow with a `state` such as `{"reported": {…}}`, and returns the server's response. Fails without a
+    /// connection. To queue an update instead, use [`Item::report`].
     pub fn update_shadow(&self, name: Option<&str>, state: Value) -> Result<Value> {
         shadow::update(&self.shared, &*self.shared.link()?, name, state)
     }
 
-    /// Deletes a shadow, if there is one.
+    /// Deletes a shadow, if it exists.
     pub fn delete_shadow(&self, name: Option<&str>) -> Result<()> {
         let link = self.shared.link()?;
         let done = shadow::ask(&self.shared, &link, (name, "delete"), json!({}));
         shadow::optional(done).map(drop)
     }
 
-    /// The configuration that the device is to run now. It needs no network.
+    /// Returns the current configuration. This needs no network.
     pub fn configuration(&self) -> Result<Configuration> {
         Ok(Configuration::of(&self.shared.folder.desired()?))
     }
 
-    /// Renews the certificate now, and returns once the new one has worked. The client does that by itself after two thirds
-    /// of a certificate's life.
+    /// Renews the certificate now, and returns after the server has accepted the new one. The client also renews automatically
+    /// after two thirds of the certificate's lifetime.
     pub fn renew(&self) -> Result<Identity> {
         renewal::renew(&self.shared)
     }
 
-    /// Asks the server's API once, as this device. `path` may have a query. Any status is an answer; a body may have 256 MiB.
+    /// Sends one API request as this device, without retries. `path` can include a query. Every HTTP status is returned as a
+    /// response. The response body is limited to 256 MiB.
     pub fn request(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Response> {
         let body = body.map(Value::to_string);
         let body = body.as_ref().map(|text| (JSON, text.as_bytes()));
@@ -162,7 +164,7 @@ impl Client {
         self.shared.access.http()?.send(&method, path, body)
     }
 
-    /// How the device is.
+    /// Returns the device's status.
     pub fn status(&self) -> Result<Status> {
         let shared = &self.shared;
         let live = |state: &mut shared::State| (!state.is_stopping).then(|| state.live.clone());
@@ -177,8 +179,8 @@ impl Client {
         )
     }
 
-    /// Disconnects, waits for handlers that are running, and leaves the folder to the next client. A configuration on trial
-    /// goes back. What is queued stays.
+    /// Disconnects, waits for running handlers, and releases the directory. A configuration that is being tested is rolled back.
+    /// Queued items stay on disk.
     pub fn stop(&self) {
         self.shared.stop();
         let threads = std::mem::take(&mut *self.threads.lock());

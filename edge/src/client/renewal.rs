@@ -1,7 +1,8 @@
-//! Renews the certificate, by the server's time.
+//! Renews the certificate, based on the server's time.
 //!
-//! The key stays, and the new certificate lies beside the old one until it has worked. The server retires the old one as soon as
-//! it has seen the new one, so the new one is always tried first and never thrown away for a failure.
+//! The key does not change. The new certificate is stored next to the old one until it has worked. The server deactivates the old
+//! certificate as soon as it sees the new one, so the client always tries the new one first and never discards it after a
+//! failure.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,7 @@ use crate::{
     provision::{Grant, claim::Claim, est, register},
 };
 
-/// How often the certificate is looked at; also the shortest time between two renewals, should each be due at once.
+/// Interval between certificate checks. Also the minimum time between renewals if each new certificate is due immediately.
 const LOOK_EVERY: Duration = Duration::from_hours(1);
 const RETRY_FIRST: Duration = Duration::from_secs(10);
 
@@ -47,7 +48,7 @@ pub(super) fn run(shared: &Shared) {
     }
 }
 
-/// Renews if it is time, and says when to look again.
+/// Renews the certificate if it is due, and returns the delay until the next check.
 fn look(shared: &Shared, noted: &mut i64) -> Result<Duration> {
     let access = &shared.access;
     if access.own_key().is_none() {
@@ -104,14 +105,14 @@ pub(super) fn renew(shared: &Shared) -> Result<Identity> {
     Ok(grant.chain.identity(&shared.access.device))
 }
 
-/// The renewed certificate that has not worked yet.
+/// Returns the renewed certificate that has not been used successfully yet.
 pub(super) fn next(shared: &Shared) -> Option<Chain> {
     let key = shared.access.own_key()?;
     let chain = Chain::read(&shared.folder.file(folder::NEXT_CERTIFICATE)).ok();
     chain.filter(|chain| key.fits(chain))
 }
 
-/// A renewed certificate has worked.
+/// Replaces the certificate with the renewed one, after that has worked.
 pub(super) fn adopt(shared: &Shared, chain: &Chain) -> Result<()> {
     let file = |name| shared.folder.file(name);
     files::rename(&file(folder::NEXT_CERTIFICATE), &file(folder::CERTIFICATE))?;
@@ -161,7 +162,7 @@ fn store(shared: &Shared, grant: &Grant) -> Result<()> {
     )
 }
 
-/// Has the connection made anew, which tries the new certificate first.
+/// Forces a reconnect, which tries the new certificate first.
 fn try_over_mqtt(shared: &Shared, chain: &Chain) -> Result<()> {
     let (link, before) = shared.state.update(|state| {
         state.is_redial_wanted = true;
@@ -182,7 +183,7 @@ fn try_over_mqtt(shared: &Shared, chain: &Chain) -> Result<()> {
     })
 }
 
-/// Whether the server lets the device in with a certificate. Its answer also tells the time.
+/// Checks that the server accepts a certificate. The response also provides the server's time.
 fn try_over_https(shared: &Shared, chain: Option<&Chain>) -> Result<()> {
     let path = format!("/api/v1/devices/{}", shared.access.device);
     let answer = shared.access.http_with(chain)?.send("GET", &path, None)?;

@@ -30,7 +30,7 @@ pub(super) fn filters(shared: &Shared) -> Vec<String> {
     filters
 }
 
-/// What a message on this topic makes due.
+/// Returns the work that a message on this topic triggers.
 pub(super) fn due(shared: &Shared, topic: &str) -> Vec<Due> {
     let is_of = |name| topic == delta_topic(shared, name);
     let is_heard = shared
@@ -43,7 +43,7 @@ pub(super) fn due(shared: &Shared, topic: &str) -> Vec<Due> {
     all.chain(is_heard.then_some(Due::Deltas)).collect()
 }
 
-/// Tells the application of deltas. They are read anew, so that one that comes late is never taken for the last.
+/// Passes deltas to the application. Reads the shadow each time, so that a late notification is never treated as current.
 pub(super) fn run(shared: &Shared) {
     let handlers = &shared.handlers.deltas;
     let mut told = vec![None; handlers.len()];
@@ -94,7 +94,7 @@ pub(super) fn ask(
     link.request(&topic, &body)
 }
 
-/// Topic and body of a request, by the name of the shadow and the verb.
+/// Builds the topic and body of a request from the shadow name and the operation.
 pub(super) fn request(
     shared: &Shared,
     (name, verb): (Option<&str>, &str),
@@ -106,7 +106,7 @@ pub(super) fn request(
     Ok((topic(shared, name, verb), with_token(body)))
 }
 
-/// Nothing, in place of "not found".
+/// Converts "not found" to `None`.
 pub(super) fn optional(answer: Result<Value>) -> Result<Option<Value>> {
     match answer {
         Err(error) if error.status() == Some(404) => Ok(None),
@@ -114,7 +114,7 @@ pub(super) fn optional(answer: Result<Value>) -> Result<Option<Value>> {
     }
 }
 
-/// A request whose answer can be told from others.
+/// Adds a client token, which matches the response to the request.
 pub(super) fn with_token(mut body: Value) -> Value {
     if let Some(members) = body.as_object_mut() {
         let token = format!("{:016x}", rand::random::<u64>());

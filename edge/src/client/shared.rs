@@ -1,4 +1,4 @@
-//! What the threads of a client have in common, and how they wait.
+//! State that the client's threads share, and functions to wait on it.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::{Execution, access::Access, builder::Settings, handlers::Handlers};
 use crate::{Error, Queue, Result, folder::Folder, monitor::Monitor, mqtt::Link, status::Live};
 
-/// How often a device asks without having been told: a notice can be lost between two nodes.
+/// Interval at which the device polls without a notification, because one can be lost between two nodes.
 const RECHECK: Duration = Duration::from_hours(1);
 
 pub(super) struct Shared {
@@ -22,26 +22,26 @@ pub(super) struct Shared {
     pub(super) settings: Settings,
     pub(super) handlers: Handlers,
     pub(super) state: Monitor<State>,
-    /// Held by whoever renews.
+    /// Held during a renewal.
     pub(super) renewing: Mutex<()>,
-    /// The folder is this client's while it is open.
+    /// The lock on the device directory, held while this file is open.
     lock: Mutex<Option<File>>,
 }
 
 #[derive(Default)]
 pub(super) struct State {
     pub(super) is_stopping: bool,
-    /// The connection that is open or being made.
+    /// The connection that is open or being opened.
     pub(super) dialed: Option<Arc<Link>>,
-    /// The same, once it is subscribed.
+    /// The same connection, after it has subscribed.
     pub(super) link: Option<Arc<Link>>,
-    /// A renewal has ended the connection, and waits for the next.
+    /// A renewal closed the connection and waits for the next one.
     pub(super) is_redial_wanted: bool,
-    /// Counters, which wake those who remember them.
+    /// Counters. A thread waits for one to differ from the value that it last saw.
     pub(super) connects: u64,
     pub(super) pushes: u64,
     pub(super) flushes: u64,
-    /// What the server is to be asked about.
+    /// What to fetch from the server.
     pub(super) due: BTreeSet<Due>,
     pub(super) commands: VecDeque<Execution>,
     pub(super) live: Live,
@@ -78,7 +78,7 @@ impl Shared {
         shared
     }
 
-    /// The connection that is open now.
+    /// Returns the open connection.
     pub(super) fn link(&self) -> Result<Arc<Link>> {
         self.link_within(Duration::ZERO)
     }
@@ -102,7 +102,7 @@ impl Shared {
         })
     }
 
-    /// Waits until `is_over` says so, or the time is. False if the client stops.
+    /// Waits until `is_over` returns true or the time runs out. Returns false if the client stops.
     pub(super) fn rest_until(
         &self,
         within: Duration,
@@ -118,14 +118,14 @@ impl Shared {
         self.rest_until(time, |_| false)
     }
 
-    /// Rests after a failure. A new connection is a reason to try at once, unless the server has asked for the rest.
+    /// Waits after a failure. A new connection ends the wait early, unless the server requested the delay.
     pub(super) fn rest_after(&self, error: &Error, time: Duration) -> bool {
         let before = self.state.with(|state| state.connects);
         let is_asked = error.retry_after().is_some();
         self.rest_until(time, |state| !is_asked && state.connects > before)
     }
 
-    /// Does something over a connection until it works, or fails in a way that will not pass. Nothing if the client stops.
+    /// Retries an operation on the connection until it succeeds or fails permanently. Returns `None` if the client stops.
     pub(super) fn persist<T>(&self, mut work: impl FnMut(&Link) -> Result<T>) -> Option<Result<T>> {
         let mut backoff = self.settings.backoff;
         loop {
@@ -142,12 +142,12 @@ impl Shared {
         }
     }
 
-    /// Waits until something is due. False if the client stops.
+    /// Waits until work is due. Returns false if the client stops.
     pub(super) fn wait_for(&self, due: &Due) -> bool {
         self.rest_until(RECHECK, |state| state.due.remove(due))
     }
 
-    /// Changes what the status says, for other processes too.
+    /// Updates the status, which other processes can also read.
     pub(super) fn note(&self, change: impl FnOnce(&mut Live)) {
         let lock = self.lock.lock();
         let changed = self.state.update(|state| {

@@ -1,7 +1,7 @@
-//! The door of AWS fleet provisioning, with a key that never leaves the device.
+//! AWS fleet provisioning by claim. The private key never leaves the device.
 //!
-//! Here the server knows a device by the certificate that it made for it, and gives its name to no second one. So that
-//! certificate is on disk before the device asks for a name.
+//! The server identifies a device by the certificate that it issued, and does not register a second one under the same name. The
+//! device therefore saves the certificate before it registers.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -18,20 +18,20 @@ use crate::{
 };
 
 const CREATE: &str = "$aws/certificates/create-from-csr/json";
-/// Certificates of runs that were cut off, of which one may have got the name.
+/// Maximum number of certificates kept from interrupted runs. One of them may already be registered.
 const TICKETS_MAX: usize = 8;
 
-/// What a device asks for.
+/// A fleet provisioning request.
 pub(crate) struct Claim<'a> {
     pub(crate) link: &'a Link,
     pub(crate) template: &'a str,
     pub(crate) parameters: &'a BTreeMap<String, String>,
-    /// The name that it has to get, if that is known.
+    /// The expected device ID, if known.
     pub(crate) device: Option<&'a str>,
     pub(crate) key: &'a Key,
 }
 
-/// A certificate that is worth nothing yet, and the token that is good for an hour.
+/// A certificate that is not registered yet, and its ownership token, which is valid for an hour.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Ticket {
@@ -40,13 +40,13 @@ struct Ticket {
 }
 
 impl Claim<'_> {
-    /// For a device that has its name, and so can begin anew at any time.
+    /// Renews the certificate of a registered device, which can safely start over at any time.
     pub(crate) fn renew(&self) -> Result<Grant> {
         self.subscribe()?;
         self.redeem(&self.create()?)
     }
 
-    /// For a new device. `name_of` connects with a certificate, and says as whom it is let in.
+    /// Provisions a new device. `name_of` connects with a certificate and returns the device ID that the server assigns.
     pub(super) fn enrol(
         &self,
         file: &Path,

@@ -1,4 +1,4 @@
-//! What a new device shows, and where.
+//! Provisioning methods and their credentials.
 
 use std::{
     collections::BTreeMap,
@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 
 use crate::{Error, Result, Secret, certificate::Chain, key::Key};
 
-/// What lets a new device in, and where. Certificates and keys are files in PEM.
+/// A provisioning method with its credentials. Certificates and keys are PEM files.
 #[derive(Clone, Debug)]
 pub struct Door(pub(super) Way);
 
@@ -35,7 +35,7 @@ pub(super) struct Pair {
 }
 
 impl Door {
-    /// `POST /api/v1/devices/register` with a certificate for bootstrap. Needs a device id and the server.
+    /// Registers at `POST /api/v1/devices/register` with a bootstrap certificate. Requires a device ID and the server URL.
     pub fn bootstrap(certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
         Self(Way::Register(Proof::Certificate(Pair::new(
             certificate,
@@ -43,22 +43,22 @@ impl Door {
         ))))
     }
 
-    /// The same with the token of somebody who may change devices.
+    /// Registers like `bootstrap`, but with an API token that has permission to change devices.
     pub fn token(token: &str) -> Self {
         Self(Way::Register(Proof::Token(token.to_owned().into())))
     }
 
-    /// EST (RFC 7030) with a certificate for bootstrap. Needs a device id and the server.
+    /// Uses EST (RFC 7030) with a bootstrap certificate. Requires a device ID and the server URL.
     pub fn est(certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
         Self(Way::Est(Proof::Certificate(Pair::new(certificate, key))))
     }
 
-    /// The same with a token.
+    /// Uses EST with an API token. Requires a device ID and the server URL.
     pub fn est_token(token: &str) -> Self {
         Self(Way::Est(Proof::Token(token.to_owned().into())))
     }
 
-    /// Fleet provisioning by claim, as on AWS. The template gives the device its name.
+    /// Uses AWS fleet provisioning by claim. The template determines the device ID.
     pub fn claim(
         certificate: impl AsRef<Path>,
         key: impl AsRef<Path>,
@@ -73,8 +73,10 @@ impl Door {
         ))
     }
 
-    /// A certificate that is the device's own already: its maker's, or one of `umbel ca issue`. The files are copied, and no
-    /// network is needed: the server learns of the device when it first connects. Its id is the common name unless one is given.
+    /// Uses a certificate that the device already has, from its manufacturer or from `umbel ca issue`.
+    ///
+    /// This copies the files and needs no network. The server learns of the device on its first connect. The device ID defaults
+    /// to the certificate's common name.
     pub fn certificate(certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
         Self(Way::Certificate(Pair::new(certificate, key)))
     }

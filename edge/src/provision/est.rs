@@ -1,4 +1,4 @@
-//! The door of EST (RFC 7030).
+//! Provisioning with EST (RFC 7030).
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use yasna::{ASN1Result, Tag};
@@ -34,7 +34,7 @@ fn certificates(answer: Response) -> Result<Vec<Der>> {
     all.ok_or_else(|| Error::protocol("it is not PKCS #7 in base64"))
 }
 
-/// The certificates of a `SignedData` (RFC 5652, 5.1).
+/// Extracts the certificates from a `SignedData` (RFC 5652, section 5.1).
 fn signed_data(der: &[u8]) -> ASN1Result<Vec<Der>> {
     yasna::parse_ber(der, |content| {
         content.read_sequence(|content| {

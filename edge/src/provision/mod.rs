@@ -1,6 +1,7 @@
-//! Getting a device its certificate, through any door of the server.
+//! Obtains a device certificate with any provisioning method.
 //!
-//! Whatever ends a run, the next one goes on with the same key, by which the server knows the device: there is one identity.
+//! After an interruption, the next run continues with the same key. The server identifies the device by that key, so the device
+//! gets only one identity.
 
 pub(crate) mod claim;
 mod door;
@@ -35,13 +36,13 @@ use crate::{
     tls::Trust,
 };
 
-/// Longer than the server takes at most.
+/// Longer than the server's maximum response time.
 const TIMEOUT: Duration = Duration::from_secs(35);
-/// How often a busy server is asked, and the longest rest that somebody beside a device is asked to sit through.
+/// Number of attempts while the server is busy, and the longest delay that an installer has to wait between them.
 const TRIES: u32 = 5;
 const REST_MAX: Duration = Duration::from_secs(20);
 
-/// What a door gives.
+/// The result of a provisioning request.
 pub(crate) struct Grant {
     pub(crate) device: String,
     pub(crate) chain: Chain,
@@ -51,7 +52,7 @@ pub(crate) struct Grant {
 }
 
 impl Grant {
-    /// Certificates of which the first has to be for this key.
+    /// Fails unless the first certificate matches the key.
     fn new(device: &str, key: &Key, certificates: Vec<Der>) -> Result<Self> {
         let chain = Chain::of(certificates).filter(|chain| key.fits(chain));
         let wrong = || Error::protocol("it has no certificate for this device's key");
@@ -65,9 +66,9 @@ impl Grant {
     }
 }
 
-/// Fills the folder of a new device: key, certificate, whom to trust, where to go.
+/// Sets up the directory of a new device: private key, certificate, trusted CAs and server addresses.
 ///
-/// It is safe to run at each start, and to cut off at any point.
+/// It is safe to run at every start, and to interrupt at any point.
 ///
 /// ```no_run
 /// use umbel_edge::{Door, Provisioning, Secret};
@@ -96,7 +97,7 @@ pub struct Provisioning {
     is_again: bool,
 }
 
-/// Where a provisioning goes, and whom it believes there.
+/// The server addresses and trusted CAs for provisioning.
 struct Route {
     server: Option<Server>,
     broker: Broker,
@@ -119,7 +120,7 @@ impl Route {
 }
 
 impl Provisioning {
-    /// For the device whose folder this is or will be.
+    /// Prepares to provision the device in `dir`. The directory does not need to exist.
     pub fn new(dir: impl AsRef<Path>, door: Door) -> Self {
         Self {
             folder: Folder::new(dir.as_ref()),
@@ -134,56 +135,58 @@ impl Provisioning {
         }
     }
 
-    /// The name of the device.
+    /// Sets the device ID.
     pub fn device_id(mut self, id: &str) -> Self {
         self.device = Some(id.to_owned());
         self
     }
 
-    /// The server's API, like `https://fleet.example.com:8444`. Without it a device cannot send events.
+    /// Sets the URL of the server's API, such as `https://fleet.example.com:8444`. Without it, the device cannot send events.
     pub fn server(mut self, url: &str) -> Self {
         self.server = Some(url.to_owned());
         self
     }
 
-    /// MQTT over TLS, like `fleet.example.com:8883`. Without it: what the server says, else port 8883 of the server.
+    /// Sets the address of MQTT over TLS, such as `fleet.example.com:8883`. Default: the address that the server returns, or else
+    /// port 8883 of the server.
     pub fn mqtt(mut self, address: &str) -> Self {
         self.mqtt = Some(address.to_owned());
         self
     }
 
-    /// A file with the authorities that may have signed the server's certificate. Without it, those of the system.
+    /// Verifies the server against the CAs in this file. Default: the system's CAs.
     pub fn ca(mut self, file: impl AsRef<Path>) -> Self {
         self.ca = Some(file.as_ref().to_owned());
         self
     }
 
-    /// Encrypts the device's key. It also opens the key of the [`Door`], if that is encrypted.
+    /// Sets the passphrase that encrypts the device's private key. It also decrypts the key of the [`Door`], if that is
+    /// encrypted.
     pub fn secret(mut self, secret: Secret) -> Self {
         self.secret = Some(secret);
         self
     }
 
-    /// What the device says of itself when it registers: an object with `device_type`, `location` and whatever else.
+    /// Sets the properties that the device registers with: an object with `device_type`, `location` and any other fields.
     pub fn facts(mut self, facts: Value) -> Self {
         self.facts = facts;
         self
     }
 
-    /// Asks for a certificate although there is one: after it was revoked or has ended, for a damaged key, or to change server
-    /// or authorities.
+    /// Provisions a device that already has a certificate: after revocation or expiry, to replace a damaged key, or to change the
+    /// server or the CAs.
     pub fn again(mut self, is_again: bool) -> Self {
         self.is_again = is_again;
         self
     }
 
-    /// Does what is still to do. A folder that is complete keeps its certificate, server and authorities, unless
+    /// Runs the remaining provisioning steps. A provisioned directory keeps its certificate, server and CAs, unless
     /// [`again`](Self::again) is set.
     pub fn run(&self) -> Result<Identity> {
         self.complete().map(|(identity, _)| identity)
     }
 
-    /// The same, and whether there was anything to do.
+    /// Like `run`, and also returns whether it provisioned the device.
     pub(crate) fn complete(&self) -> Result<(Identity, bool)> {
         if let Some(device) = &self.device {
             check_name("the device id", device)?;
@@ -207,7 +210,8 @@ impl Provisioning {
         Ok((identity, true))
     }
 
-    /// Whether the folder's key is damaged, and may go. Without the secret, so that a wrong one is never taken for damage.
+    /// Whether the key is damaged and may be replaced. Reads it without the secret, so that a wrong passphrase never counts as
+    /// damage.
     fn replaces_key(&self) -> bool {
         let key = self.folder.file(folder::KEY);
         self.is_again && matches!(Key::read(&key, None), Err(Error::Invalid { .. }))
@@ -236,7 +240,7 @@ impl Provisioning {
         })
     }
 
-    /// Who the device is, if its folder is complete.
+    /// Returns the device's identity if the directory is fully provisioned.
     fn done(&self) -> Result<Option<Identity>> {
         let file = |name| self.folder.file(name);
         let Ok(chain) = Chain::read(&file(folder::CERTIFICATE)) else {
@@ -363,7 +367,7 @@ fn missing(what: &str) -> Error {
     Error::invalid(what, "it is needed, and not given")
 }
 
-/// Asks again while the server says that it is busy.
+/// Retries while the server reports that it is busy.
 fn patiently(mut ask: impl FnMut() -> Result<Grant>) -> Result<Grant> {
     let mut backoff = Backoff::new(Duration::from_secs(1), REST_MAX);
     for _ in 1..TRIES {

@@ -1,4 +1,4 @@
-//! The door `POST /api/v1/devices/register`, for new devices and for renewals.
+//! Provisioning and renewal with `POST /api/v1/devices/register`.
 
 use serde_json::Value;
 

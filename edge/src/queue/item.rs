@@ -1,4 +1,4 @@
-//! What goes into the queue, and what comes out.
+//! Queue items and entries.
 
 use std::time::SystemTime;
 
@@ -7,13 +7,13 @@ use serde_json::Value;
 
 use crate::{Error, Result, address::check_name, clock, folder::Object};
 
-/// What the server's store of events takes: a request, with room for what is around the event, and the `data` of one.
+/// Limits of the server's event store: the request size less room for the envelope, and the size of an event's `data`.
 const EVENT_BYTES_MAX: usize = (3 << 20) - 1024;
 const DATA_BYTES_MAX: usize = 8 << 10;
 const ID_BYTES_MAX: usize = 128;
-/// Whatever the server says: an item has to fit into the memory of a small device.
+/// An item must fit in the memory of a small device, regardless of the server's limits.
 pub(crate) const ITEM_BYTES_MAX: usize = 32 << 20;
-/// The members of an event beside `data`.
+/// The top-level fields of an event, other than `data`.
 const EVENT_MEMBERS: [&str; 7] = [
     "id",
     "kind",
@@ -24,22 +24,22 @@ const EVENT_MEMBERS: [&str; 7] = [
     "attachments",
 ];
 
-/// What an item is, and so where it goes.
+/// The kind of an item, which determines how it is delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Kind {
-    /// For the store of events, over HTTPS.
+    /// An event, sent to the event store over HTTPS.
     Event,
-    /// Metrics, over MQTT.
+    /// Metrics, sent over MQTT.
     Telemetry,
-    /// `reported` of a shadow.
+    /// An update of a shadow's `reported` section.
     Report,
     /// Any MQTT message.
     Message,
 }
 
-/// Something to send, checked as far as a device can.
+/// An item to send, validated as far as possible on the device.
 #[derive(Clone, Debug)]
 pub struct Item {
     pub(super) kind: Kind,
@@ -52,34 +52,35 @@ pub struct Item {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Entry {
-    /// What [`Queue::push`](crate::Queue::push) returned.
+    /// The ID that [`Queue::push`](crate::Queue::push) returned.
     pub id: String,
-    /// What it is.
+    /// The kind of item.
     pub kind: Kind,
-    /// The topic of a message, or the name of the shadow of a report.
+    /// The topic of a message, or the shadow name of a report.
     pub topic: Option<String>,
-    /// What is sent: events have their id and time by now, and telemetry its time.
+    /// The payload to send. It includes the ID and timestamp of an event, or the timestamp of telemetry.
     pub payload: Vec<u8>,
     /// When it was queued.
     pub queued_at: SystemTime,
     pub(super) position: i64,
 }
 
-/// An item that the server has refused for good.
+/// An item that the server rejected permanently.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct DeadLetter {
     /// The item.
     pub entry: Entry,
-    /// Why.
+    /// The reason for the rejection.
     pub reason: String,
 }
 
 impl Item {
-    /// An event: an object with any of `id`, `kind`, `at`, `ended_at`, `person`, `confidence`, `data` and `attachments`. Other
-    /// members become part of `data`, which may have 8 KiB. The queue adds `id` and `at` if they are absent.
+    /// Creates an event from an object with any of `id`, `kind`, `at`, `ended_at`, `person`, `confidence`, `data` and
+    /// `attachments`.
     ///
-    /// The server stores an id once, however often it comes.
+    /// Other fields are moved into `data`, which is limited to 8 KiB. The queue adds `id` and `at` if they are missing. The
+    /// server deduplicates events by ID.
     ///
     /// ```
     /// use serde_json::json;
@@ -129,12 +130,12 @@ impl Item {
         Ok(Self { id, ..item })
     }
 
-    /// Metrics: an object, each number of which is one. The queue adds `timestamp` if it is absent.
+    /// Creates telemetry from an object in which each number is a metric. The queue adds `timestamp` if it is missing.
     pub fn telemetry(metrics: Value) -> Result<Self> {
         Self::json(Kind::Telemetry, None, object("the telemetry", metrics)?)
     }
 
-    /// Values for `reported` of a shadow: of the one with this name, or of the classic one.
+    /// Creates an update of the `reported` section of a named shadow, or of the classic shadow for `None`.
     pub fn report(shadow: Option<&str>, reported: Value) -> Result<Self> {
         if let Some(name) = shadow {
             check_name("the shadow", name)?;
@@ -142,7 +143,7 @@ impl Item {
         Self::json(Kind::Report, shadow, object("the report", reported)?)
     }
 
-    /// An MQTT message, which is sent as it is with QoS 1.
+    /// Creates an MQTT message, which is sent unchanged with QoS 1.
     pub fn message(topic: &str, payload: impl Into<Vec<u8>>) -> Result<Self> {
         let is_odd = |c: char| c.is_control() || matches!(c, '+' | '#');
         if !(1..=1024).contains(&topic.len()) || topic.contains(is_odd) {
@@ -174,7 +175,7 @@ impl Item {
 }
 
 impl Kind {
-    /// Its number on disk.
+    /// Returns the code that is stored on disk.
     pub(super) const fn code(self) -> u8 {
         match self {
             Self::Event => 0,
@@ -189,7 +190,7 @@ impl Kind {
         all.into_iter().find(|kind| kind.code() == code)
     }
 
-    /// The payload with its id and time. What a clock said that was never set is left out: the time of arrival is better.
+    /// Adds the ID and timestamp to a payload. Omits the timestamp if the clock was never set, so that the arrival time applies.
     pub(super) fn stamp(self, payload: Vec<u8>, id: &str, at: i64) -> Vec<u8> {
         let name = match self {
             Self::Event => "at",
@@ -217,7 +218,7 @@ fn object(what: &str, value: Value) -> Result<Object> {
     Ok(members)
 }
 
-/// What a member of an event has to be, if it plainly is not. The server judges the rest.
+/// Returns the rule that an event field clearly violates, if any. The server validates the rest.
 fn broken_rule(name: &str, value: &Value) -> Option<&'static str> {
     let (fits, rule) = match name {
         "kind" | "person" => (value.is_string(), "a text, in quotes"),

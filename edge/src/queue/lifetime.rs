@@ -1,27 +1,28 @@
-//! How long items have waited over several starts of the machine, counted by uptimes alone: a wall clock that is wrong must not
-//! delete anything. Time in which the machine is off, or nobody uses the queue before it is, does not count.
+//! Tracks the age of items across reboots, by uptime only, so that a wrong wall clock cannot delete anything.
+//!
+//! Time does not count while the machine is off, or between the last use of the queue and a shutdown.
 
 use serde::{Deserialize, Serialize};
 
 use super::row::Moment;
 
-/// How much time a start of the machine may leave uncounted. Each count is a write.
+/// Maximum time per boot that can go uncounted. Each count causes a write.
 const COUNT_EVERY: i64 = 600_000;
-/// Into so many steps the longest age is cut, which bounds the marks.
+/// Number of steps into which the maximum age is divided. This bounds the number of marks.
 const STEPS: i64 = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Lifetime {
-    /// Milliseconds that were counted, up to this uptime of this start.
+    /// Milliseconds counted so far, up to `uptime` in `boot`.
     counted: i64,
     boot: i64,
     uptime: i64,
-    /// Positions in their order, each with a count at which all rows up to it were there.
+    /// Ascending positions, each with a count at which all rows up to that position existed.
     marks: Vec<(i64, i64)>,
 }
 
 impl Lifetime {
-    /// Counts the time up to now, while rows from `first` to `last` wait that may grow `max_age` old.
+    /// Counts the time up to now. The rows `first` to `last` are queued, and expire after `max_age`.
     pub(super) fn count(&mut self, now: Moment, (first, last): (i64, i64), max_age: i64) {
         let step = max_age / STEPS;
         if self.boot == now.boot && now.uptime - self.uptime < step.clamp(1000, COUNT_EVERY) {
@@ -36,7 +37,7 @@ impl Lifetime {
         }
     }
 
-    /// How long the row at a position has waited for sure.
+    /// Returns a lower bound on the age of the row at a position.
     pub(super) fn waited(&self, position: i64, queued: Moment, now: Moment) -> i64 {
         if queued.boot == now.boot {
             return now.uptime - queued.uptime;

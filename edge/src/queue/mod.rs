@@ -1,4 +1,4 @@
-//! The queue on disk: store and forward.
+//! The disk queue for store and forward.
 
 mod item;
 mod lifetime;
@@ -24,17 +24,17 @@ use self::{
 };
 use crate::{Error, Result, clock, error::line};
 
-/// Dead letters that are kept; they may also take an eighth of the bytes of the queue, beside it.
+/// Maximum number of dead letters. Their size is limited to an eighth of the queue size, in addition to the queue.
 const DEAD_LETTERS_MAX: u64 = 1000;
-/// Room that a push leaves on the disk, for the log of SQLite.
+/// Disk space that a push leaves free for SQLite's write-ahead log.
 const HEADROOM_BYTES: u64 = 64 << 10;
-/// Old items that are dropped in one transaction, which needs room on the disk.
+/// Maximum number of expired items dropped per transaction, because a transaction needs disk space.
 const EXPIRED_AT_ONCE: u64 = 1000;
 
-/// The oldest item that waits. Dead letters are few, and the index would have the rest sorted.
+/// Selects the oldest queued item. Skips the index: dead letters are few, and using it would require a sort.
 const OLDEST: &str = "NOT INDEXED WHERE reason IS NULL ORDER BY position";
 
-/// How much a [`Queue`] keeps.
+/// The size and age limits of a [`Queue`].
 ///
 /// ```
 /// let mut limits = umbel_edge::Limits::default();
@@ -44,13 +44,13 @@ const OLDEST: &str = "NOT INDEXED WHERE reason IS NULL ORDER BY position";
 #[serde(default)]
 #[non_exhaustive]
 pub struct Limits {
-    /// Bytes of all items, each counted with its id and 64 more. 64 MiB by default. The file can be twice as large.
+    /// Total size of all items, each counted with its ID plus 64 bytes. Default: 64 MiB. The file can be twice as large.
     pub max_bytes: u64,
-    /// Number of items. No limit by default.
+    /// Maximum number of items. Default: no limit.
     pub max_items: Option<u64>,
-    /// Age at which an item is dropped, counted while the machine runs and never by its wall clock. 180 days by default.
+    /// Age at which an item is dropped, counted in uptime and never by the wall clock. Default: 180 days.
     pub max_age: Option<Duration>,
-    /// Who gives way when the queue is full.
+    /// What to do when the queue is full.
     pub overflow: Overflow,
 }
 
@@ -65,52 +65,52 @@ impl Default for Limits {
     }
 }
 
-/// What a full queue does with another item.
+/// How a full queue handles a new item.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Overflow {
-    /// It drops the oldest items, and counts them.
+    /// Drop the oldest items, and count them.
     #[default]
     DropOldest,
-    /// It refuses the new one with [`Error::QueueFull`].
+    /// Reject the new item with [`Error::QueueFull`].
     RefuseNew,
 }
 
-/// What is in a [`Queue`], and what has become of the rest since its file was made.
+/// The current size of a [`Queue`], and its counters since the file was created.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct QueueStats {
-    /// Items that wait.
+    /// Queued items.
     pub items: u64,
-    /// Their size, as [`Limits::max_bytes`] counts it.
+    /// Size of the queued items, counted as for [`Limits::max_bytes`].
     pub bytes: u64,
-    /// How long the oldest has waited.
+    /// Age of the oldest item.
     pub oldest_age_seconds: Option<u64>,
     /// Items that the server has acknowledged.
     pub delivered: u64,
-    /// Items that the server has refused for good.
+    /// Items that the server rejected permanently.
     pub rejected: u64,
-    /// Those of them that are still kept.
+    /// Rejected items that are still stored.
     pub dead_letters: u64,
-    /// Items that gave way to newer ones.
+    /// Items dropped to make room for newer ones.
     pub dropped_full: u64,
-    /// Items that grew too old.
+    /// Items dropped because they exceeded the maximum age.
     pub dropped_old: u64,
-    /// Items that were lost with a damaged part of the file, as far as the rest could tell.
+    /// Items lost in a damaged part of the file, as far as the repair could determine.
     pub dropped_damaged: u64,
-    /// Items that were not taken, because the queue or the disk was full.
+    /// Items not queued because the queue or the disk was full.
     pub refused: u64,
-    /// How often the file was found damaged and made anew.
+    /// Number of times that the file was found damaged and rebuilt.
     pub repairs: u64,
     /// Whether the disk has no room for another item.
     pub is_disk_full: bool,
 }
 
-/// Items in a SQLite file, oldest first. What [`Queue::push`] has taken is there after a power cut.
+/// A FIFO queue in an SQLite file. An item survives a power failure as soon as [`Queue::push`] returns.
 ///
-/// Any number of threads and processes may push at once; one should deliver, which a [`Client`](crate::Client) does by itself.
-/// A damaged file is replaced by what can be read of it. Clones are the same queue.
+/// Any number of threads and processes can push concurrently. Only one should deliver, which a [`Client`](crate::Client) does
+/// automatically. A damaged file is rebuilt from its readable items. Clones share the same queue.
 ///
 /// ```
 /// use serde_json::json;
@@ -130,7 +130,7 @@ pub struct QueueStats {
 pub struct Queue(Arc<Mutex<Store>>);
 
 impl Queue {
-    /// Opens the queue in a file, which is made if it is not there. Files whose names begin like it lie beside it.
+    /// Opens the queue file, and creates it if necessary. Auxiliary files with the same name prefix are stored next to it.
     pub fn open(file: impl AsRef<Path>) -> Result<Self> {
         let queue = Self(Arc::new(Mutex::new(Store::open(file.as_ref())?)));
         match queue.limits() {
@@ -142,23 +142,24 @@ impl Queue {
         Ok(queue)
     }
 
-    /// Adds an item, and returns its id once it is on disk.
+    /// Adds an item, and returns its ID as soon as it is on disk.
     pub fn push(&self, item: &Item) -> Result<String> {
         let ids = self.push_all(std::slice::from_ref(item))?;
         Ok(ids.into_iter().next().unwrap_or_default())
     }
 
-    /// Adds all of these items or none, with one write to the disk.
+    /// Adds all items atomically, with one disk write.
     pub fn push_all(&self, items: &[Item]) -> Result<Vec<String>> {
         self.push_at(items, Moment::now(clock::system()))
     }
 
-    /// The oldest items, which stay in the queue: up to `count`, and up to `bytes` unless the first alone has more.
+    /// Returns the oldest items without removing them: at most `count` items and `bytes` bytes. The first item can exceed
+    /// `bytes`.
     pub fn peek(&self, count: usize, bytes: usize) -> Result<Vec<Entry>> {
         self.peek_at(None, (count, bytes), Moment::now(clock::system()))
     }
 
-    /// Takes out items that were delivered. Those that are gone already are passed over.
+    /// Removes delivered items. Ignores items that were already removed.
     pub fn remove(&self, entries: &[Entry]) -> Result<()> {
         let removed = self.deliver(|db, ledger| {
             for entry in entries {
@@ -177,8 +178,8 @@ impl Queue {
         removed
     }
 
-    /// Makes a dead letter of an item, so that those behind it go on. The last 1,000 are kept, within an eighth of
-    /// [`Limits::max_bytes`].
+    /// Moves an item to the dead letters, so that delivery continues with the next one. The queue keeps the last 1,000 dead
+    /// letters, within an eighth of [`Limits::max_bytes`].
     pub fn reject(&self, entry: &Entry, reason: &str) -> Result<()> {
         self.deliver(|db, ledger| {
             let Some(mut row) = Row::of(db, entry)? else {
@@ -197,7 +198,7 @@ impl Queue {
         })
     }
 
-    /// The dead letters, oldest first.
+    /// Returns the dead letters, oldest first.
     pub fn dead_letters(&self) -> Result<Vec<DeadLetter>> {
         let now = Moment::now(clock::system());
         let rows = self.transact(|db, _| Ok(lane(db, Some(DEAD), (usize::MAX, usize::MAX))?))?;
@@ -208,22 +209,22 @@ impl Queue {
         Ok(letters.collect())
     }
 
-    /// Puts the dead letters back where they were in the queue, and says how many.
+    /// Queues the dead letters again at their original positions, and returns their number.
     pub fn retry_dead_letters(&self) -> Result<u64> {
         self.empty_dead_letters(true)
     }
 
-    /// Deletes the dead letters, and says how many.
+    /// Deletes the dead letters, and returns their number.
     pub fn clear_dead_letters(&self) -> Result<u64> {
         self.empty_dead_letters(false)
     }
 
-    /// Its limits.
+    /// Returns the limits.
     pub fn limits(&self) -> Result<Limits> {
         self.transact(|_, ledger| Ok(ledger.limits.clone()))
     }
 
-    /// Sets its limits, for all who use the file. What is beyond them goes with the next push.
+    /// Sets the limits for all users of the file. Items beyond the new limits are dropped at the next push.
     pub fn set_limits(&self, limits: &Limits) -> Result<()> {
         if limits.max_bytes == 0
             || limits.max_items == Some(0)
@@ -240,7 +241,7 @@ impl Queue {
         })
     }
 
-    /// Its counts. Looking drops nothing.
+    /// Returns the statistics. This never drops items.
     pub fn stats(&self) -> Result<QueueStats> {
         let now = Moment::now(clock::system());
         let is_disk_full = !self.has_room(0);
@@ -264,7 +265,7 @@ impl Queue {
         })
     }
 
-    /// The oldest items of a lane, with their times as a clock tells them that now shows `now`.
+    /// Returns the oldest items of a lane, with timestamps corrected to a clock whose current time is `now`.
     pub(crate) fn peek_lane(
         &self,
         lane: Lane,
@@ -375,7 +376,8 @@ impl Queue {
         })
     }
 
-    /// Bytes go into the log first and then into the file, in pages that may be half empty.
+    /// Whether `bytes` fit on the disk. Data is written to the write-ahead log, then to the file, in pages that can be half
+    /// empty.
     fn has_room(&self, bytes: u64) -> bool {
         self.0.lock().reserve.leaves(bytes * 4 + HEADROOM_BYTES)
     }
@@ -387,7 +389,7 @@ impl Queue {
         self.0.lock().transact(false, work)
     }
 
-    /// A transaction without which nothing is delivered: only these may use the reserve.
+    /// Runs a transaction that delivery depends on. Only these transactions can use the reserve.
     fn deliver<T>(
         &self,
         work: impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
@@ -396,7 +398,7 @@ impl Queue {
     }
 }
 
-/// The first rows of a lane, or of all that wait, within a count and a size.
+/// Reads the first rows of a lane, or of all queued items, up to a count and a size.
 fn lane(
     db: &Connection,
     lane: Option<u8>,

@@ -1,7 +1,7 @@
-//! A new file with what can still be read of a damaged one.
+//! Copies the readable items of a damaged queue file to a new file.
 //!
-//! The damaged file is called `….salvage` until the new one is complete, so that a repair that is cut off begins again. Then it
-//! is `….damaged`, for whoever wants to look.
+//! The damaged file is named `….salvage` until the new one is complete, so that an interrupted repair restarts. It is then
+//! renamed to `….damaged` and kept for inspection.
 
 use std::{
     fs::{self, OpenOptions},
@@ -22,10 +22,10 @@ use crate::{
 
 const SALVAGE: &str = ".salvage";
 const PAGE_BYTES: usize = 4096;
-/// Where the header of SQLite says how many pages there are; with 0 the size of the file counts.
+/// Location of the page count in SQLite's header. If it is 0, SQLite uses the file size.
 const PAGE_COUNT: std::ops::Range<usize> = 28..32;
 
-/// Sets a damaged file aside. Nobody may have it open in this store.
+/// Moves a damaged file aside. This store must have closed it.
 pub(super) fn begin(path: &Path) -> Result<()> {
     let salvage = beside(path, SALVAGE);
     if files::exists(&salvage)? {
@@ -38,7 +38,7 @@ pub(super) fn has_begun(path: &Path) -> Result<bool> {
     files::exists(&beside(path, SALVAGE))
 }
 
-/// Completes a repair, if one has begun.
+/// Completes a repair, if one was started.
 pub(super) fn finish(path: &Path) -> Result<(), Fault> {
     let salvage = beside(path, SALVAGE);
     if !files::exists(&salvage)? {
@@ -90,7 +90,7 @@ pub(super) fn finish(path: &Path) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Opens a damaged file, if it still knows its tables.
+/// Opens a damaged file, if its schema is readable.
 fn open(path: &Path) -> rusqlite::Result<Connection> {
     let db = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     // With the first, SQLite reads a file that is shorter than its header says.
@@ -100,7 +100,7 @@ fn open(path: &Path) -> rusqlite::Result<Connection> {
     Ok(db)
 }
 
-/// Header and schema are the first page, and are the same in each queue: that of an empty one makes the rest readable.
+/// Copies the first page of an empty queue over the damaged one. It holds the header and schema, which all queues share.
 fn graft_first_page(empty: &Path, damaged: &Path) -> Result<()> {
     let mut page = fs::read(empty).map_err(|error| Error::file(empty, error))?;
     page.truncate(PAGE_BYTES);
@@ -114,7 +114,7 @@ fn graft_first_page(empty: &Path, damaged: &Path) -> Result<()> {
 
 type Keep<'a> = dyn FnMut(&Row) -> rusqlite::Result<()> + 'a;
 
-/// Reads forward up to a damaged page, jumps ever further until it can read again, and goes back from there to the damage.
+/// Reads forward to a damaged page, skips ahead in growing steps until reads succeed, and then reads backward to the damage.
 fn copy(old: &Connection, keep: &mut Keep<'_>) -> rusqlite::Result<()> {
     const FORWARD: &str = "SELECT * FROM queue_items WHERE position > ? ORDER BY position";
     const BACK: &str = "SELECT * FROM queue_items WHERE position <= ? ORDER BY position DESC";
@@ -134,7 +134,7 @@ fn copy(old: &Connection, keep: &mut Keep<'_>) -> rusqlite::Result<()> {
     }
 }
 
-/// Keeps the good rows of a query. The position of the last one, and whether the query came to its end.
+/// Keeps the valid rows of a query. Returns the last row's position, and whether the query completed.
 fn scan(
     old: &Connection,
     sql: &str,

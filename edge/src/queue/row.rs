@@ -1,4 +1,4 @@
-//! What the file of a queue holds: a row for each item, and one ledger that counts them.
+//! The schema of the queue file: one row per item, and one ledger with the counters.
 
 use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
@@ -13,10 +13,10 @@ pub(super) const SCHEMA: &str = "
         at INTEGER NOT NULL, boot INTEGER NOT NULL, uptime INTEGER NOT NULL, crc INTEGER NOT NULL, payload BLOB NOT NULL);
     CREATE INDEX queue_lanes ON queue_items (lane, position);";
 pub(super) const FORMAT: u32 = 1;
-/// What a row takes beside its texts and payload.
+/// Overhead of a row, in addition to its strings and payload.
 const ROW_BYTES: usize = 64;
 
-/// Items that wait for the same connection. Each lane keeps its order, and none waits for another.
+/// Items that are delivered over the same connection. Each lane is ordered, and lanes do not block each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
     Https = 0,
@@ -36,7 +36,7 @@ impl Lane {
     }
 }
 
-/// One moment by two clocks: that of the wall, which may be wrong, and the uptime, which ends with each start of the machine.
+/// A point in time by two clocks: the wall clock, which can be wrong, and the uptime, which resets at each boot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
     pub(super) at: i64,
@@ -45,7 +45,7 @@ pub(crate) struct Moment {
 }
 
 impl Moment {
-    /// Now, when the wall clock shows this.
+    /// Returns the current moment, given the wall clock time.
     pub(crate) fn now(at: i64) -> Self {
         Self {
             at,
@@ -54,15 +54,14 @@ impl Moment {
         }
     }
 
-    /// When this was by the wall clock of `now`, which may have been set since.
+    /// Returns this time by the wall clock of `now`, which may have been adjusted since.
     fn seen_from(self, now: Self) -> i64 {
         let counted = now.at - (now.uptime - self.uptime);
         let was_wrong = self.boot == now.boot && (counted - self.at).abs() >= TOLERANCE;
         if was_wrong { counted } else { self.at }
     }
 
-    /// How long ago this seems to be, for people to read: nothing is dropped by it. A clock that claims more than `credible`
-    /// is not believed.
+    /// Estimates the age for display. It is never used to drop items. A wall clock age above `credible` is ignored.
     pub(super) fn age(self, now: Self, credible: i64) -> i64 {
         if self.boot == now.boot {
             return now.uptime - self.uptime;
@@ -73,7 +72,7 @@ impl Moment {
     }
 }
 
-/// Counts and limits, written with each change.
+/// Counters and limits, written with each change.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Ledger {
     pub(super) format: u32,
@@ -107,13 +106,13 @@ impl Ledger {
         db.prepare_cached(sql)?.execute([text]).map(drop)
     }
 
-    /// The longest age that a wall clock is believed.
+    /// Returns the maximum plausible age by the wall clock.
     pub(super) fn credible_age(&self) -> i64 {
         let most = self.limits.max_age.map_or(0, clock::millis);
         most.saturating_add(365 * DAY)
     }
 
-    /// Lets the rows grow older, of which this is the first.
+    /// Advances the age of the rows, starting from `first`.
     pub(super) fn count_time(&mut self, first: &Row, now: Moment) {
         if let Some(most) = self.limits.max_age {
             let waiting = (first.position, self.last_position);
@@ -185,7 +184,7 @@ impl Ledger {
 #[derive(Debug)]
 pub(super) struct Row {
     pub(super) position: i64,
-    /// Why it is a dead letter.
+    /// The rejection reason, if this is a dead letter.
     pub(super) reason: Option<String>,
     pub(super) id: String,
     pub(super) kind: Kind,
@@ -209,7 +208,7 @@ impl Row {
         }
     }
 
-    /// Reads all columns. SQLite does not notice a changed byte in a value, so each row has a checksum.
+    /// Reads all columns. SQLite does not detect a corrupted byte in a value, so each row has a checksum.
     pub(super) fn read(columns: &rusqlite::Row<'_>) -> rusqlite::Result<Self> {
         let row = Self {
             position: columns.get(0)?,
@@ -230,13 +229,13 @@ impl Row {
         Ok(row)
     }
 
-    /// The first row that the rest of a `SELECT` finds.
+    /// Returns the first row of a `SELECT` that ends with the clauses in `rest`.
     pub(super) fn first(db: &Connection, rest: &str) -> rusqlite::Result<Option<Self>> {
         let mut query = db.prepare_cached(&format!("SELECT * FROM queue_items {rest} LIMIT 1"))?;
         query.query_map([], Self::read)?.next().transpose()
     }
 
-    /// The row of an entry, if it still waits. Positions begin anew in a file that was lost, so the id has to fit, too.
+    /// Returns the row of an entry, if it is still queued. Positions restart after a file is lost, so the ID must also match.
     pub(super) fn of(db: &Connection, entry: &Entry) -> rusqlite::Result<Option<Self>> {
         let sql = "SELECT * FROM queue_items WHERE position = ? AND id = ? AND reason IS NULL";
         let mut query = db.prepare_cached(sql)?;
@@ -274,7 +273,7 @@ impl Row {
     }
 }
 
-/// Damage that we noticed, as SQLite tells of that which it notices.
+/// Reports corruption that this crate detected as an SQLite corruption error.
 pub(super) fn damage(what: &str) -> rusqlite::Error {
     let code = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_CORRUPT);
     rusqlite::Error::SqliteFailure(code, Some(what.to_owned()))

@@ -1,4 +1,4 @@
-//! The file of a queue: one user at a time, each change durable, and whatever fails tried again in the way that can help.
+//! Access to the queue file: exclusive and durable transactions, with recovery and a retry after a failure.
 
 use std::{
     fs::{self, File},
@@ -17,25 +17,25 @@ use crate::{
     files::{self, Reserve},
 };
 
-/// A commit is on disk when it returns. The file shrinks as the queue does, the log is used again after 256 KiB, and the cache
-/// has as much.
+/// A commit is durable when it returns. The file shrinks with the queue. The write-ahead log is reused after 256 KiB, and the
+/// cache has the same size.
 const SETTINGS: &str = "
     PRAGMA synchronous = FULL; PRAGMA wal_autocheckpoint = 64; PRAGMA journal_size_limit = 524288; PRAGMA cache_size = -256;
     PRAGMA secure_delete = FAST; PRAGMA cell_size_check = ON; PRAGMA temp_store = MEMORY;";
-/// What cannot be said later.
+/// Settings that must be applied when the file is created.
 const FIRST_SETTINGS: &str = "PRAGMA page_size = 4096; PRAGMA auto_vacuum = FULL;";
 
 #[derive(Debug)]
 pub(super) struct Store {
     path: PathBuf,
-    /// Locked around each use, so that a process can replace a damaged file under the others.
+    /// Locked during each access, so that a process can replace a damaged file that others have open.
     lock: File,
-    /// With the inode that it has open.
+    /// The connection and the inode of its file.
     connection: Option<(Connection, u64)>,
     pub(super) reserve: Reserve,
 }
 
-/// Why a use failed.
+/// Why an access failed.
 pub(super) enum Fault {
     Sqlite(rusqlite::Error),
     Other(Error),
@@ -75,7 +75,7 @@ impl Store {
         &self.path
     }
 
-    /// Does something in one transaction, together with what it changes in the ledger. `work` may be called again.
+    /// Runs `work` and its ledger changes in one transaction. `work` can be called more than once.
     pub(super) fn transact<T>(
         &mut self,
         may_spend: bool,
@@ -118,7 +118,7 @@ impl Store {
         done
     }
 
-    /// To share a file SQLite needs room on the disk. One that it has to itself for a moment it can read without.
+    /// Runs `work` in exclusive locking mode. SQLite needs disk space to share a file, but not to read it exclusively.
     fn alone<T>(
         &self,
         work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
@@ -130,7 +130,7 @@ impl Store {
         commit(&mut db, &self.path, work)
     }
 
-    /// Connects, after a repair if one is due.
+    /// Connects, and first repairs the file if necessary.
     fn reconnect(&self) -> Result<Connection, Fault> {
         // The lock has a length once the queue has been whole: a power cut while it is first made is no damage.
         let was_whole = self.lock.metadata().is_ok_and(|lock| lock.len() > 0);
@@ -205,7 +205,7 @@ fn commit<T>(
     Ok(result)
 }
 
-/// Opens a queue's file, or makes an empty one.
+/// Opens a queue file, or creates an empty one.
 pub(super) fn connect(path: &Path) -> Result<Connection, Fault> {
     // Only if it is new: closing a file takes the locks that SQLite has on it in this process.
     if !files::exists(path)? {
@@ -232,7 +232,7 @@ pub(super) fn connect(path: &Path) -> Result<Connection, Fault> {
     Ok(db)
 }
 
-/// Our statements are right, so whatever is not the system's fault is the file's.
+/// Whether an error means corruption. The SQL statements are valid, so the file causes any error that is not a system error.
 pub(super) fn is_damage(error: &rusqlite::Error) -> bool {
     error.sqlite_error_code().is_none_or(|code| {
         matches!(
