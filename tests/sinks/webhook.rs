@@ -335,7 +335,7 @@ fn a_secret_is_never_shown_or_stored_plain_and_goes_nowhere_else() {
 
     let saved = node.folder().join("cluster.backup");
     let server = format!("http://{}", node.at.http);
-    let done = umbel_tests::umbel(&[
+    let done = umbel(&[
         "backup",
         "--server",
         &server,

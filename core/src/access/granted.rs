@@ -62,6 +62,25 @@ fn edit(rollout: &Members) -> Option<&Members> {
     rollout.get("action")?.members()?.get("edit")?.members()
 }
 
+fn by_token(catalog: &Catalog, spec: &Members) -> Rights {
+    let owner = spec.get("user").and_then(Json::text);
+    let owner = owner.and_then(|name| Name::parse(name).ok());
+    let owner = owner.and_then(|name| catalog.get(Kind::User, &name));
+    let rights = owner.map(|owner| Rights::of_roles(catalog, &roles(&owner.members())));
+    let rights = rights.unwrap_or_default();
+    let scope = roles(spec);
+    let rights = if scope.is_empty() {
+        rights
+    } else {
+        rights.only(Rights::of_roles(catalog, &scope))
+    };
+    let devices = spec.get("devices").and_then(Json::text);
+    match devices.map(|devices| catalog.selector(devices)) {
+        Some(Ok(devices)) => rights.among(&devices),
+        Some(Err(_)) | None => rights,
+    }
+}
+
 fn given(catalog: &Catalog, kind: Kind, spec: &Members) -> Rights {
     match kind {
         Kind::Role => Rights::of_spec(catalog, spec).and(by_mqtt_role(catalog, spec)),
@@ -73,24 +92,7 @@ fn given(catalog: &Catalog, kind: Kind, spec: &Members) -> Rights {
             let by_mqtt = stored.map(|role| by_mqtt_role(catalog, &role.members()));
             by_mqtt.fold(Rights::of_roles(catalog, &roles), Rights::and)
         },
-        Kind::Token => {
-            let owner = spec.get("user").and_then(Json::text);
-            let owner = owner.and_then(|name| Name::parse(name).ok());
-            let owner = owner.and_then(|name| catalog.get(Kind::User, &name));
-            let rights = owner.map(|owner| Rights::of_roles(catalog, &roles(&owner.members())));
-            let rights = rights.unwrap_or_default();
-            let scope = roles(spec);
-            let rights = if scope.is_empty() {
-                rights
-            } else {
-                rights.only(Rights::of_roles(catalog, &scope))
-            };
-            let devices = spec.get("devices").and_then(Json::text);
-            match devices.map(|devices| catalog.selector(devices)) {
-                Some(Ok(devices)) => rights.among(&devices),
-                Some(Err(_)) | None => rights,
-            }
-        },
+        Kind::Token => by_token(catalog, spec),
         Kind::Sink => used_by_sink(spec),
         Kind::Rollout => {
             let groups = edit(spec).map(|edit| names(edit, "groups"));

@@ -71,7 +71,10 @@ pub(crate) async fn is_visible(
             return Ok(false);
         };
         let owns_site = |site: &String| scope.0.has_site(Verb::Write, site);
-        if site.as_ref().map_or(device_type.is_none(), owns_site) {
+        if site
+            .as_ref()
+            .map_or_else(|| device_type.is_none(), owns_site)
+        {
             return Ok(true);
         }
         let filter = Filter {

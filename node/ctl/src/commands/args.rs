@@ -108,6 +108,9 @@ pub enum Command {
         /// Also delete the device's shadows. Works even if the device is already deleted.
         #[arg(long)]
         shadows: bool,
+        /// Also delete the device's retained messages.
+        #[arg(long, conflicts_with = "name")]
+        retained: bool,
         /// Delete the resource even if resources, devices or certificates depend on it.
         #[arg(long, requires = "name")]
         force: bool,

@@ -75,6 +75,9 @@ pub enum CertificateCommand {
         /// Examples: 30d, 2027-03-01.
         #[arg(long, value_name = "TIME", value_parser = later, requires = "device")]
         until: Option<Timestamp>,
+        /// Like `--until`, for as long as any of those certificates can be valid.
+        #[arg(long, requires = "device", conflicts_with = "until")]
+        block: bool,
     },
     /// Reject a certificate until it is activated again, and close its connections.
     Deactivate {
@@ -171,11 +174,14 @@ pub(super) async fn run(
             let known = post(client, &CERTIFICATES, body).await?;
             Ok(print(style.value(&known, certificate)))
         },
-        CertificateCommand::Revoke { which, until } => {
+        CertificateCommand::Revoke {
+            which,
+            until,
+            block,
+        } => {
             let done = if let Some(device) = &which.device {
                 let path = ["api", "v1", "devices", device, "certificates", "revoke"];
-                let until = until.map(Timestamp::rfc3339);
-                post(client, &path, json!({ "until": until })).await?
+                post(client, &path, revocation(until, block)).await?
             } else {
                 change(client, which.id.as_deref(), "revoke").await?
             };
@@ -359,6 +365,13 @@ fn months(body: &Value, style: Style) -> String {
         rows.collect(),
         style.is_colored,
     )
+}
+
+fn revocation(until: Option<Timestamp>, block: bool) -> Value {
+    if block {
+        return json!({ "block": true });
+    }
+    json!({ "until": until.map(Timestamp::rfc3339) })
 }
 
 /// What came of a change: what it was done to, and who went.

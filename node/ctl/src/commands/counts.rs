@@ -39,7 +39,10 @@ pub(super) async fn run(
     let shards = show::items(&counted, "missing_shards").filter_map(Value::as_u64);
     let note = missing(&shards.collect());
     if !note.is_empty() {
-        let (count, note) = (show::text(&counted["count"]), note.trim_end());
+        let (count, note) = (
+            show::text(counted.get("count").unwrap_or(&Value::Null)),
+            note.trim_end(),
+        );
         return Err(Failure::Incomplete(format!(
             "the count is incomplete (at least {count}): {note}"
         )));

@@ -171,15 +171,9 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
             id,
             name: None,
             shadows,
+            retained,
             ..
-        } => {
-            let query = [("shadows", shadows.to_string())];
-            let path = ["api", "v1", "devices", &id];
-            client
-                .send(Method::DELETE, &path, &query, None, None)
-                .await?;
-            Ok(noted(format!("{id} is forgotten\n")))
-        },
+        } => delete_device(client, &id, shadows, retained).await,
         Command::Shadow { command } => shadow(client, command, style).await,
         command @ (Command::Nodes { .. }
         | Command::Shards { .. }
@@ -220,6 +214,22 @@ async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed,
             prevent_will,
         } => kick(client, &id, clean_session, prevent_will).await,
     }
+}
+
+async fn delete_device(
+    client: &Client,
+    id: &str,
+    shadows: bool,
+    retained: bool,
+) -> Result<Printed, Failure> {
+    let mut query = vec![("shadows", shadows.to_string())];
+    // Release 0.2 rejects this parameter.
+    query.extend(retained.then(|| ("retained", "true".to_owned())));
+    let path = ["api", "v1", "devices", id];
+    client
+        .send(Method::DELETE, &path, &query, None, None)
+        .await?;
+    Ok(noted(format!("{id} is forgotten\n")))
 }
 
 async fn kick(

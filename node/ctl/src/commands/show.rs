@@ -95,6 +95,7 @@ pub(super) fn device(device: &Value, style: Style) -> String {
     ];
     let at = &device["location"];
     let inventory = [
+        ("blocked until", &device["blocked_until"]),
         ("maintenance", &device["maintenance"]),
         ("zone", &at["zone"]),
         ("floor", &at["floor"]),

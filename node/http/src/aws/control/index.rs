@@ -183,7 +183,7 @@ pub(super) fn filter(
 ) -> Result<Filter, AwsError> {
     is_known(index)?;
     let wrong = |error: &QueryError| AwsError::new(Exception::InvalidQuery, error.to_string());
-    let query = Query::parse(query).map_err(|error| wrong(&error))?;
+    let query = Query::parse_at(query, catalog.now()).map_err(|error| wrong(&error))?;
     query.answerable().map_err(wrong)?;
     let query = catalog.asked(&query).map_err(|error| wrong(&error))?;
     // The query of a group may ask for what no device has yet.
