@@ -149,7 +149,7 @@ impl<'a> Writer<'a> {
             Err(why) => return Ok(Outcome::Rejected(why)),
         };
         if common.oldest_release() >= Release::V0_3 {
-            let usage = batch.usage(device)?.unwrap_or(Usage::since(number));
+            let usage = batch.usage(device)?.unwrap_or_else(|| Usage::since(number));
             if let Err(full) = usage.admit(before.as_ref(), &after, common.config.events) {
                 full.quota().into_iter().for_each(quota_exceeded);
                 return Ok(Outcome::Rejected(full));

@@ -15,6 +15,7 @@ fn rollout(rest: &str) -> String {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of all references")]
 fn a_resource_with_a_dependent_is_deleted_only_by_force() {
     let group = (Kind::Group, r#"{"query":"state:online"}"#);
     let rule = (Kind::AlertRule, r#"{"type":"offline"}"#);

@@ -77,7 +77,7 @@ pub(super) async fn revoke(
 ) -> Result<Response, Problem> {
     let until = until.as_deref().map(time).transpose()?;
     // Nobody knows when an unrecorded certificate expires.
-    let until = until.or(block.then_some(UNKNOWN_END));
+    let until = until.or_else(|| block.then_some(UNKNOWN_END));
     if until.is_some_and(|until| until <= context.backend.now()) {
         return Err(Problem::invalid(
             "#/until",

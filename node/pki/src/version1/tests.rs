@@ -25,7 +25,7 @@ fn issue(ca: &Signer) -> (CertificateDer<'static>, String) {
         .unwrap();
     let signed = SignedDer::parse(&leaf.der).unwrap();
     let fields = yasna::parse_der(&signed.content, |all| {
-        all.collect_sequence_of(|one| one.read_der())
+        all.collect_sequence_of(yasna::BERReader::read_der)
     });
     let content = sequence(&fields.unwrap()[1..7].concat());
     let signature = ca.issuer().key().sign(&content).unwrap();
