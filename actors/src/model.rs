@@ -25,7 +25,7 @@ pub enum Refused {
     #[error("the node is busy")]
     Overloaded,
     /// The device has too many requests that are not answered yet (429).
-    #[error("too many requests of this device are in flight")]
+    #[error("the device has too many requests in flight")]
     TooManyInFlight,
     /// This node does not own the device's shard (any more).
     #[error("this node does not own the device")]
@@ -38,13 +38,13 @@ pub enum Refused {
     Quarantined,
     /// The device's actor failed and has not been restarted yet. If the request was being worked on, its
     /// outcome is unknown: it happened once or not at all.
-    #[error("the device's actor failed and restarts")]
+    #[error("the device's actor failed and is restarting")]
     Restarting,
     /// The node stops.
-    #[error("the node stops")]
+    #[error("the node is stopping")]
     Stopping,
     /// Only listed devices are admitted, and this one is not listed; or an app asks for a name that is not its own.
-    #[error("the client may not have this name, or is not listed")]
+    #[error("the client cannot use this name, or the device is not registered")]
     NotListed,
     /// A read of the stored state failed.
     #[error("the stored state cannot be read")]
@@ -56,7 +56,7 @@ pub enum Refused {
     #[error("the change is too large")]
     TooLarge,
     /// Nobody who owns the device can be reached: it moves, or there is no quorum. Worth a retry.
-    #[error("nobody who owns the device can be reached")]
+    #[error("the shard owner is unreachable: the shard is moving, or quorum is lost")]
     Unavailable,
     /// A newer connection of the client took over the one through which this came. Since 0.2, and only told to those who name
     /// the connection.
@@ -144,7 +144,7 @@ pub enum EditError {
     #[error("there is no such device")]
     NotFound,
     /// There is such a device already.
-    #[error("the device exists already")]
+    #[error("the device already exists")]
     Exists,
     /// The record is not the one the caller has seen.
     #[error("the record has revision {revision}")]

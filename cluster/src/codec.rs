@@ -50,7 +50,7 @@ pub(crate) enum CodecError {
         what: &'static str,
     },
     /// Written by a newer release, or not one of ours.
-    #[error("the {what} has format {found}, this release reads up to {known}")]
+    #[error("the {what} has format {found}, but this release reads formats up to {known}")]
     Format {
         /// Which record.
         what: &'static str,
@@ -60,7 +60,7 @@ pub(crate) enum CodecError {
         known: u8,
     },
     /// The format is known, the content is damaged.
-    #[error("the {what} does not decode: {source}")]
+    #[error("the {what} cannot be decoded: {source}")]
     Content {
         /// Which record.
         what: &'static str,

@@ -154,13 +154,13 @@ impl Config {
         } else if self.lease() < self.heartbeat.saturating_mul(2) {
             Some(("lease", "is shorter than two heartbeats"))
         } else if limits.queue_commands_max == 0 || limits.batch_commands_max == 0 {
-            Some(("limits", "allow no command at all"))
+            Some(("limits", "must allow at least one command"))
         } else if limits.queue_bytes_max < limits.command_bytes_max {
             Some(("queue bytes", "is below the largest command"))
         } else if largest_entry > codec::RECORD_BYTES_MAX / 2 {
             Some((
                 "batch bytes plus command bytes",
-                "is above what a log entry may hold (16 MiB)",
+                "exceeds the maximum size of a log entry (16 MiB)",
             ))
         } else {
             None

@@ -75,7 +75,9 @@ impl Handler for Control {
     fn request(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         match self.handler(&body) {
             Some((handler, body)) => handler.request(from, body),
-            None => Box::pin(async { Err("nobody here takes this control message".to_owned()) }),
+            None => Box::pin(async {
+                Err("this node has no handler for this control message".to_owned())
+            }),
         }
     }
 

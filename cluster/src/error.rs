@@ -12,7 +12,7 @@ pub enum StartError {
     Config(#[from] ConfigError),
     /// The data directory belongs to another node, or to a cluster with another number of shards.
     #[error(
-        "the data belongs to {stored}, for good, and the settings say {configured}: set `cluster.shards = {}` and `node.id = {}`",
+        "the data belongs to {stored}, which cannot be changed, but the configuration specifies {configured}: set `cluster.shards = {}` and `node.id = {}`",
         .stored.shards,
         .stored.node
     )]

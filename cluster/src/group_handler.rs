@@ -82,7 +82,7 @@ impl GroupHandler {
 
 impl Handler for GroupHandler {
     fn request(&self, _from: NodeId, _body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        Box::pin(async { Err("groups are told, not asked".to_owned()) })
+        Box::pin(async { Err("the Raft group service accepts only one-way messages".to_owned()) })
     }
 
     fn notice(&self, from: NodeId, body: Bytes) {

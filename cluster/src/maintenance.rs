@@ -28,7 +28,7 @@ use crate::{
 const REBUILDS_MAX: u32 = 5;
 
 /// Why a shard is stopped and started when a full disk has room again.
-const AFTER_FULL_DISK: &str = "the disk was full: the log is applied again";
+const AFTER_FULL_DISK: &str = "the disk was full: the log is being replayed";
 /// Why a shard is stopped whose rows or log were found damaged.
 const REBUILDING: &str = "the state is being rebuilt";
 

@@ -281,7 +281,7 @@ struct Ear(Weak<Owners>);
 
 impl Handler for Ear {
     fn request(&self, _from: NodeId, _body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        Box::pin(async { Err("owners are told of, not asked about".to_owned()) })
+        Box::pin(async { Err("shard owner announcements are one-way messages".to_owned()) })
     }
 
     fn notice(&self, from: NodeId, body: Bytes) {

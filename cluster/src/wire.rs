@@ -29,13 +29,13 @@ pub enum WireError {
     #[error("the message is empty")]
     Empty,
     /// Sent by a newer release, or not one of ours.
-    #[error("the message has format {found}, this release reads up to {FORMAT}")]
+    #[error("the message has format {found}, but this release reads formats up to {FORMAT}")]
     Format {
         /// The format byte found.
         found: u8,
     },
     /// The format is known, the content is not.
-    #[error("the message does not decode: {0}")]
+    #[error("the message cannot be decoded: {0}")]
     Content(DecodeError),
     /// Bytes are left over behind the message.
     #[error("the message has {left} bytes too many")]

@@ -33,7 +33,7 @@ impl Position {
                 Ok((degrees * PARTS).round() as i32)
             } else {
                 Err(format!(
-                    "a {what} is from -{max} to {max}; {degrees} is none"
+                    "a {what} must be from -{max} to {max}, not {degrees}"
                 ))
             }
         };
@@ -91,7 +91,7 @@ impl FromStr for Position {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let [lat, lng] = numbers(text).ok_or("a position is LAT,LNG")?;
+        let [lat, lng] = numbers(text).ok_or("a position must be LAT,LNG")?;
         Self::new(lat, lng)
     }
 }
@@ -108,7 +108,8 @@ pub enum Geofence {
 impl Geofence {
     /// Reads `LAT,LNG,KM`.
     pub fn circle(text: &str) -> Result<Self, String> {
-        let [lat, lng, km] = numbers(text).ok_or("`near` is LAT,LNG,KM, like 52.52,13.405,2.5")?;
+        let [lat, lng, km] =
+            numbers(text).ok_or("`near` must be LAT,LNG,KM, like 52.52,13.405,2.5")?;
         if km < 0.0 {
             return Err("a radius cannot be negative".to_owned());
         }
@@ -123,10 +124,10 @@ impl Geofence {
 
     /// The south-west and the north-east corner of such a box.
     pub fn corners(text: &str) -> Result<(Position, Position), String> {
-        let form = "`bbox` is WEST,SOUTH,EAST,NORTH, like 13.0,52.3,13.8,52.7";
+        let form = "`bbox` must be WEST,SOUTH,EAST,NORTH, like 13.0,52.3,13.8,52.7";
         let [west, south, east, north] = numbers(text).ok_or(form)?;
         if south > north {
-            return Err(format!("south lies above north: {form}"));
+            return Err(format!("south is greater than north: {form}"));
         }
         Ok((Position::new(south, west)?, Position::new(north, east)?))
     }
@@ -177,14 +178,17 @@ impl FromStr for Polygon {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let form = "`polygon` is LNG,LAT of each corner, like 13.0,52.3,13.8,52.3,13.4,52.7";
+        let form = "`polygon` must be LNG,LAT of each corner, like 13.0,52.3,13.8,52.3,13.4,52.7";
         let numbers = all_numbers(text).ok_or(form)?;
         let (corners, rest) = numbers.as_chunks();
         if !rest.is_empty() {
             return Err(format!("the last corner has no latitude: {form}"));
         }
         if !(3..=Self::CORNERS_MAX).contains(&corners.len()) {
-            return Err(format!("a polygon has 3 to {} corners", Self::CORNERS_MAX));
+            return Err(format!(
+                "a polygon must have 3 to {} corners",
+                Self::CORNERS_MAX
+            ));
         }
         let corners = corners.iter().map(|[lng, lat]| Position::new(*lat, *lng));
         corners.collect::<Result<_, _>>().map(Self)

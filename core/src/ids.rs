@@ -24,7 +24,7 @@ pub enum IdError {
         max: usize,
     },
     /// The text holds a character outside the allowed set.
-    #[error("{kind} holds a character that is not allowed")]
+    #[error("{kind} contains a character that is not allowed")]
     Character {
         /// Which identifier.
         kind: &'static str,

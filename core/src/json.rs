@@ -128,9 +128,9 @@ fn describe(text: &str, error: &serde_json::Error) -> String {
     let rest = line.and_then(|line| line.get(error.column().saturating_sub(1)..));
     let hint = match rest.and_then(|rest| rest.chars().next()) {
         Some('/' | '#') => "; JSON has no comments",
-        Some('\'' | '\u{2018}'..='\u{201f}') => "; texts stand in \"straight double quotes\"",
+        Some('\'' | '\u{2018}'..='\u{201f}') => "; strings need \"straight double quotes\"",
         Some('\u{a0}' | '\u{2000}'..='\u{200f}' | '\u{feff}') => {
-            "; an invisible character that is no space stands there"
+            "; there is an invisible character that is not a space"
         },
         _ => "",
     };

@@ -39,7 +39,7 @@ pub fn read(format: Format, payload: &Bytes) -> Result<Map<String, Value>, Strin
     match value {
         Value::Object(members) => Ok(members),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
-            Err("it is no object".to_owned())
+            Err("it is not an object".to_owned())
         },
     }
 }
@@ -75,7 +75,7 @@ fn decoded(decoder: &mut Decoder<'_>, depth: usize) -> Result<Value, decode::Err
     if !matches!(kind, Type::Map | Type::MapIndef) || depth == 0 {
         let wrong = decode::Error::type_mismatch(kind);
         return Err(
-            wrong.with_message("only texts, bytes, booleans and maps of them may stand here")
+            wrong.with_message("only strings, bytes, booleans and maps of them are allowed here")
         );
     }
     let mut members = Map::new();

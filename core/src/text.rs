@@ -14,7 +14,7 @@ pub enum NotText {
         line: usize,
     },
     /// It says that it is UTF-16 and is not.
-    #[error("the file begins as UTF-16 and does not go on so: save it as UTF-8")]
+    #[error("the file begins as UTF-16 but is not valid UTF-16: save it as UTF-8")]
     Broken,
 }
 

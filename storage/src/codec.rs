@@ -34,10 +34,10 @@ pub enum CodecError {
     #[error("checksum does not match")]
     Checksum,
     /// The body does not decode, or has bytes left over.
-    #[error("body does not decode: {0}")]
+    #[error("body cannot be decoded: {0}")]
     Body(String),
     /// The value is larger than a record may be.
-    #[error("value does not encode: {0}")]
+    #[error("value cannot be encoded: {0}")]
     Encode(String),
 }
 

@@ -57,7 +57,7 @@ pub enum PeerError {
     #[error("node {0} is not connected")]
     NotConnected(NodeId),
     /// Too much waits for it already: nothing was sent.
-    #[error("too much waits for node {0}")]
+    #[error("the send queue for node {0} is full")]
     Busy(NodeId),
     /// It refused, and says why: nothing was done.
     #[error("node {node} refused: {why}")]

@@ -258,7 +258,7 @@ impl Space {
             .as_ref()
             .map(|refused| format!(" (the system refused a write: {refused})"));
         format!(
-            "the disk is full: {free} MiB are free, and {reserve} MiB are kept in reserve{}; make room, and it goes on by itself",
+            "the disk is full: {free} MiB are free, and {reserve} MiB are kept in reserve{}; free some space, and writes resume automatically",
             why.unwrap_or_default()
         )
     }

@@ -163,7 +163,10 @@ fn a_node_without_the_map_refuses_to_recover_and_takes_part_when_the_others_retu
     ];
     let refused = cluster.node(newcomer).umbel(&recover);
     assert_eq!(refused.code, Some(1), "{}", refused.out);
-    for words in ["no sound copy of the cluster's map", "nothing was changed"] {
+    for words in [
+        "no intact replica of the cluster map",
+        "nothing was changed",
+    ] {
         assert!(refused.error.contains(words), "{}", refused.error);
     }
     cluster.node_mut(0).start();

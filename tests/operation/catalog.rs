@@ -132,7 +132,7 @@ fn what_is_wrong_in_a_file_is_named_and_the_rest_is_applied() {
         (partly.code, partly.out.as_str()),
         (Some(2), "site b created\n")
     );
-    let why = "document 1 (site a): there is no time zone";
+    let why = "document 1 (site a): unknown time zone";
     let place = ", in /spec/time_zone";
     assert!(
         partly.error.contains(why) && partly.error.contains(place),
@@ -142,7 +142,7 @@ fn what_is_wrong_in_a_file_is_named_and_the_rest_is_applied() {
     for (text, why) in [
         (
             "kind: sight\nname: a\nspec: {}",
-            "document 1, /kind: there is no kind `sight`",
+            "document 1, /kind: unknown kind `sight`",
         ),
         (
             "kind: site\nname: a\nspec: {}\n---\nkind: site\nname: a\nspec: {}",

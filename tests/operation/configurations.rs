@@ -94,7 +94,7 @@ fn a_device_registers_polls_and_follows_what_people_define() {
     assert!(counted.contains("do not yet"), "{counted}");
 
     for (wrong, cause) in [
-        (next.replace("0.8", "0.7"), "a version never changes"),
+        (next.replace("0.8", "0.7"), "a version cannot be changed"),
         (next.replace("0.9", "9"), "at most 1"),
         (
             next.replace("0.9", &format!("0.9, text: {}", "x".repeat(5_000))),

@@ -117,7 +117,7 @@ fn what_devices_send_becomes_their_latest_values_and_nobody_elses() {
     std::fs::write(node.folder().join("group.yaml"), group).unwrap();
     let refused = shell(&node, "umbel ctl apply -f group.yaml");
     assert!(
-        refused.error.contains("lists and counts only"),
+        refused.error.contains("only in lists and counts"),
         "{refused:?}"
     );
 }

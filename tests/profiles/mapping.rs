@@ -91,7 +91,7 @@ fn the_example_of_the_docs_is_tried_without_a_server() {
     let done = test(block("yaml"), "aq/a17/state");
     assert_eq!(done.code, Some(3));
     assert!(
-        done.error.contains("it takes `aq/{device}/out/link`"),
+        done.error.contains("it matches `aq/{device}/out/link`"),
         "{done:?}"
     );
     let done = test(

@@ -44,7 +44,7 @@ impl Dropped {
     /// The label of the metric, and words for people.
     const fn words(self) -> (&'static str, &'static str) {
         match self {
-            Self::QueueFull => ("queue_full", "too many wait for the owner of its shard"),
+            Self::QueueFull => ("queue_full", "the queue for the shard owner is full"),
             Self::OlderRelease => (
                 "older_release",
                 "its owner is another node, and not all nodes run release 0.2 yet",
@@ -55,7 +55,7 @@ impl Dropped {
             ),
             Self::TooManyUnregistered => (
                 "too_many_unregistered",
-                "there is no room for more devices that are not registered",
+                "the limit of unregistered devices is reached",
             ),
             Self::NoMetadata => (
                 "metadata_unavailable",
@@ -135,7 +135,7 @@ impl Streams {
         counter!(STREAM_EVICTED).increment(values as u64);
         if let Some(meter) = self.meter(&report.stream) {
             let reason = format!(
-                "`{}` has more than {METRICS_MAX} metrics: the latest values of the oldest are forgotten",
+                "`{}` has more than {METRICS_MAX} metrics: the latest values of the oldest metrics are evicted",
                 report.device
             );
             *meter.last_failure.lock() = Some(Failure::new(report.received_at, reason));

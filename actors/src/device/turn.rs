@@ -35,5 +35,5 @@ pub(crate) async fn run(shard: Arc<Shard>, slot: Arc<Slot>, first: Command) {
 fn told(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-    text.unwrap_or("it failed without a word")
+    text.unwrap_or("panic without a message")
 }

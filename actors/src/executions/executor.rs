@@ -324,7 +324,7 @@ impl Tenure {
 /// Has the actor of a device make a change, as it would for anybody.
 async fn apply(fleet: &LocalFleet, key: &Key, effect: Effect) -> Applied {
     let Some(device) = key.device.as_device() else {
-        return Applied::Refused("it is no device".to_owned());
+        return Applied::Refused("the client is not a device".to_owned());
     };
     let refused = match effect {
         Effect::Edit(patch, revision) => {
@@ -351,7 +351,10 @@ async fn apply(fleet: &LocalFleet, key: &Key, effect: Effect) -> Applied {
             match fleet.ask_shadow(&device, request, None).await {
                 Ok(shadow::Reply::Accepted(_)) => return Applied::Done,
                 Ok(shadow::Reply::Rejected(why)) => {
-                    return Applied::Refused(format!("its shadow refuses it: {}", why.error));
+                    return Applied::Refused(format!(
+                        "the shadow rejected the update: {}",
+                        why.error
+                    ));
                 },
                 Err(why) => why,
             }

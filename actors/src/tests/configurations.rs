@@ -177,7 +177,7 @@ async fn the_shadow_of_somebody_else_is_left_alone_and_reported() {
     eventually("its record says so", || {
         let view = world.view("a");
         let error = view.record.last_error.as_ref();
-        error.is_some_and(|error| error.message.contains("made by somebody else"))
+        error.is_some_and(|error| error.message.contains("another client created"))
     })
     .await;
     assert!(world.held("a").desired.get("theirs").is_some());

@@ -271,8 +271,8 @@ impl Courier<'_> {
             Step::Tell(_, payload) => tell(payload),
             Step::LeaveAlone => {
                 let message = format!(
-                    "no configuration: its shadow `{name}` was made by somebody else; delete it, or give \
-                     `configurations.shadow` another name"
+                    "no configuration: another client created the shadow `{name}`; delete it, or set \
+                     `configurations.shadow` to another name"
                 );
                 amiss(&record, Standing::LeftAlone, message)
             },
@@ -339,7 +339,10 @@ impl Courier<'_> {
                 self.fleet.common.configurations.again(device);
             },
             Ok(Reply::Rejected(why)) => {
-                let message = format!("no configuration: its shadow refuses it: {}", why.error);
+                let message = format!(
+                    "no configuration: the shadow rejected the update: {}",
+                    why.error
+                );
                 self.note(device, Standing::Misfit);
                 self.fleet.failed(device, message);
             },

@@ -76,7 +76,7 @@ fn an_unknown_format_is_named() {
     let error = Batch::decode(&bytes).expect_err("newer");
     assert_eq!(
         error.to_string(),
-        "the batch has format 2, this release reads up to 1"
+        "the batch has format 2, but this release reads formats up to 1"
     );
 }
 

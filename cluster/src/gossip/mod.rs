@@ -112,7 +112,7 @@ pub enum GossipError {
     #[error(transparent)]
     Random(#[from] NoRandomness),
     /// The zone.
-    #[error("the zone's name is longer than {ZONE_BYTES_MAX} bytes")]
+    #[error("the zone name is longer than {ZONE_BYTES_MAX} bytes")]
     Zone,
 }
 

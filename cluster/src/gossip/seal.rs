@@ -106,7 +106,7 @@ pub(super) struct Seal {
 
 /// Chance itself is broken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the system gives no random numbers")]
+#[error("the system's random number generator failed")]
 pub struct NoRandomness;
 
 impl Seal {

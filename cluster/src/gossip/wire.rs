@@ -22,10 +22,10 @@ const CONFIG: Bounded = bincode::config::standard().with_limit();
 #[derive(Debug, Error)]
 pub(super) enum WireError {
     /// It does not fit into what is left of the packet.
-    #[error("no room in the packet")]
+    #[error("the packet is full")]
     Room,
     /// Not what this release writes.
-    #[error("cannot be understood")]
+    #[error("cannot be decoded")]
     Content,
 }
 

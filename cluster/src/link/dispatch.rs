@@ -98,7 +98,7 @@ impl Dispatch {
     /// comes. Never waits.
     pub(super) async fn request(&self, from: NodeId, service: Service, body: Bytes) -> Begun {
         let Some(handler) = self.handler(service) else {
-            return Begun::Ended(Outcome::Refused(format!("{service} is not served yet")));
+            return Begun::Ended(Outcome::Refused(format!("{service} is not available yet")));
         };
         let started = catch_unwind(AssertUnwindSafe(|| handler.request(from, body)));
         let Ok(mut future) = started else {

@@ -57,7 +57,7 @@ pub enum JoinError {
         why: String,
     },
     /// Somebody is there, and is not a node of that cluster. Nothing was said to it.
-    #[error("{address} is not a node of the cluster of this token: {why}")]
+    #[error("{address} is not a node of the cluster that issued this token: {why}")]
     Mistrusted {
         /// Where.
         address: String,
@@ -224,7 +224,7 @@ impl ServerCertVerifier for Pinned {
         _cert: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is not spoken here".to_owned()))
+        Err(Error::General("TLS 1.2 is not supported".to_owned()))
     }
 
     fn verify_tls13_signature(

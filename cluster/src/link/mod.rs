@@ -126,7 +126,7 @@ fn fits(limits: &Limits, to: NodeId, body: &Bytes) -> Result<(), PeerError> {
     Err(PeerError::Refused {
         node: to,
         why: format!(
-            "a message of {} bytes is more than the link carries ({})",
+            "a message of {} bytes exceeds the limit of the cluster link ({})",
             body.len(),
             limits.body_bytes_max
         ),

@@ -71,13 +71,13 @@ pub struct Credentials {
 #[derive(Debug, Error)]
 pub enum CredentialsError {
     /// A cluster id is part of a DNS name.
-    #[error("the cluster id {0:?} is not a DNS label of small letters, digits and dashes")]
+    #[error("the cluster ID {0:?} is not a DNS label of lowercase letters, digits and dashes")]
     ClusterId(String),
     /// The authority or the certificate is not usable.
-    #[error("the certificates of the link: {0}")]
+    #[error("the certificates of the cluster link: {0}")]
     Tls(#[from] rustls::Error),
     /// The authority cannot be used to check others.
-    #[error("the authority of the link: {0}")]
+    #[error("the CA of the cluster link: {0}")]
     Authority(#[from] rustls::server::VerifierBuilderError),
     /// This node's certificate is another's.
     #[error("this node's own certificate: {0}")]
@@ -91,13 +91,13 @@ pub enum BearerError {
     #[error("there is no readable certificate")]
     Unreadable,
     /// A device, a server or a user, perhaps.
-    #[error("it does not carry the role of a node of cluster {0}")]
+    #[error("the certificate does not have the node role of cluster {0}")]
     Role(String),
     /// It has the role and no name, or several.
-    #[error("it does not name one node of cluster {0}")]
+    #[error("the certificate does not name exactly one node of cluster {0}")]
     Name(String),
     /// It is a node's, but not this one's.
-    #[error("it is that of node {found}, not of node {wanted}")]
+    #[error("the certificate is for node {found}, not for node {wanted}")]
     Other {
         /// Whose it is.
         found: NodeId,

@@ -58,9 +58,11 @@ impl Meta {
             Box::pin(async move {
                 if !allowed {
                     counter!(JOINS, "outcome" => "limited").increment(1);
-                    return Err("too many nodes ask to join: try again in some seconds".to_owned());
+                    return Err(
+                        "too many nodes are trying to join: try again in a few seconds".to_owned(),
+                    );
                 }
-                let inner = inner.upgrade().ok_or("the node stops")?;
+                let inner = inner.upgrade().ok_or("the node is stopping")?;
                 inner.admit(from, &body).await
             })
         })
@@ -77,7 +79,7 @@ impl Inner {
         };
         let outcome = match self.submit(command).await {
             Ok(Outcome::Admitted(node)) => self.granted(node, &request.public).await,
-            Ok(Outcome::Done) => Err("the cluster gave no node id".to_owned()),
+            Ok(Outcome::Done) => Err("the cluster did not assign a node ID".to_owned()),
             Err(error) => Err(error.to_string()),
         };
         match outcome {
@@ -99,12 +101,12 @@ impl Inner {
         let seen = map.wait_for(|map| map.nodes.contains_key(&node));
         let map = match tokio::time::timeout(SEEN_WITHIN, seen).await {
             Ok(Ok(map)) => Arc::clone(&map),
-            _ => return Err("this node's map is behind: ask again".to_owned()),
+            _ => return Err("this node's cluster map is out of date: try again".to_owned()),
         };
         let now = (self.config.clock)();
         match join::grant(&map, node, public, now) {
             Ok(Some(grant)) => Ok((node, wire::encode(&grant))),
-            Ok(None) => Err("this node's map is behind: ask again".to_owned()),
+            Ok(None) => Err("this node's cluster map is out of date: try again".to_owned()),
             Err(error) => Err(error.to_string()),
         }
     }

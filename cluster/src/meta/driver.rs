@@ -370,7 +370,7 @@ impl Inner {
             let mut fences = self.fences.lock();
             let newest = fences.entry(shard).or_insert(fence);
             if fence < *newest {
-                return Answer::Failed("a newer order was given".to_owned());
+                return Answer::Failed("a newer order replaced this one".to_owned());
             }
             *newest = fence;
         }

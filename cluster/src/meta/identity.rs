@@ -53,8 +53,8 @@ pub enum IdentityError {
     },
     /// The node belongs to a cluster already; that is never overwritten.
     #[error(
-        "{path} exists: this node belongs to a cluster already, start it; only one that was removed from its cluster begins anew, \
-         with an empty data folder"
+        "{path} exists: this node belongs to a cluster already, so start it instead. If it was removed from \
+         its cluster, use an empty data directory"
     )]
     Exists {
         /// The file.
@@ -375,7 +375,7 @@ fn parse(bytes: &[u8]) -> Result<ClusterIdentity, String> {
     }
     let founding = match &stored.founding {
         Some(founding) => Some(Founding {
-            authority_key: Secret::new(bytes("authority key", &founding.authority_key)?),
+            authority_key: Secret::new(bytes("CA key", &founding.authority_key)?),
             created_at: Timestamp::from_millis(founding.created_at_ms),
         }),
         None => None,

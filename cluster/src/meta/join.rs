@@ -188,7 +188,7 @@ where
 fn granted(token: &JoinToken, answer: &[u8]) -> Result<JoinGrant, String> {
     let grant: JoinGrant = wire::decode(answer).map_err(|error| error.to_string())?;
     if grant.cluster != token.cluster || sha256(&grant.authority) != token.authority {
-        return Err("the answer is of another cluster than the token".to_owned());
+        return Err("the response comes from a different cluster than the token".to_owned());
     }
     Ok(grant)
 }

@@ -29,7 +29,7 @@ pub enum RefoundError {
     #[error(transparent)]
     Certificate(#[from] CertificateError),
     /// The new map was not written.
-    #[error("the map of the new cluster is not written: {0}")]
+    #[error("cannot write the map of the new cluster: {0}")]
     Write(#[from] Refusal),
 }
 

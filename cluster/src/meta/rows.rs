@@ -59,7 +59,7 @@ pub enum RowError {
     #[error("the catalog has a resource of kind {0}, which this release does not know")]
     CatalogKind(u8),
     /// A value of the list of refused certificates that is not understood.
-    #[error("a row of kind {kind} of the list of refused certificates: {source}")]
+    #[error("a row of kind {kind} of the revocation list: {source}")]
     Revocation {
         /// Kind of the row.
         kind: u8,

@@ -81,7 +81,7 @@ pub enum MetaError {
     #[error(transparent)]
     Rejected(#[from] Rejected),
     /// Nobody leads the meta group, or nobody who does can be reached: nothing was changed.
-    #[error("the meta group has no leader that can be reached")]
+    #[error("the meta group has no reachable leader")]
     NoQuorum,
     /// The leader did not answer in time: it may or may not have been done.
     #[error("the outcome is unknown")]
@@ -249,7 +249,7 @@ impl Handler for Answers {
     fn request(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let inner = self.0.upgrade();
         Box::pin(async move {
-            let inner = inner.ok_or_else(|| "the node stops".to_owned())?;
+            let inner = inner.ok_or_else(|| "the node is stopping".to_owned())?;
             let ask = wire::decode(&body).map_err(|error| error.to_string())?;
             let answer = inner.answer(from, ask).await;
             Ok(wire::encode(&answer))

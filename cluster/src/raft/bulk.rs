@@ -101,7 +101,7 @@ pub(crate) async fn send(
         .await?
     {
         Answer::Done(vote) => Ok(SnapshotResponse::new(vote.into())),
-        Answer::Have(_) => Err("the receiver does not have all of the snapshot".to_owned()),
+        Answer::Have(_) => Err("the receiver has an incomplete snapshot".to_owned()),
     }
 }
 
@@ -130,7 +130,7 @@ impl Sender {
                 Ok(Answer::Have(here)) => {
                     (offset, tries) = (Some(here), 0);
                 },
-                Ok(Answer::Done(_)) => return Err("an answer that does not fit".to_owned()),
+                Ok(Answer::Done(_)) => return Err("unexpected response".to_owned()),
                 Err(error) if tries < TRIES_MAX => {
                     tracing::debug!(node = self.to.0, error, "a piece of a snapshot is lost");
                     tries += 1;

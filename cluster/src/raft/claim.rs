@@ -71,7 +71,7 @@ pub fn find_map(log: &Arc<dyn GroupLog>, state: &dyn State, node: NodeId) -> Res
     };
     found()
         .map(drop)
-        .map_err(|damage| format!("this node has no sound copy of the cluster's map: {damage}"))
+        .map_err(|damage| format!("this node has no intact replica of the cluster map: {damage}"))
 }
 
 /// Makes this node the only voter of every group it has a copy of. Again on the same data it changes nothing. The log must

@@ -313,7 +313,7 @@ impl Group {
                     && !self.common.stopping.load(Ordering::Acquire) =>
             {
                 self.machine
-                    .quarantine("the group ended without a word".to_owned());
+                    .quarantine("the group ended without an error message".to_owned());
             },
             Ok(()) | Err(openraft::error::Fatal::Stopped) => {},
             Err(error) => self.machine.quarantine(format!("the group ended: {error}")),

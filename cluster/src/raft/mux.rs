@@ -54,13 +54,13 @@ pub(crate) enum Lost {
     #[error("the node is not connected")]
     NotConnected,
     /// Too much waits for the node.
-    #[error("too much waits for the node")]
+    #[error("the send queue for the node is full")]
     Busy,
     /// It has no such group.
     #[error("the node has no such group")]
     NoGroup,
     /// It said something else, or does not understand.
-    #[error("the node gave an answer that does not fit")]
+    #[error("the node sent an unexpected response")]
     Misfit,
     /// It did not answer in time.
     #[error("the node did not answer in time")]

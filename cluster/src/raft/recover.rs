@@ -324,7 +324,7 @@ fn rebuild(
         return Ok(Applied::default());
     };
     Err(Damage::new(format!(
-        "state: {why}; snapshot: {failure}; the log begins after {}, so what came before is missing",
+        "state: {why}; snapshot: {failure}; the log begins after {}, so earlier entries are missing",
         purged.index
     )))
 }

@@ -156,7 +156,7 @@ impl RaftStateMachine<Types> for StateMachine {
     ) -> Result<(), StorageError> {
         let Some(received) = snapshot.0 else {
             return Err(self.stop(&Damage::new(
-                "a snapshot was installed before it came".into(),
+                "a snapshot was installed before the entry arrived".into(),
             )));
         };
         let _snapshotting = self.0.snapshotting.lock().await;

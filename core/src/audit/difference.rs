@@ -76,7 +76,7 @@ fn written(value: &Json) -> String {
 }
 
 fn remark() -> Members {
-    Members::from_iter([(Arc::from(CUT), Json::Text(Arc::from("too much to show")))])
+    Members::from_iter([(Arc::from(CUT), Json::Text(Arc::from("too large to show")))])
 }
 
 /// A value without what lies deeper, and with the beginnings of long texts.
@@ -172,7 +172,7 @@ mod tests {
         let (_, text) = between("{}", &many(200));
         assert!(text.starts_with(r#"{"m0":"…","m1":"…""#), "{text}");
         let (_, text) = between("{}", &many(2_000));
-        assert_eq!(text, r#"{"…":"too much to show"}"#);
+        assert_eq!(text, r#"{"…":"too large to show"}"#);
     }
 
     fn json() -> impl Strategy<Value = String> {

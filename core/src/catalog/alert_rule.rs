@@ -204,7 +204,7 @@ fn condition(kind: Type, spec: &Spec<'_>) -> Result<Condition, Fault> {
         let name = spec
             .text_up_to("metric", METRIC_BYTES_MAX)?
             .map(str::to_owned);
-        name.ok_or_else(|| spec.fault("metric", "is needed"))
+        name.ok_or_else(|| spec.fault("metric", "is required"))
     };
     let concern = match kind {
         Type::Offline => Concern::Offline,
@@ -243,7 +243,12 @@ fn device_rule(concern: Concern, spec: &Spec<'_>) -> Result<DeviceRule, Fault> {
         (Threshold::Devices(above), Threshold::Devices(clear))
         | (Threshold::Millionths(above), Threshold::Millionths(clear))
             if clear <= above => {},
-        _ => return Err(spec.fault("clear", "must be written like `above`, and not be more")),
+        _ => {
+            return Err(spec.fault(
+                "clear",
+                "must have the same unit as `above`, and must not exceed it",
+            ));
+        },
     }
     let rule = DeviceRule {
         devices: query(spec, "devices")?,
@@ -255,7 +260,7 @@ fn device_rule(concern: Concern, spec: &Spec<'_>) -> Result<DeviceRule, Fault> {
     };
     if let Some(Err(error)) = rule.query("group").map(|query| Query::stored(&query)) {
         let detail = format!(
-            "is too long for the query of an alert, which adds to it ({}); name a group that has it",
+            "is too long, because an alert adds terms to the query ({}); use a group with this query",
             error.cause
         );
         let member = if rule.devices.is_some() {
@@ -285,7 +290,7 @@ fn by(spec: &Spec<'_>) -> Result<Option<String>, Fault> {
             | Field::ConfigVersion
     );
     if !stays {
-        let detail = "must be something that devices share for long, like `region`, `site`, `type` or `firmware`";
+        let detail = "must be a stable field that devices share, like `region`, `site`, `type` or `firmware`";
         return Err(spec.fault("by", detail));
     }
     Ok(Some(name.to_owned()))
@@ -306,7 +311,7 @@ fn threshold(spec: &Spec<'_>, member: &str) -> Result<Option<Threshold>, Fault> 
             let percent = percent.filter(|percent: &f64| (0.0..100.0).contains(percent));
             percent.map(|percent| Threshold::Millionths((percent * 1e4).round() as u64))
         };
-        let detail = "must be a whole number of devices, or a share below `100%`, like `10%`";
+        let detail = "must be a whole number of devices, or a percentage below `100%`, like `10%`";
         threshold.ok_or_else(|| spec.fault(member, detail))
     });
     read.transpose()
@@ -321,11 +326,19 @@ fn bound(spec: &Spec<'_>) -> Result<Bound, Fault> {
     let (is_upper, limit) = match (number("value_above")?, number("value_below")?) {
         (Some(limit), None) => (true, limit),
         (None, Some(limit)) => (false, limit),
-        _ => return Err(spec.fault("value_above", "is needed, or `value_below`, and not both")),
+        _ => {
+            return Err(spec.fault(
+                "value_above",
+                "exactly one of `value_above` and `value_below` is required",
+            ));
+        },
     };
     let clear = number("value_clear")?.unwrap_or(limit);
     if (is_upper && clear > limit) || (!is_upper && clear < limit) {
-        return Err(spec.fault("value_clear", "must be a value that does not fire"));
+        return Err(spec.fault(
+            "value_clear",
+            "must be a value at which the alert does not fire",
+        ));
     }
     Ok(Bound {
         is_upper,
@@ -346,7 +359,7 @@ impl Spec<'_> {
             return Ok(());
         };
         let kind = self.text("type")?.unwrap_or_default();
-        Err(self.fault(foreign, format!("means nothing with the type `{kind}`")))
+        Err(self.fault(foreign, format!("does not apply to the type `{kind}`")))
     }
 
     /// A span of time that may be zero, if it is there.

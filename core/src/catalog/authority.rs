@@ -72,7 +72,7 @@ fn read(spec: &Spec<'_>) -> Result<Authority, Fault> {
     spec.text("description")?;
     let key = spec.text_up_to("key", KEY_BYTES_MAX)?;
     if key.is_some_and(|key| key != SHOWN && !key.starts_with(Authority::SEALED)) {
-        return Err(spec.fault("key", "must be sealed by now"));
+        return Err(spec.fault("key", "must already be encrypted"));
     }
     let device_keys = device_keys(spec)?;
     let authority = Authority {
@@ -86,18 +86,18 @@ fn read(spec: &Spec<'_>) -> Result<Authority, Fault> {
         first_connect: first_connect::read(spec)?,
     };
     if authority.is_bootstrap && authority.first_connect.needs_record() {
-        let detail = "devices with a certificate for bootstrap ask for one of their own";
+        let detail = "does not apply to a bootstrap CA: its devices request their own certificates";
         return Err(spec.fault("newcomers", detail));
     }
     if authority.is_bootstrap && authority.site.is_some() {
-        let detail = "an authority for bootstrap signs no device of a site";
+        let detail = "a bootstrap CA cannot belong to a site";
         return Err(spec.fault("site", detail));
     }
     if authority.only_site && authority.site.is_none() {
-        return Err(spec.fault("only_site", "needs `site`"));
+        return Err(spec.fault("only_site", "requires `site`"));
     }
     if authority.is_bootstrap && authority.signs_only {
-        let detail = "`tls.ca` trusts no authority for bootstrap";
+        let detail = "cannot be combined with `bootstrap`: `tls.ca` does not trust bootstrap CAs";
         return Err(spec.fault("signs_only", detail));
     }
     Ok(authority)
@@ -112,11 +112,11 @@ fn device_keys(spec: &Spec<'_>) -> Result<KeyKind, Fault> {
 fn certificate<'a>(spec: &Spec<'a>) -> Result<&'a str, Fault> {
     let certificate = spec.text_up_to("certificate", CERTIFICATE_BYTES_MAX)?;
     let certificate = certificate.ok_or_else(|| {
-        let detail = "an authority has a certificate: put its PEM text here";
+        let detail = "is required: the CA certificate as PEM text";
         spec.fault("certificate", detail)
     })?;
     if certificate.contains("PRIVATE KEY") {
-        let detail = "a private key does not belong here; it stands in `key`";
+        let detail = "must not contain a private key; put the key in `key`";
         return Err(spec.fault("certificate", detail));
     }
     match certificate.matches("-----BEGIN CERTIFICATE-----").count() {
@@ -127,7 +127,7 @@ fn certificate<'a>(spec: &Spec<'a>) -> Result<&'a str, Fault> {
         )),
         _ => Err(spec.fault(
             "certificate",
-            "must be one certificate; make an authority for each",
+            "must be one certificate; create a separate authority for each",
         )),
     }
 }

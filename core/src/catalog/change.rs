@@ -152,10 +152,10 @@ pub enum Rejected {
     #[error("there is no {0} `{1}`")]
     NotFound(Kind, Name),
     /// It was to be made, and there is one.
-    #[error("there is a {0} `{1}` already")]
+    #[error("the {0} `{1}` already exists")]
     Exists(Kind, Name),
     /// The condition does not hold for the resource there is, if there is one.
-    #[error("the condition does not hold")]
+    #[error("the precondition failed")]
     Condition {
         /// Its revision.
         current: Option<u64>,
@@ -172,7 +172,7 @@ pub enum Rejected {
         all: usize,
     },
     /// A bound of one resource.
-    #[error("a resource may have {max} bytes, and this one would have {bytes}")]
+    #[error("a resource can have at most {max} bytes, and this one would have {bytes}")]
     TooLarge {
         /// What it would have.
         bytes: usize,
@@ -180,7 +180,7 @@ pub enum Rejected {
         max: usize,
     },
     /// A bound of the whole catalog.
-    #[error("the catalog is full: it holds {max} {what} at most")]
+    #[error("the catalog is full: it holds at most {max} {what}")]
     Full {
         /// Of what.
         what: std::borrow::Cow<'static, str>,
@@ -189,7 +189,7 @@ pub enum Rejected {
     },
     /// Not every node would understand it.
     #[error(
-        "a node of the cluster runs release {oldest}, which has no catalog: update it first; `umbel ctl nodes` shows which"
+        "a node of the cluster runs release {oldest}, which has no catalog: upgrade it first; `umbel ctl nodes` shows which"
     )]
     TooOld {
         /// The oldest release.
@@ -210,7 +210,7 @@ fn in_use(by: &[(Kind, Name)], all: usize) -> String {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
-    format!("it is needed by {}{more}", shown.join(", "))
+    format!("the resource is used by {}{more}", shown.join(", "))
 }
 
 /// Decides a change on all resources as of now. What is stored gets `revision` and `now`.
@@ -399,7 +399,7 @@ fn read(spec: &str) -> Result<Members, Rejected> {
 fn check_deletion(catalog: &Catalog, change: &Change, now: Timestamp) -> Result<(), Rejected> {
     let (kind, name) = (change.kind, &change.name);
     if built_in::of(kind).is_some_and(|all| all.contains_key(name)) {
-        let why = "it is built in, and stays: `disabled: true` in its spec switches it off";
+        let why = "the resource is built in and cannot be deleted: set `disabled: true` in its spec to disable it";
         let made = catalog.made(kind, name);
         return made
             .map(drop)
@@ -419,7 +419,7 @@ fn check_uses(catalog: &Catalog, kind: Kind, uses: &[Use]) -> Result<(), Rejecte
         if used.kind == Kind::Policy && kind == Kind::Role {
             policy::check_for(Subject::App, &said_of(used.kind, found)).map_err(|fault| {
                 let detail = format!(
-                    "the policy `{}` is none for apps: {}",
+                    "the policy `{}` is not valid for apps: {}",
                     used.name, fault.detail
                 );
                 invalid(detail)
@@ -441,7 +441,7 @@ fn check_users(
         .take_while(|_| kind == Kind::Policy);
     match users.find(|(kind, _)| *kind == Kind::Role) {
         Some((user, whose)) => policy::check_for(Subject::App, wanted).map_err(|fault| {
-            let detail = format!("{}; the {user} `{whose}` gives it to apps", fault.detail);
+            let detail = format!("{}; the {user} `{whose}` uses it for apps", fault.detail);
             Rejected::Invalid(Fault::new(fault.pointer, detail))
         }),
         None => Ok(()),
@@ -472,7 +472,7 @@ fn check_room(
         && let Some(token) = Token::of(resource)
         && token::count(catalog, &token.user) >= token::OF_A_USER_MAX
     {
-        return Err(full("tokens of one user", token::OF_A_USER_MAX));
+        return Err(full("tokens per user", token::OF_A_USER_MAX));
     }
     if let (None, Some(most)) = (before, kind.most())
         && catalog.list(kind, None).count() >= most

@@ -200,13 +200,13 @@ fn webhook(spec: &Spec<'_>) -> Result<Destination, Fault> {
         (None, None) => {
             return Err(spec.fault(
                 "url",
-                "is needed, or `webhook_url` for an address that is a secret",
+                "is required; use `webhook_url` instead if the URL is a secret",
             ));
         },
         (Some(_), Some(_)) => {
             return Err(spec.fault(
                 "url",
-                "cannot stand beside `webhook_url`; `null` removes that",
+                "cannot be combined with `webhook_url`; set that field to `null` to remove it",
             ));
         },
     };
@@ -228,7 +228,7 @@ fn telegram(spec: &Spec<'_>) -> Result<Destination, Fault> {
     if is_plain(&token) && !(token.bytes().all(fits) && token.contains(':')) {
         return Err(spec.fault(
             "token",
-            "must be as @BotFather gave it, like `123456:ABC-def`",
+            "must be a bot token from @BotFather, like `123456:ABC-def`",
         ));
     }
     let chat = match spec.members().get("chat_id") {
@@ -261,17 +261,17 @@ fn email(spec: &Spec<'_>) -> Result<Destination, Fault> {
     if !host.bytes().all(fits) && host.parse::<IpAddr>().is_err() {
         return Err(spec.fault(
             "host",
-            "must be a name or an address; the port goes into `port`",
+            "must be a host name or an IP address; put the port in `port`",
         ));
     }
     let login = match (text(spec, "username")?, spec.secret("password")?) {
         (Some(_), Some(_)) if tls == SmtpTls::None && !is_here(&host) => {
-            return Err(spec.fault("tls", "is needed: others could read the password"));
+            return Err(spec.fault("tls", "is required: the password would be sent unencrypted"));
         },
         (Some(user), Some(password)) => Some((user, password.to_owned())),
         (None, None) => None,
-        (Some(_), None) => return Err(spec.fault("password", "is needed with `username`")),
-        (None, Some(_)) => return Err(spec.fault("username", "is needed with `password`")),
+        (Some(_), None) => return Err(spec.fault("password", "is required with `username`")),
+        (None, Some(_)) => return Err(spec.fault("username", "is required with `password`")),
     };
     let to = spec.members().get("to").map_or(&[][..], Json::one_or_more);
     if !(1..=RECIPIENTS_MAX).contains(&to.len()) {
@@ -306,7 +306,7 @@ fn endpoint(spec: &Spec<'_>, member: &str, url: String) -> Result<Endpoint, Faul
     if is_plain(&url) || !SECRETS.contains(&member) {
         let host = host_of(spec, member, &url)?;
         if url.starts_with("http://") && !allows_http && !is_here(host) {
-            let detail = "others could listen: use `https://`, or say `allow_http: true`";
+            let detail = "is not encrypted: use `https://`, or set `allow_http: true`";
             return Err(spec.fault(member, detail));
         }
     }
@@ -327,18 +327,18 @@ fn host_of<'a>(spec: &Spec<'_>, member: &str, url: &'a str) -> Result<&'a str, F
     let Some(authority) = authority.filter(|one| !one.is_empty() && url.bytes().all(fits)) else {
         return Err(spec.fault(
             member,
-            "must be an address like `https://example.com/path`, in ASCII",
+            "must be a URL like `https://example.com/path`, in ASCII",
         ));
     };
     if authority.contains('@') {
-        return Err(spec.fault(member, "must hold no user and no password"));
+        return Err(spec.fault(member, "must contain no user name and no password"));
     }
     let host = match authority.rsplit_once(':') {
         Some((host, port)) if !port.contains(']') => port.parse::<u16>().ok().map(|_| host),
         Some(_) | None => Some(authority),
     };
     let host =
-        host.ok_or_else(|| spec.fault(member, "has a port that is no number up to 65535"))?;
+        host.ok_or_else(|| spec.fault(member, "must have a port number of at most 65535"))?;
     Ok(host.trim_matches(['[', ']']))
 }
 
@@ -360,8 +360,7 @@ fn mailbox(spec: &Spec<'_>, member: &str, said: &str) -> Result<String, Fault> {
     if said.contains(char::is_control)
         || !parts.is_some_and(|(user, host)| is_part(user) && is_part(host))
     {
-        let detail =
-            "must be like `ops@example.com` or `Ops <ops@example.com>`; several go into a list";
+        let detail = "must be like `ops@example.com` or `Ops <ops@example.com>`; use a list for several addresses";
         return Err(spec.fault(member, detail));
     }
     Ok(said.to_owned())
@@ -371,7 +370,7 @@ fn ca(spec: &Spec<'_>) -> Result<Option<String>, Fault> {
     match spec.text_up_to("ca", PEM_BYTES_MAX)? {
         Some(pem) if !pem.contains("-----BEGIN CERTIFICATE-----") => Err(spec.fault(
             "ca",
-            "must be the text of a certificate (PEM), not the name of its file",
+            "must be the text of a certificate (PEM), not a file name",
         )),
         pem => Ok(pem.map(str::to_owned)),
     }

@@ -35,14 +35,17 @@ pub(super) fn payload(spec: &Spec<'_>) -> Result<Option<(Bytes, String)>, Fault>
         (None, None) => return Ok(None),
         (Some(json), None) => ("payload", json.to_text().into_bytes(), JSON),
         (None, Some(encoded)) => {
-            let wrong = |error| spec.fault("payload_base64", format!("is no base64: {error}"));
+            let wrong =
+                |error| spec.fault("payload_base64", format!("is not valid base64: {error}"));
             let bytes = STANDARD.decode(encoded).map_err(wrong)?;
             ("payload_base64", bytes, "application/octet-stream")
         },
-        (Some(_), Some(_)) => return Err(spec.fault("payload_base64", "excludes `payload`")),
+        (Some(_), Some(_)) => {
+            return Err(spec.fault("payload_base64", "cannot be combined with `payload`"));
+        },
     };
     if bytes.len() > Command::BYTES_MAX {
-        let detail = format!("may have {} bytes", Command::BYTES_MAX);
+        let detail = format!("can have at most {} bytes", Command::BYTES_MAX);
         return Err(spec.fault(member, detail));
     }
     Ok(Some((bytes.into(), content_type.unwrap_or(usual).into())))

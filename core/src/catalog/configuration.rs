@@ -105,7 +105,7 @@ fn read(spec: &Spec<'_>) -> Result<Configuration, Fault> {
     let versions = versions(spec)?;
     let latest = versions.last_key_value().map(|(latest, _)| *latest);
     let latest = latest.ok_or_else(|| {
-        let detail = "a configuration has a version: `versions: {v1.0: {…}}`";
+        let detail = "a configuration requires at least one version: `versions: {v1.0: {…}}`";
         spec.fault("versions", detail)
     })?;
     let active = match spec.text("active")? {
@@ -148,7 +148,7 @@ fn versions(spec: &Spec<'_>) -> Result<BTreeMap<Version, Members>, Fault> {
             return Err(Fault::new(at, "must be an object"));
         };
         if let Some(taken) = RESERVED.iter().find(|name| body.get(name).is_some()) {
-            let detail = format!("`{taken}` is Umbel's own: give it another name");
+            let detail = format!("`{taken}` is reserved by Umbel: use another name");
             return Err(Fault::new(format!("{at}/{taken}"), detail));
         }
         Patch::check(body, DEPTH_MAX).map_err(|error| Fault::new(at, error.message))?;
@@ -176,7 +176,7 @@ pub(super) fn keep(
     let before = before.and_then(versions).unwrap_or_default();
     for (name, body) in after.iter() {
         if before.get(name).is_some_and(|before| before != body) {
-            let detail = "a version never changes: what is new needs a new one";
+            let detail = "a version cannot be changed: add a new version instead";
             let pointer = format!("/spec/versions/{}", escaped(name));
             return Err(Rejected::Invalid(Fault::new(pointer, detail)));
         }

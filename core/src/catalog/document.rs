@@ -200,7 +200,9 @@ fn invisible(text: &str, line: usize) -> Option<String> {
 
 fn no_space(odd: char) -> String {
     let code = u32::from(odd);
-    format!("a no-break space or the like (U+{code:04X}), which is no space here: type it anew")
+    format!(
+        "a no-break space or a similar character (U+{code:04X}): replace it with a normal space"
+    )
 }
 
 /// What word processors and web pages make of spaces.
@@ -297,18 +299,26 @@ fn collect(
         Json::Array(items) => items,
         Json::Object(mut members) => match members.remove("items") {
             Some(Json::Array(items)) if members.get("kind").is_none() => items,
-            Some(_) => return Err(Fault::new("/items", "must be a list, beside no `kind`")),
+            Some(_) => {
+                return Err(Fault::new(
+                    "/items",
+                    "must be a list, and cannot be combined with `kind`",
+                ));
+            },
             None => {
                 found.push(resource(&members, number)?);
                 return Ok(());
             },
         },
         Json::Bool(_) | Json::Number(_) | Json::Text(_) => {
-            return Err(Fault::new("", "a resource has `kind`, `name` and `spec`"));
+            return Err(Fault::new(
+                "",
+                "a resource must have `kind`, `name` and `spec`",
+            ));
         },
     };
     if depth == LISTS_MAX {
-        return Err(Fault::new("", "too many lists in each other"));
+        return Err(Fault::new("", "lists are nested too deeply"));
     }
     let mut items = items.into_iter();
     items.try_for_each(|item| collect(item, number, depth + 1, found))
@@ -320,15 +330,15 @@ fn resource(members: &Members, number: usize) -> Result<Document, Fault> {
     if let Some(foreign) = names.find(|name| known().all(|one| one != *name)) {
         let odd = foreign.chars().find(|c| is_invisible(*c));
         let hint = match (odd, nearest(foreign, known())) {
-            (Some(odd), _) => format!("its name has {}", no_space(odd)),
+            (Some(odd), _) => format!("its name contains {}", no_space(odd)),
             (None, Some(word)) => format!("did you mean `{word}`?"),
-            (None, None) => "what a resource says stands in `spec`".to_owned(),
+            (None, None) => "the settings of a resource belong in `spec`".to_owned(),
         };
-        let detail = format!("there is no member `{}`; {hint}", json::shown(foreign));
+        let detail = format!("unknown field `{}`; {hint}", json::shown(foreign));
         return Err(Fault::new("", detail));
     }
     let text = |member: &str| {
-        let wrong = || Fault::new(format!("/{member}"), "must be there and be a text");
+        let wrong = || Fault::new(format!("/{member}"), "is required and must be a string");
         members.get(member).and_then(Json::text).ok_or_else(wrong)
     };
     let kind = text("kind")?;
@@ -340,13 +350,13 @@ fn resource(members: &Members, number: usize) -> Result<Document, Fault> {
         let known = words.join(", ");
         Fault::new(
             "/kind",
-            format!("there is no kind `{shown}`; there are {known}"),
+            format!("unknown kind `{shown}`; expected one of {known}"),
         )
     })?;
     let name = text("name")?;
     let name = Name::parse(name).map_err(|error| Fault::new("/name", error.to_string()))?;
     let spec = members.get("spec").and_then(Json::members);
-    let spec = spec.ok_or_else(|| Fault::new("/spec", "must be there and be an object"))?;
+    let spec = spec.ok_or_else(|| Fault::new("/spec", "is required and must be an object"))?;
     let mut text = String::new();
     json::write_value(&mut text, &Json::Object(spec.clone()));
     Ok(Document {

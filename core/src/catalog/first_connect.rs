@@ -104,7 +104,7 @@ pub(super) fn read(spec: &Spec<'_>) -> Result<FirstConnect, Fault> {
     spec.flag("sni_only")?;
     spec.text_up_to("role_arn", ROLE_BYTES_MAX)?;
     if !read.needs_record() {
-        let detail = "is for an authority that says `newcomers: register`";
+        let detail = "requires `newcomers: register`";
         for (member, is_said) in [
             ("template", read.recipe.is_some()),
             ("inactive", read.is_inactive),
@@ -151,7 +151,7 @@ fn recipe(spec: &Spec<'_>) -> Result<Option<Recipe>, Fault> {
             text
         },
         Some(Json::Null | Json::Bool(_) | Json::Number(_) | Json::Array(_)) => {
-            let detail = "must be the name of a template, or the document of one";
+            let detail = "must be a template name or a template document";
             return Err(spec.fault("template", detail));
         },
     };

@@ -70,10 +70,10 @@ fn read(spec: &Spec<'_>) -> Result<Group, Fault> {
         policies: spec.names("policies", POLICIES_MAX)?,
     };
     if group.query.is_some() && group.parent.is_some() {
-        return Err(spec.fault("parent", "a group with a query belongs to no other"));
+        return Err(spec.fault("parent", "a group with a query cannot have a parent"));
     }
     if group.query.is_some() && !group.policies.is_empty() {
-        return Err(spec.fault("policies", "a group with a query has no policies"));
+        return Err(spec.fault("policies", "a group with a query cannot have policies"));
     }
     Ok(group)
 }
@@ -114,11 +114,11 @@ pub(super) fn check_place(catalog: &Catalog, name: &Name, wanted: &Members) -> R
     };
     let above = catalog.above(&parent);
     if parent == *name || above.contains(name) {
-        return Err(spec.fault("parent", format!("`{name}` would be above itself")));
+        return Err(spec.fault("parent", format!("`{name}` would be its own ancestor")));
     }
     // Itself and its parent are two more.
     if above.len() + 2 > LEVELS_MAX {
-        let detail = format!("there may be {LEVELS_MAX} levels of groups below each other");
+        let detail = format!("groups can be nested at most {LEVELS_MAX} levels deep");
         return Err(spec.fault("parent", detail));
     }
     Ok(())

@@ -267,7 +267,7 @@ pub struct Name(Arc<str>);
 /// Why a text is not a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error(
-    "a name has 1 to {} characters of a-z A-Z 0-9 _ . : @ + = , - and begins with a letter, a digit or _",
+    "a name must have 1 to {} characters of a-z A-Z 0-9 _ . : @ + = , - and begin with a letter, a digit or _",
     Name::BYTES_MAX
 )]
 pub struct NameError;

@@ -71,7 +71,7 @@ impl Catalog {
             && let Some(known) = self.get(Kind::Type, &name)
             && DeviceType::of(known).is_deprecated
         {
-            let detail = format!("the type `{name}` is deprecated and takes no new devices");
+            let detail = format!("the type `{name}` is deprecated and accepts no new devices");
             return Err(Fault::new("/type", detail));
         }
         let mut new = next.groups.difference(&now.groups);
@@ -82,7 +82,7 @@ impl Catalog {
         match new.find(has_query) {
             Some(name) => {
                 let detail = format!(
-                    "the group `{name}` has a query: devices that match it are in it, and nobody puts others there"
+                    "the group `{name}` has a query that selects its devices: you cannot add devices to it"
                 );
                 Err(Fault::new("/groups", detail))
             },

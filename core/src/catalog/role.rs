@@ -14,7 +14,7 @@ use crate::access::{Area, Rights, Verb};
 const RIGHTS_MAX: usize = 50;
 pub(super) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
     if Rights::built_in(name.as_str()).is_some() {
-        let detail = format!("the role `{name}` is built in; give yours another name");
+        let detail = format!("the role `{name}` is built in; choose another name");
         return Err(Fault::new("/name", detail));
     }
     spec.only(&["description", "rights", "devices", "policy"])?;
@@ -45,7 +45,7 @@ pub(super) fn check_devices(spec: &Spec<'_>) -> Result<(), Fault> {
         .indexed(&crate::device::ShadowFields::default())
         .is_err()
     {
-        return Err(spec.fault("devices", "rights cannot depend on fields of shadows"));
+        return Err(spec.fault("devices", "permissions cannot depend on shadow fields"));
     }
     let answerable = devices.answerable();
     answerable.map_err(|error| spec.fault("devices", error.to_string()))

@@ -54,7 +54,7 @@ impl Catalog {
 
 pub(super) fn check(name: &Name, spec: &Spec<'_>) -> Result<(), Fault> {
     if !is_topic_level(name) {
-        let detail = "the name of a rollout has 1 to 64 characters of a-z A-Z 0-9 _ -";
+        let detail = "a rollout name must have 1 to 64 characters of a-z A-Z 0-9 _ -";
         return Err(Fault::new("/name", detail));
     }
     read(&Catalog::default(), spec).map(drop)
@@ -86,7 +86,7 @@ fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Definition, Fault> {
     let action = action::read(catalog, &spec.needed("action", Spec::object)?)?;
     let retries = pace::retries(spec)?;
     if retries.total > 0 && action.is_reversible() {
-        return Err(spec.fault("retries", "only jobs and commands are tried again"));
+        return Err(spec.fault("retries", "only jobs and commands can be retried"));
     }
     let usual = matches!(action, Action::Command(_)).then_some(COMMAND_EXPIRES);
     Ok(Definition {
@@ -112,7 +112,7 @@ fn targets(spec: &Spec<'_>) -> Result<Targets, Fault> {
     let devices = spec.list("devices", DEVICES_MAX)?.iter().enumerate();
     let devices = devices.map(|(at, id)| {
         let wrong = |why: String| Fault::new(format!("{}/{at}", spec.pointer("devices")), why);
-        let id = id.text().ok_or_else(|| wrong("must be a text".into()))?;
+        let id = id.text().ok_or_else(|| wrong("must be a string".into()))?;
         let id = DeviceId::parse(id).map_err(|error| wrong(error.to_string()))?;
         Ok(ClientId::from(id))
     });
@@ -122,7 +122,7 @@ fn targets(spec: &Spec<'_>) -> Result<Targets, Fault> {
         is_continuous: spec.flag("continuous")?,
     };
     if targets.query.is_none() && targets.devices.is_empty() {
-        let detail = "needs `query`, `groups` or `devices`; the query `*` is for all devices";
+        let detail = "requires `query`, `groups` or `devices`; the query `*` selects all devices";
         return Err(Fault::new("/spec/targets", detail));
     }
     Ok(targets)
@@ -176,7 +176,7 @@ pub(super) fn status(
         let before = stored.said();
         for member in ["action", "targets"] {
             if before.get(member) != wanted.get(member) && !(member == "targets" && is_open) {
-                let detail = "cannot change once the rollout has started: make another rollout";
+                let detail = "cannot change once the rollout has started: create another rollout";
                 return Err(Rejected::Invalid(Spec::new(wanted).fault(member, detail)));
             }
         }

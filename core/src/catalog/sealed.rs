@@ -87,16 +87,16 @@ pub fn seal(
             (Some(text), _) if !is_plain(text) => {
                 return Err(invalid(
                     member,
-                    "must be the secret itself, not a sealed one",
+                    "must be the plaintext secret, not an encrypted one",
                 ));
             },
             (Some(plain), None) if stored(member).as_deref() == Some(plain) => SHOWN.to_owned(),
             (Some(plain), _) => cipher
                 .seal(&context(kind, name, member, &wanted), plain)
-                .ok_or_else(|| invalid(member, "cannot be sealed"))?,
+                .ok_or_else(|| invalid(member, "cannot be encrypted"))?,
             (None, Some(moved)) if before.get(member).is_some() && !is_taken_away => {
                 let detail = format!(
-                    "`{moved}` changes, and a stored secret is not sent elsewhere: give `{member}` again, or `null` to remove it"
+                    "`{moved}` changes, and a stored secret is never sent to a new destination: set `{member}` again, or set it to `null` to remove it"
                 );
                 return Err(invalid(member, detail));
             },

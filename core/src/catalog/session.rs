@@ -89,7 +89,7 @@ fn read(spec: &Spec<'_>) -> Result<Session, Fault> {
     spec.only(&[&known[..], &["made_at", "ends_at"]].concat())?;
     check_hash(spec, "secret")?;
     check_hash(spec, "previous")?;
-    let missing = |member| spec.fault(member, "must be there");
+    let missing = |member| spec.fault(member, "is required");
     let address = spec.text("address")?.map(str::parse).transpose();
     Ok(Session {
         user: spec.name("user")?.ok_or_else(|| missing("user"))?,

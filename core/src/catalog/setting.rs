@@ -72,7 +72,7 @@ pub(super) fn check(name: &Name, spec: &Spec<'_>) -> Result<(), Fault> {
     let words = EventType::ALL.map(EventType::word);
     spec.only(&words)?;
     if name.as_str() != EVENTS_SETTING {
-        let detail = format!("there is one setting, `{EVENTS_SETTING}`");
+        let detail = format!("the only setting is `{EVENTS_SETTING}`");
         return Err(Fault::new("/name", detail));
     }
     words.iter().try_for_each(|word| spec.flag(word).map(drop))

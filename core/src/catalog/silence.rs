@@ -56,7 +56,7 @@ pub(super) fn read(name: &Name, spec: &Spec<'_>) -> Result<Silence, Fault> {
     if silence.devices.is_some() && silence.group.is_some() {
         return Err(spec.fault(
             "group",
-            "cannot stand beside `devices`: ask for it in that query",
+            "cannot be combined with `devices`: add the group to that query",
         ));
     }
     Ok(silence)

@@ -85,12 +85,12 @@ pub(super) fn read(spec: &Spec<'_>) -> Result<Sink, Fault> {
     spec.only(&all)?;
     let (own, reader) = spec
         .choice("type", &TYPES)?
-        .ok_or_else(|| spec.fault("type", "is needed: one of kafka, postgres, webhook, mqtt"))?;
+        .ok_or_else(|| spec.fault("type", "is required: one of kafka, postgres, webhook, mqtt"))?;
     let is_foreign = |member: &&str| !COMMON.contains(member) && !own.contains(member);
     let mut said = spec.members().iter().map(|(member, _)| member.as_ref());
     if let Some(member) = said.find(is_foreign) {
         let detail = format!(
-            "is not for a sink of this type, which has {}",
+            "does not apply to a sink of this type, whose fields are {}",
             own.join(", ")
         );
         return Err(spec.fault(member, detail));
@@ -126,7 +126,7 @@ fn each<T>(
     let items = spec.list(member, LIST_MAX)?.iter().enumerate();
     items
         .map(|(at, item)| {
-            let text = item.text().ok_or_else(|| "must be a text".to_owned());
+            let text = item.text().ok_or_else(|| "must be a string".to_owned());
             let wrong = |detail| Fault::new(format!("{}/{at}", spec.pointer(member)), detail);
             text.and_then(&read).map_err(wrong)
         })
@@ -136,7 +136,9 @@ fn each<T>(
 fn filter(text: &str) -> Result<Filter, String> {
     match Filter::parse(text, &Limits::default()) {
         Ok(filter) if filter.group().is_none() => Ok(filter),
-        Ok(_) => Err("a shared subscription is not needed: each message is taken once".to_owned()),
+        Ok(_) => Err(
+            "a shared subscription is not needed: the sink receives each message once".to_owned(),
+        ),
         Err(error) => Err(error.to_string()),
     }
 }
@@ -146,7 +148,7 @@ fn topics(spec: &Spec<'_>, target: &Target) -> Result<Vec<Filter>, Fault> {
     match target {
         Target::Kafka(kafka) if kafka.format == Format::F2Raw => {
             if spec.members().get("streams").is_some() {
-                let detail = "the format `f2-raw` has messages, not reports: name `topics`";
+                let detail = "the format `f2-raw` carries messages, not reports: set `topics`";
                 return Err(spec.fault("streams", detail));
             }
             let usual = F2_TOPICS.iter().filter_map(|text| filter(text).ok());
@@ -157,7 +159,7 @@ fn topics(spec: &Spec<'_>, target: &Target) -> Result<Vec<Filter>, Fault> {
             })
         },
         Target::Kafka(kafka) if kafka.format == Format::F2Processed && !said.is_empty() => {
-            let detail = "the format `f2-processed` has reports, not messages: name `streams`";
+            let detail = "the format `f2-processed` carries reports, not messages: set `streams`";
             Err(spec.fault("topics", detail))
         },
         Target::Mqtt(Bridge { outbound, .. }) => {
@@ -196,13 +198,13 @@ fn tls(spec: &Spec<'_>, is_on: bool) -> Result<Option<Tls>, Fault> {
     let (ca, certificate) = (pem(spec, "ca")?, pem(spec, "certificate")?);
     let identity = match (certificate, spec.secret("key")?) {
         (Some(certificate), Some(key)) => Some((certificate, SecretText::new(key))),
-        (Some(_), None) => return Err(spec.fault("key", "is needed with `certificate`")),
-        (None, Some(_)) => return Err(spec.fault("certificate", "is needed with `key`")),
+        (Some(_), None) => return Err(spec.fault("key", "is required with `certificate`")),
+        (None, Some(_)) => return Err(spec.fault("certificate", "is required with `key`")),
         (None, None) => None,
     };
     if !is_on && (ca.is_some() || identity.is_some()) {
         let member = if ca.is_some() { "ca" } else { "certificate" };
-        return Err(spec.fault(member, "is of no use: this sink has no TLS"));
+        return Err(spec.fault(member, "has no effect: this sink does not use TLS"));
     }
     Ok(is_on.then_some(Tls { ca, identity }))
 }
@@ -210,11 +212,11 @@ fn tls(spec: &Spec<'_>, is_on: bool) -> Result<Option<Tls>, Fault> {
 fn pem(spec: &Spec<'_>, member: &str) -> Result<Option<String>, Fault> {
     match spec.text_up_to(member, PEM_BYTES_MAX)? {
         Some(text) if text.contains("PRIVATE KEY") => {
-            let detail = "a private key does not belong here; it stands in `key`";
+            let detail = "must not contain a private key; put the key in `key`";
             Err(spec.fault(member, detail))
         },
         Some(text) if !text.contains("-----BEGIN CERTIFICATE-----") => {
-            let detail = "must be the text of a certificate (`-----BEGIN CERTIFICATE-----`), not the name of a file";
+            let detail = "must be the text of a certificate (`-----BEGIN CERTIFICATE-----`), not a file name";
             Err(spec.fault(member, detail))
         },
         text => Ok(text.map(|text| text.trim_start_matches('\u{feff}').to_owned())),

@@ -43,11 +43,11 @@ pub(super) fn check(spec: &Spec<'_>) -> Result<(), Fault> {
         let name = zone.text("name")?;
         let name = name.ok_or_else(|| zone.fault("name", "a zone needs a name"))?;
         if !names.insert(name) {
-            return Err(zone.fault("name", format!("there are two zones `{name}`")));
+            return Err(zone.fault("name", format!("two zones have the name `{name}`")));
         }
         let floors = zone.list("floors", FLOORS_MAX)?;
         if !floors.iter().all(is_floor) {
-            let detail = "a floor is a whole number or a text of 1 to 16 characters";
+            let detail = "a floor must be a whole number or a string of 1 to 16 characters";
             return Err(zone.fault("floors", detail));
         }
     }
@@ -94,7 +94,7 @@ fn check_broker(address: &str) -> Result<(), String> {
     let rest = rest.ok_or_else(|| format!("must begin with {}", SCHEMES.join(", ")))?;
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     if authority.contains('@') {
-        return Err("a user name or a password does not belong here".to_owned());
+        return Err("must not contain a user name or a password".to_owned());
     }
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !port.contains(']') => (host, Some(port)),

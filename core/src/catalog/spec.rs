@@ -91,10 +91,10 @@ impl<'a> Spec<'a> {
         };
         let meant = match nearest(foreign, known.iter().copied()) {
             Some(word) => format!("did you mean `{word}`?"),
-            None => format!("there are {}", known.join(", ")),
+            None => format!("expected one of {}", known.join(", ")),
         };
         let shown = json::shown(foreign);
-        Err(self.fault(foreign, format!("there is no member `{shown}`; {meant}")))
+        Err(self.fault(foreign, format!("unknown field `{shown}`; {meant}")))
     }
 
     /// A text, if it is there.
@@ -109,14 +109,14 @@ impl<'a> Spec<'a> {
         };
         let text = value
             .text()
-            .ok_or_else(|| self.fault(member, "must be a text"))?;
+            .ok_or_else(|| self.fault(member, "must be a string"))?;
         if text.trim().is_empty() || text.len() > max {
-            let detail = format!("must have 1 to {max} bytes, and not only blanks");
+            let detail = format!("must have 1 to {max} bytes, and must not be blank");
             return Err(self.fault(member, detail));
         }
         let is_odd = |c: char| c.is_control() && !matches!(c, '\n' | '\r' | '\t');
         if text.chars().any(is_odd) {
-            return Err(self.fault(member, "holds control characters"));
+            return Err(self.fault(member, "must not contain control characters"));
         }
         Ok(Some(text))
     }
@@ -152,7 +152,7 @@ impl<'a> Spec<'a> {
         member: &str,
         read: impl FnOnce(&Self, &str) -> Result<Option<T>, Fault>,
     ) -> Result<T, Fault> {
-        read(self, member)?.ok_or_else(|| self.fault(member, "is needed"))
+        read(self, member)?.ok_or_else(|| self.fault(member, "is required"))
     }
 
     /// An object, if it is there.
@@ -231,7 +231,7 @@ impl<'a> Spec<'a> {
             let name = Name::parse(item.text().unwrap_or_default());
             let name = name.map_err(|error| wrong(error.to_string()))?;
             if names.contains(&name) {
-                return Err(wrong(format!("`{name}` is named twice")));
+                return Err(wrong(format!("`{name}` is listed twice")));
             }
             names.push(name);
         }
@@ -266,7 +266,10 @@ impl<'a> Spec<'a> {
     pub(super) fn words(&self, member: &str, known: &[&str]) -> Result<(), Fault> {
         let items = self.list(member, known.len())?;
         if items.is_empty() {
-            return Err(self.fault(member, format!("names none of {}", known.join(", "))));
+            return Err(self.fault(
+                member,
+                format!("must list at least one of {}", known.join(", ")),
+            ));
         }
         for (at, item) in items.iter().enumerate() {
             let wrong = |detail| Fault::new(format!("{}/{at}", self.pointer(member)), detail);
@@ -278,7 +281,7 @@ impl<'a> Spec<'a> {
                 .take(at)
                 .any(|other| other.text() == Some(word))
             {
-                return Err(wrong(format!("`{word}` is named twice")));
+                return Err(wrong(format!("`{word}` is listed twice")));
             }
         }
         Ok(())

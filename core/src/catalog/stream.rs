@@ -130,7 +130,7 @@ impl Catalog {
 
 pub(super) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
     if name.as_str().starts_with(STREAM_PREFIX) {
-        let detail = format!("names that begin with `{STREAM_PREFIX}` are those of profiles");
+        let detail = format!("names that begin with `{STREAM_PREFIX}` are reserved for profiles");
         return Err(Fault::new("/name", detail));
     }
     Stream::of(name, spec.members())?;
@@ -197,19 +197,19 @@ impl Stream {
             if self.topics.is_empty() && !self.takes_heartbeats && !self.takes_basic_ingest {
                 (
                     "topics",
-                    "is needed, unless `heartbeats` or `basic_ingest` is true",
+                    "is required, unless `heartbeats` or `basic_ingest` is true",
                 )
             } else if self.is_device_in_payload && any(Pattern::names_device) {
                 (
                     "topics",
-                    "the payload names the device: write `+` for `{device}`",
+                    "the payload names the device: write `+` instead of `{device}`",
                 )
             } else if any(Pattern::names_metric) && !matches!(self.decoder.0, Format::Number(..)) {
-                ("topics", "`{metric}` is for the format `number`")
+                ("topics", "`{metric}` requires the format `number`")
             } else if self.takes_heartbeats && (self.is_device_in_payload || !is_json) {
                 (
                     "heartbeats",
-                    "a heartbeat is JSON, and about the device that it is sent for",
+                    "requires a JSON format, and the device ID cannot come from the payload",
                 )
             } else {
                 return Ok(());
@@ -222,10 +222,11 @@ fn topics(spec: &Spec<'_>) -> Result<Vec<Pattern>, Fault> {
     let topics = spec.list("topics", TOPICS_MAX)?.iter().enumerate();
     let read = |(at, topic): (usize, &Json)| {
         let wrong = |detail| Fault::new(format!("{}/{at}", spec.pointer("topics")), detail);
-        let no_text = || "must be a text; in YAML it needs quotes if it begins with `{`".to_owned();
+        let no_text =
+            || "must be a string; in YAML it needs quotes if it begins with `{`".to_owned();
         let text = topic.text().ok_or_else(no_text).map_err(wrong)?;
         if text.starts_with("$aws/rules/") {
-            let detail = "name the stream as the rule, say `basic_ingest: true`, and write the topic that follows the rule";
+            let detail = "give the stream the name of the rule, set `basic_ingest: true`, and write only the topic after the rule name";
             return Err(wrong(detail.to_owned()));
         }
         Pattern::parse(text).map_err(wrong)
@@ -244,16 +245,19 @@ pub(super) fn format(spec: &Spec<'_>) -> Result<Format, Fault> {
     if is_senml {
         refuse(
             &["metrics"],
-            "means nothing for SenML, whose records have names",
+            "does not apply to SenML, whose records have names",
         )?;
     } else {
-        refuse(&["base_name"], "is for SenML")?;
+        refuse(&["base_name"], "applies only to SenML")?;
     }
     if !matches!(word, Word::Encoded(_)) {
-        refuse(&["frame_pointer"], "is for the formats `hex` and `base64`")?;
+        refuse(
+            &["frame_pointer"],
+            "applies only to the formats `hex` and `base64`",
+        )?;
     }
     if word != Word::Json && !has("frame_pointer") {
-        refuse(&OF_JSON, "is for payloads in JSON")?;
+        refuse(&OF_JSON, "applies only to JSON payloads")?;
     }
     let base_name = spec
         .choice("base_name", &BASE_NAMES)?
@@ -293,7 +297,7 @@ fn document(
             match (name(&said, "kind")?, pointer(&said, "kind_pointer")?) {
                 (Some(kind), None) => EventKind::Fixed(kind.to_owned()),
                 (None, Some(_)) => EventKind::Captured,
-                _ => return Err(spec.fault("event", "needs either `kind` or `kind_pointer`")),
+                _ => return Err(spec.fault("event", "requires either `kind` or `kind_pointer`")),
             },
         );
         capture(&said, "kind_pointer", None, Capture::EventKind)?;
@@ -336,7 +340,7 @@ fn number(spec: &Spec<'_>) -> Result<Format, Fault> {
 fn fields(spec: &Spec<'_>) -> Result<Vec<FrameField>, Fault> {
     let metrics = metrics(spec)?;
     if metrics.is_empty() {
-        let detail = "is needed: each with `name`, `offset` and `type`";
+        let detail = "is required: each metric needs `name`, `offset` and `type`";
         return Err(spec.fault("metrics", detail));
     }
     metrics.iter().map(field).collect()
@@ -370,7 +374,7 @@ fn field(metric: &Spec<'_>) -> Result<FrameField, Fault> {
         return Err(metric.fault("length", format!("a `{said}` has {usual} bytes")));
     }
     if order == ByteOrder::WordSwapped && length % 2 == 1 {
-        return Err(metric.fault("endianness", "words have two bytes each"));
+        return Err(metric.fault("endianness", "swapping words requires an even `length`"));
     }
     Ok(FrameField {
         name: metric.needed("name", name)?.to_owned(),
@@ -391,7 +395,7 @@ fn metrics<'a>(spec: &Spec<'a>) -> Result<Vec<Spec<'a>>, Fault> {
             continue;
         };
         if names.contains(&name) {
-            return Err(metric.fault("name", format!("`{name}` is named twice")));
+            return Err(metric.fault("name", format!("`{name}` is listed twice")));
         }
         names.push(name);
     }

@@ -97,7 +97,9 @@ pub(super) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
     let name = name.as_str();
     if name.len() > NAME_BYTES_MAX || !name.bytes().all(is_plain) {
         // It is a level of topics, and AWS's tools take no other.
-        let detail = format!("a template's name has 1 to {NAME_BYTES_MAX} of a-z A-Z 0-9 _ -");
+        let detail = format!(
+            "a template name must have 1 to {NAME_BYTES_MAX} characters of a-z A-Z 0-9 _ -"
+        );
         return Err(Fault::new("/name", detail));
     }
     let template = read(spec)?;
@@ -164,8 +166,7 @@ fn hook(spec: &Spec<'_>, is_for_first_connect: bool) -> Result<Option<String>, F
         return Ok(None);
     };
     if is_for_first_connect {
-        let detail =
-            "nobody is asked about devices that connect for the first time (AWS: the same)";
+        let detail = "hooks are not supported for just-in-time provisioning, as in AWS";
         return Err(spec.fault("hook", detail));
     }
     if Name::parse(hook_name(hook)).is_err() {
@@ -178,14 +179,17 @@ fn hook(spec: &Spec<'_>, is_for_first_connect: bool) -> Result<Option<String>, F
 /// The document stands there as an object, or as the text that AWS's tools send.
 fn document(spec: &Spec<'_>) -> Result<provisioning::Template, Fault> {
     let Some(document) = spec.members().get("document") else {
-        let detail = "a template has a document: what AWS calls `templateBody`";
+        let detail = "is required: the template document, which AWS calls `templateBody`";
         return Err(spec.fault("document", detail));
     };
     let read = match document {
         Json::Text(text) => provisioning::Template::parse(text),
         Json::Object(_) => provisioning::Template::read(document),
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::Array(_) => {
-            return Err(spec.fault("document", "must be an object, or its text"));
+            return Err(spec.fault(
+                "document",
+                "must be an object, or a string that contains one",
+            ));
         },
     };
     read.map_err(|mistake| {

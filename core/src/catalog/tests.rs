@@ -120,19 +120,19 @@ fn what_others_need_stays_and_stays_fit() {
     world.put(Kind::Role, "till", role).unwrap();
     let delete = change(Kind::Policy, "shop", Verb::Delete);
     let refused = world.decide(&delete).unwrap_err();
-    assert_eq!(refused.to_string(), "it is needed by role `till`");
+    assert_eq!(refused.to_string(), "the resource is used by role `till`");
     let of_things = OPEN.replace("\"*\"", "\"topic/${iot:Connection.Thing.ThingName}\"");
     let (pointer, detail) = fault(world.put(Kind::Policy, "shop", &of_things));
     assert_eq!(pointer, "/spec/Statement/0/Resource");
     assert!(
-        detail.ends_with("the role `till` gives it to apps"),
+        detail.ends_with("the role `till` uses it for apps"),
         "{detail}"
     );
     world.put(Kind::Role, "till", "{}").unwrap();
     world.put(Kind::Policy, "shop", &of_things).unwrap();
     let (_, detail) = fault(world.put(Kind::Role, "till", role));
     assert!(
-        detail.starts_with("the policy `shop` is none for apps"),
+        detail.starts_with("the policy `shop` is not valid for apps"),
         "{detail}"
     );
     assert_eq!(world.decide(&delete), Ok(Decision::Delete));
@@ -154,7 +154,7 @@ fn each_kind_names_what_is_wrong_with_a_spec() {
             Kind::Site,
             r#"{"address":" "}"#,
             "/spec/address",
-            "not only blanks",
+            "not be blank",
         ),
         (
             Kind::Site,
@@ -208,7 +208,7 @@ fn each_kind_names_what_is_wrong_with_a_spec() {
             Kind::Group,
             r#"{"query":"stat:on"}"#,
             "/spec/query",
-            "column 1: there is no field `stat`",
+            "column 1: unknown field `stat`",
         ),
         (Kind::Policy, "{}", "/spec", "Version is missing"),
         (
@@ -221,7 +221,7 @@ fn each_kind_names_what_is_wrong_with_a_spec() {
             Kind::Role,
             r#"{"rights":[{"kinds":["sites"]}]}"#,
             "/spec/rights/0/verbs",
-            "names none",
+            "at least one of",
         ),
         (
             Kind::Role,
@@ -283,7 +283,7 @@ fn the_catalog_has_bounds() {
     let refused = world.put(Kind::Group, "x", "{}").unwrap_err();
     assert_eq!(
         refused.to_string(),
-        "the catalog is full: it holds 20000 resources at most"
+        "the catalog is full: it holds at most 20000 resources"
     );
     world
         .put(Kind::Group, "7", r#"{"description":"7"}"#)
@@ -446,22 +446,22 @@ fn a_file_says_the_same_in_each_language_however_it_was_saved() {
 fn a_file_that_holds_no_resource_says_where_and_why() {
     let refused = |text: &str, format| read(text.as_bytes(), format).expect_err(text).to_string();
     for (text, cause) in [
-        ("kind: site\nname: hq\n", "document 1, /spec: must be there"),
+        ("kind: site\nname: hq\n", "document 1, /spec: is required"),
         (
             "---\nkind: site\nname: hq\nspec: {}\n---\nkind: sight\nname: x\nspec: {}",
-            "document 2, /kind: there is no kind `sight`; there are site, group",
+            "document 2, /kind: unknown kind `sight`; expected one of site, group",
         ),
         (
             "kind: site\nname: a/b\nspec: {}",
-            "document 1, /name: a name has",
+            "document 1, /name: a name must have",
         ),
         (
             "kind: site\nname: 12\nspec: {}",
-            "document 1, /name: must be there and be a text",
+            "document 1, /name: is required and must be a string",
         ),
         (
             "kind: site\nname: hq\naddress: x\nspec: {}",
-            "there is no member `address`; what a resource says stands in `spec`",
+            "unknown field `address`; the settings of a resource belong in `spec`",
         ),
         ("kind: site\nname: hq\nspecs: {}", "did you mean `spec`?"),
         ("kind: site\nkind: site", "line 2"),
@@ -471,7 +471,7 @@ fn a_file_that_holds_no_resource_says_where_and_why() {
             "line 1 has a no-break space",
         ),
         ("kind: site\n\u{a0}name: hq\nspec: {}", "(U+00A0)"),
-        ("hello", "document 1: a resource has"),
+        ("hello", "document 1: a resource must have"),
     ] {
         let refused = refused(text, Format::Yaml);
         assert!(refused.contains(cause), "{text}: {refused}");

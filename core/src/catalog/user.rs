@@ -54,7 +54,7 @@ impl User {
 
 pub(super) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
     if User::name(name.as_str()).is_none() {
-        let detail = "a user is neither `local` nor `anonymous`, and has no `:` in the name";
+        let detail = "a user name cannot be `local` or `anonymous`, and cannot contain `:`";
         return Err(Fault::new("/name", detail));
     }
     read(spec).map(|user| role::uses(spec, "roles", &user.roles))
@@ -71,13 +71,13 @@ fn read(spec: &Spec<'_>) -> Result<User, Fault> {
     }
     let password = spec.text("password")?;
     if password.is_some_and(|hash| hash != SHOWN && !hash.starts_with(HASHED)) {
-        return Err(spec.fault("password", "must be hashed by now"));
+        return Err(spec.fault("password", "must already be hashed"));
     }
     let identity = match (spec.text("issuer")?, spec.text("subject")?) {
         (Some(issuer), Some(subject)) => Some((issuer.to_owned(), subject.to_owned())),
         (None, None) => None,
-        (Some(_), None) => return Err(spec.fault("subject", "must be there with `issuer`")),
-        (None, Some(_)) => return Err(spec.fault("issuer", "must be there with `subject`")),
+        (Some(_), None) => return Err(spec.fault("subject", "is required with `issuer`")),
+        (None, Some(_)) => return Err(spec.fault("issuer", "is required with `subject`")),
     };
     Ok(User {
         roles: spec.names("roles", ROLES_MAX)?,

@@ -11,7 +11,7 @@ pub struct CertificateId([u8; 32]);
 
 /// The text names no certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a certificate id has 64 hexadecimal digits: the SHA-256 of the certificate's DER")]
+#[error("a certificate ID must have 64 hexadecimal digits: the SHA-256 of the certificate's DER")]
 pub struct CertificateIdError;
 
 impl CertificateId {

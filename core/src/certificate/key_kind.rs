@@ -18,7 +18,7 @@ pub enum KeyKind {
 
 /// The word is no kind of key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a key is `p-256`, `p-384` or `rsa-2048`")]
+#[error("the key type must be `p-256`, `p-384` or `rsa-2048`")]
 pub struct KeyKindError;
 
 impl KeyKind {

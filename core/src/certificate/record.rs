@@ -74,8 +74,8 @@ pub enum Expect {
 pub enum Conflict {
     /// It is not what was expected.
     #[error("{}", match .revision {
-        Some(revision) => format!("the certificate is known already, with revision {revision}"),
-        None => "the certificate is not known".to_owned(),
+        Some(revision) => format!("the certificate is already registered, with revision {revision}"),
+        None => "the certificate is not registered".to_owned(),
     })]
     Revision {
         /// The one it has, if it is known.
@@ -197,14 +197,14 @@ impl Certificate {
     fn check(&self) -> Result<(), Conflict> {
         let too_large = |what: &'static str| Err(Conflict::TooLarge(what.into()));
         if self.pem.len() > PEM_BYTES_MAX {
-            return too_large("its PEM text may have 4 KiB");
+            return too_large("its PEM text can have at most 4 KiB");
         }
         if self.policies.len() > POLICIES_MAX {
-            return too_large("10 policies may be attached to it");
+            return too_large("at most 10 policies can be attached to it");
         }
         let texts = [&self.serial, &self.common_name, &self.origin];
         if texts.iter().any(|text| text.len() > TEXT_BYTES_MAX) {
-            return too_large("its names may have 256 bytes");
+            return too_large("its names can have at most 256 bytes");
         }
         Ok(())
     }

@@ -94,7 +94,7 @@ impl fmt::Display for Refusal {
             Self::Certificate => f.write_str("the certificate is revoked or inactive"),
             Self::Device(made_before) => write!(
                 f,
-                "certificates of this device that were made before {} are revoked",
+                "certificates of this device that were issued before {} are revoked",
                 made_before.rfc3339()
             ),
         }

@@ -21,7 +21,7 @@ pub enum Status {
 
 /// The word is no status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a certificate is `active`, `inactive`, `revoked` or `pending_activation`")]
+#[error("the certificate status must be `active`, `inactive`, `revoked` or `pending_activation`")]
 pub struct StatusError;
 
 impl Status {

@@ -104,9 +104,12 @@ fn a_change_that_does_not_fit_says_why() {
             .to_string()
     };
     let known = kept(Some(&active), &revoked, Expect::Nothing);
-    assert_eq!(known, "the certificate is known already, with revision 0");
+    assert_eq!(
+        known,
+        "the certificate is already registered, with revision 0"
+    );
     let unknown = kept(None, &active, Expect::Revision(3));
-    assert_eq!(unknown, "the certificate is not known");
+    assert_eq!(unknown, "the certificate is not registered");
     let over = kept(Some(&revoked), &active, Expect::Anything);
     assert_eq!(over, "a certificate that is revoked cannot become active");
     let long = Certificate {

@@ -170,7 +170,7 @@ pub enum Rejected {
     #[error("the cluster is not initialised")]
     NotInitialised,
     /// It was, and under another id.
-    #[error("the cluster is initialised already")]
+    #[error("the cluster is already initialised")]
     AlreadyInitialised,
     /// There is no such node.
     #[error("there is no node {0}")]
@@ -185,7 +185,7 @@ pub enum Rejected {
     },
     /// A newcomer has the link address of a member.
     #[error(
-        "node {0} has this address: give this node one of its own, or remove node {0} first if it is lost"
+        "node {0} has this address: give this node another address, or remove node {0} first if it is lost"
     )]
     AddressTaken(NodeId),
     /// Nobody would be left.
@@ -203,7 +203,7 @@ pub enum Rejected {
     #[error("there is no shard {0}")]
     UnknownShard(ShardId),
     /// The row changed since.
-    #[error("shard {shard} is at epoch {epoch} by now")]
+    #[error("shard {shard} is already at epoch {epoch}")]
     Stale {
         /// Which shard.
         shard: ShardId,
@@ -211,7 +211,7 @@ pub enum Rejected {
         epoch: u64,
     },
     /// A bound.
-    #[error("there are {max} {what} already")]
+    #[error("the limit of {max} {what} is reached")]
     TooMany {
         /// Of what.
         what: Cow<'static, str>,
@@ -226,8 +226,8 @@ pub enum Rejected {
     },
     /// The cluster may have written what this release cannot read. Said from release 0.2.0 on.
     #[error(
-        "release {release} is too old: every node of this cluster runs {oldest} or later, and it may have written what \
-         older ones cannot read; install {oldest} or later on this node"
+        "release {release} is too old: every node of this cluster runs {oldest} or later, and older releases \
+         may be unable to read its data; install {oldest} or later on this node"
     )]
     TooOld {
         /// The release that was refused.
@@ -237,8 +237,8 @@ pub enum Rejected {
     },
     /// Groups would have no majority without the node, and could never get one. Said once every member runs release 0.2.0.
     #[error(
-        "without node {node}, {groups} of the cluster's groups would have no majority, and never get one: fewer than half of \
-         their other voters are there"
+        "without node {node}, {groups} of the cluster's Raft groups would lose quorum permanently: fewer than \
+         half of their other voters are available"
     )]
     Needed {
         /// Which node.

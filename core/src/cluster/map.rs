@@ -26,7 +26,7 @@ pub struct ClusterId(pub u64);
 
 /// The text is not 16 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a cluster id has 16 hexadecimal digits")]
+#[error("a cluster ID must have 16 hexadecimal digits")]
 pub struct ClusterIdError;
 
 impl fmt::Display for ClusterId {

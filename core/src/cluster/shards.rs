@@ -63,7 +63,7 @@ pub(super) fn prefer(
     if let Some(node) = node {
         let place = replicas.iter().position(|replica| *replica == node);
         let place = place.ok_or_else(|| Rejected::Invalid {
-            what: "preferred owner (it holds no copy)".into(),
+            what: "preferred owner (it holds no replica)".into(),
         })?;
         let first = replicas.remove(place);
         replicas.insert(0, first);

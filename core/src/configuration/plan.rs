@@ -71,10 +71,10 @@ pub struct Wanted {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Misfit {
     /// Its pin cannot be read.
-    #[error("the attribute `{PIN}` must be like `v2.3` or `cameras/v2.3`; `{0}` is not")]
+    #[error("the attribute `{PIN}` must be like `v2.3` or `cameras/v2.3`, not `{0}`")]
     Pin(String),
     /// It is pinned to what is not there.
-    #[error("the attribute `{PIN}` names {0}, which is not there for this device")]
+    #[error("the attribute `{PIN}` names {0}, which does not exist for this device")]
     NotThere(String),
     /// What it says for itself cannot be read.
     #[error("the attribute `{OWN}` must be a JSON object: {0}")]
@@ -84,8 +84,8 @@ pub enum Misfit {
     Shape(String),
     /// It is too much for a shadow.
     #[error(
-        "it would have {bytes} bytes, and {max} are allowed: half of `shadow.max_document_size`, because what the device \
-         reports needs as many"
+        "it would have {bytes} bytes, but the limit is {max}: half of `shadow.max_document_size`, because the \
+         reported state needs the other half"
     )]
     TooLarge {
         /// What it would have.

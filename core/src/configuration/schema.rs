@@ -66,7 +66,7 @@ pub(crate) fn check(schema: &Json, at: &str) -> Result<(), Mistake> {
         Json::Bool(_) => return Ok(()),
         Json::Object(members) => members,
         Json::Null | Json::Number(_) | Json::Text(_) | Json::Array(_) => {
-            return wrong(at, "a schema is an object, `true` or `false`");
+            return wrong(at, "a schema must be an object, `true` or `false`");
         },
     };
     for (keyword, value) in members.iter() {
@@ -91,16 +91,19 @@ fn check_keyword(keyword: &str, value: &Json, at: &str) -> Result<(), Mistake> {
         (bound, Json::Number(_)) if BOUNDS.contains(&bound) => Ok(()),
         (note, _) if NOTES.contains(&note) => Ok(()),
         (known, _) if RULES.contains(&known) || BOUNDS.contains(&known) => {
-            wrong(at, format!("is no value for `{known}`"))
+            wrong(at, format!("is not a valid value for `{known}`"))
         },
         (foreign, _) => {
             let known = || RULES.into_iter().chain(BOUNDS);
             let meant = match nearest(foreign, known()) {
                 Some(word) => format!("did you mean `{word}`?"),
-                None => format!("there are {}", known().collect::<Vec<_>>().join(", ")),
+                None => format!("expected one of {}", known().collect::<Vec<_>>().join(", ")),
             };
             let shown = json::shown(foreign);
-            wrong(at, format!("`{shown}` is not checked here; {meant}"))
+            wrong(
+                at,
+                format!("the keyword `{shown}` is not supported; {meant}"),
+            )
         },
     }
 }
@@ -112,7 +115,7 @@ fn is_type(word: &Json) -> bool {
 /// Whether a value is as a schema wants it. What is null in an object is to be taken away, and counts as absent.
 pub(crate) fn judge(schema: &Json, value: &Json, at: &str) -> Result<(), Mistake> {
     let schema = match schema {
-        Json::Bool(false) => return wrong(at, "the schema allows nothing here"),
+        Json::Bool(false) => return wrong(at, "the schema allows no value here"),
         Json::Object(schema) => schema,
         Json::Null | Json::Bool(true) | Json::Number(_) | Json::Text(_) | Json::Array(_) => {
             return Ok(());
@@ -158,7 +161,7 @@ fn judge_members(schema: &Members, members: &Members, at: &str) -> Result<(), Mi
         let own = described.and_then(|described| described.get(name));
         match own.or_else(|| schema.get("additionalProperties")) {
             Some(Json::Bool(false)) if own.is_none() => {
-                return wrong(&at, "the schema knows no such member");
+                return wrong(&at, "the schema does not allow this field");
             },
             Some(schema) => judge(schema, value, &at)?,
             None => {},

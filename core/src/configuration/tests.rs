@@ -115,11 +115,11 @@ fn a_device_can_be_pinned_left_out_and_have_something_of_its_own() {
     assert_eq!(body(&[(LEFT_OUT, "*")]), Ok(None));
     for (attribute, value, cause) in [
         (PIN, "2.10", "must be like"),
-        (PIN, "v9.0", "names v9.0, which is not there"),
+        (PIN, "v9.0", "names v9.0, which does not exist"),
         (PIN, "doors/v1.0", "names doors/v1.0"),
         (PIN, "cameras/v9.0", "names cameras/v9.0"),
         (OWN, "[]", "must be a JSON object"),
-        (OWN, r#"{"version":1}"#, "`version` is Umbel's own"),
+        (OWN, r#"{"version":1}"#, "`version` is reserved by Umbel"),
     ] {
         let misfit = body(&[(attribute, value)]).expect_err(value).to_string();
         assert!(misfit.contains(cause), "{misfit}");
@@ -287,7 +287,7 @@ fn a_version_never_changes_and_the_active_one_does() {
     ] {
         let (pointer, detail) = changed(&[first, other]).expect_err(other);
         assert_eq!(pointer, "/spec/versions/v1.0");
-        assert!(detail.contains("never changes"), "{detail}");
+        assert!(detail.contains("cannot be changed"), "{detail}");
     }
     let gone = changed(&[first, next, r#"patch {"versions":{"v1.0":null}}"#]);
     assert_eq!(gone, Ok(r#"{"versions":{"v1.1":{"a":2}}}"#.to_owned()));
@@ -296,8 +296,8 @@ fn a_version_never_changes_and_the_active_one_does() {
 #[test]
 fn what_is_wrong_with_a_configuration_is_named_by_its_place() {
     for (spec, pointer, cause) in [
-        ("{}", "/spec/versions", "has a version"),
-        (r#"{"versions":{}}"#, "/spec/versions", "has a version"),
+        ("{}", "/spec/versions", "one version"),
+        (r#"{"versions":{}}"#, "/spec/versions", "one version"),
         (
             r#"{"versions":{"2.3":{}}}"#,
             "/spec/versions/2.3",
@@ -326,7 +326,7 @@ fn what_is_wrong_with_a_configuration_is_named_by_its_place() {
         (
             r#"{"schema":{"pattern":"a"},"versions":{"v1.0":{}}}"#,
             "/spec/schema/pattern",
-            "not checked here",
+            "not supported",
         ),
         (
             r#"{"schema":{"properties":{"n":{"maximum":5}}},"versions":{"v1.0":{"n":5},"v1.1":{"n":6}}}"#,
@@ -387,7 +387,7 @@ fn a_schema_says_what_a_version_may_hold() {
         ),
         (
             r#"{"name":"ab","x":1}"#,
-            "/x the schema knows no such member",
+            "/x the schema does not allow this field",
         ),
     ] {
         assert_eq!(judge(bad), Err(mistake.to_owned()), "{bad}");

@@ -18,7 +18,7 @@ pub struct Version {
 
 /// Why a text is no version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a version is like `v2.3`: two numbers up to {PART_MAX}, not both 0")]
+#[error("a version must be like `v2.3`: two numbers up to {PART_MAX}, not both 0")]
 pub struct NoVersion;
 
 impl Version {

@@ -41,7 +41,7 @@ pub(super) fn own(said: &Attributes) -> Result<Option<Members>, Misfit> {
     };
     let own = catalog::members(text).map_err(|error| Misfit::Own(error.to_string()))?;
     match RESERVED.iter().find(|name| own.get(name).is_some()) {
-        Some(name) => Err(Misfit::Own(format!("`{name}` is Umbel's own"))),
+        Some(name) => Err(Misfit::Own(format!("`{name}` is reserved by Umbel"))),
         None => Ok(Some(own)),
     }
 }

@@ -82,6 +82,6 @@ impl Import {
 }
 
 pub(super) fn taken_address(number: usize, row: &Row, other: Id) -> Fault {
-    let detail = format!("the device {other} has this address, too");
+    let detail = format!("the device {other} has the same address");
     Fault::at(row.table, number, "macaddress", detail)
 }

@@ -177,7 +177,7 @@ fn format(datapoints: &[Datapoint<'_>], payload: &[u8]) -> Result<(Format, Strin
     if let Some(data) = member("data") {
         let data = data
             .as_str()
-            .ok_or_else(|| malformed(&"`data` is no text"))?;
+            .ok_or_else(|| malformed(&"`data` is not a string"))?;
         let fields = datapoints.iter().map(Datapoint::field).collect();
         // Blanks mean nothing, also within a byte; before `0x` they are needed.
         let data = if data.contains(['x', 'X']) {

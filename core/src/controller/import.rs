@@ -129,7 +129,7 @@ impl Import {
             });
         }
         if self.faults.is_empty() && self.row(table, id).is_none() {
-            let detail = format!("must be {id}, or be left out");
+            let detail = format!("must be {id}, or be omitted");
             self.fault(Fault::at(table, 1, table.key(), detail));
         }
     }
@@ -190,16 +190,16 @@ impl Import {
         }
         for (name, rows) in &tables {
             match (Table::parse(name), rows) {
-                (None, _) => self.warn(format!("the table `{}` is left out", shown(name))),
+                (None, _) => self.warn(format!("the table `{}` is ignored", shown(name))),
                 // As Postgres aggregates a table without rows.
                 (Some(_), Value::Null) => {},
                 (Some(table), Value::Array(rows)) => {
                     for (number, row) in (1..).zip(rows) {
-                        let not_one = || format!("row {number} of {table} is no object");
+                        let not_one = || format!("row {number} of {table} is not an object");
                         self.add_object(table, number, row.as_object().ok_or_else(not_one)?);
                     }
                 },
-                (Some(table), _) => return Err(format!("{table} is no list of rows")),
+                (Some(table), _) => return Err(format!("{table} is not a list of rows")),
             }
         }
         Ok(())
@@ -216,7 +216,7 @@ impl Import {
             Value::Null => Ok(String::new()),
             Value::String(text) => Ok(text.clone()),
             Value::Bool(_) | Value::Number(_) => Ok(value.to_string()),
-            Value::Array(_) | Value::Object(_) => Err("must be a text or a number".to_owned()),
+            Value::Array(_) | Value::Object(_) => Err("must be a string or a number".to_owned()),
         };
         self.add(table, number, &positions, members.values().map(text));
     }
@@ -237,7 +237,7 @@ impl Import {
             if fields.len() != positions.len() {
                 let (has, wanted) = (fields.len(), positions.len());
                 return Err(format!(
-                    "row {number} of {table} has {has} fields, and the header {wanted}"
+                    "row {number} of {table} has {has} fields, but the header has {wanted}"
                 ));
             }
             let fields = fields.iter().map(|field| Ok(unguarded(field)));
@@ -290,14 +290,14 @@ impl Import {
                 (0, Some(slip)) => format!("is missing; is `{}` misspelt?", shown(slip)),
                 (0, None) if column.is_required => "is missing".to_owned(),
                 (0 | 1, _) => continue,
-                _ => "is there twice".to_owned(),
+                _ => "appears twice".to_owned(),
             };
             self.fault(Fault::at(table, number, column.name, detail));
             return None;
         }
         for name in foreign.into_iter().filter(|name| !name.trim().is_empty()) {
             self.warn(format!(
-                "table {table}: the column `{}` is left out",
+                "table {table}: the column `{}` is ignored",
                 shown(name)
             ));
         }
@@ -342,12 +342,12 @@ impl Import {
             .filter(|word| encoding(word).is_none())
         {
             self.warn(format!(
-                "table {table}: the encoding `{word}` is read as a whole number without a sign"
+                "table {table}: the encoding `{word}` is read as an unsigned integer"
             ));
         }
         match self.rows.get(&(table, id)) {
             Some((earlier, other)) if *other != row => {
-                let detail = format!("row {earlier} has the id {id}, too");
+                let detail = format!("row {earlier} already has the id {id}");
                 self.fault(Fault::at(table, number, table.key(), detail));
             },
             Some(_) => {},
@@ -382,7 +382,7 @@ fn table_of(name: &str, columns: &[&str]) -> Result<Table, String> {
     let found = named.or_else(|| Table::ALL.into_iter().rfind(has_key));
     found.ok_or_else(|| {
         format!(
-            "neither its name nor its columns tell which of {} it is",
+            "neither the file name nor the columns identify it as one of {}",
             all_tables()
         )
     })

@@ -240,7 +240,7 @@ impl Draft<'_> {
             if self.index(Key::Sensor(sensor)).len() > SHARERS_MAX {
                 return fault(
                     "deviceid",
-                    format!("a device is wired to {SHARERS_MAX} controllers at most"),
+                    format!("a device can be wired to at most {SHARERS_MAX} controllers"),
                 );
             }
         }
@@ -249,7 +249,7 @@ impl Draft<'_> {
         if group.rows(table).nth(most).is_some() {
             return fault(
                 table.key(),
-                format!("a controller or template has {most} {table} at most"),
+                format!("a controller or template can have at most {most} {table}"),
             );
         }
         let (parent, column) = match table {
@@ -266,7 +266,7 @@ impl Draft<'_> {
         fault(
             column,
             format!(
-                "the row with {} {} has this place, too",
+                "the row with {} {} has the same position",
                 table.key(),
                 other.id()
             ),
@@ -435,5 +435,5 @@ fn loss(before: &Row, after: &Row) -> Option<String> {
 }
 
 fn no_row(table: Table, id: Id) -> String {
-    format!("{table} has no row with the id {id}, neither in this import nor from before")
+    format!("{table} has no row with the id {id}, in this import or an earlier one")
 }

@@ -266,7 +266,7 @@ fn whole(text: &str, min: i32, max: i32) -> Result<Cell, String> {
 fn bounded(text: &str, max: usize) -> Result<Cell, String> {
     if text.len() > max || text.contains(char::is_control) {
         return Err(format!(
-            "may have {max} bytes at most, and no line breaks or other control characters"
+            "can have at most {max} bytes, and no line breaks or other control characters"
         ));
     }
     Ok(Cell::Text(text.to_owned()))

@@ -310,7 +310,7 @@ fn a_fault_names_table_row_and_column() {
         ),
         (
             "pinid,connectorid,position\n1,1,1\n1,1,2\n",
-            "row 3, column pinid: row 2 has the id 1, too",
+            "row 3, column pinid: row 2 already has the id 1",
         ),
         (
             "pinid,connectorid,position\n1,1,1,5\n",
@@ -325,7 +325,7 @@ fn a_fault_names_table_row_and_column() {
             "table devices, row 2, column deviceid",
         ),
         (r#"{"things":[]}"#, "none of the tables"),
-        ("a,b\n", "neither its name nor its columns"),
+        ("a,b\n", "neither the file name nor the columns"),
     ] {
         let fault = file("body", text).faults[0].to_string();
         assert!(fault.contains(told), "{fault}");

@@ -81,10 +81,10 @@ pub enum AttributesError {
         field: &'static str,
     },
     /// There is no such fact.
-    #[error("unknown member '{0}'")]
+    #[error("unknown field '{0}'")]
     Unknown(String),
     /// A value is not text.
-    #[error("{field} must hold text")]
+    #[error("{field} must contain strings")]
     NotText {
         /// Which part.
         field: &'static str,
@@ -99,7 +99,7 @@ pub enum AttributesError {
     },
     /// A name is empty, too long or holds a character that names cannot hold.
     #[error(
-        "{field}: '{name}' is not a name: 1 to 128 of a-z, A-Z, 0-9 and _.,@/:#-; tags may also have blanks, = + and letters of any script"
+        "{field}: '{name}' is not a valid name: use 1 to 128 of a-z, A-Z, 0-9 and _.,@/:#-; tags can also contain spaces, = + and letters of any script"
     )]
     Name {
         /// Which part.
@@ -114,10 +114,10 @@ pub enum AttributesError {
     #[error("maintenance must be true or false")]
     Maintenance,
     /// Groups are not a list.
-    #[error("groups must be a list of names, which takes the place of all that there are")]
+    #[error("groups must be a list of names, which replaces the current list")]
     NotAList,
     /// A name that no group can have.
-    #[error("groups: '{name}' is none: {why}")]
+    #[error("groups: '{name}' is not a valid name: {why}")]
     Group {
         /// The name, cut.
         name: String,
@@ -126,16 +126,16 @@ pub enum AttributesError {
     },
     /// Not every node would understand it.
     #[error(
-        "a node of the cluster runs release 0.1, which knows no groups, locations or maintenance of devices: update it first; `umbel ctl nodes` shows which"
+        "a node of the cluster runs release 0.1, which does not support groups, locations or maintenance of devices: upgrade it first; `umbel ctl nodes` shows which"
     )]
     GroupsTooEarly,
     /// A site gives no device away.
     #[error(
-        "site: this cluster is the site `{0}`, and its devices are there: move them in the cloud"
+        "site: this cluster is the site `{0}`, so its devices belong to that site: move them in the cloud"
     )]
     OtherSite(String),
     /// There would be too many entries.
-    #[error("{field} may have at most {max} entries")]
+    #[error("{field} can have at most {max} entries")]
     TooMany {
         /// Which part.
         field: &'static str,

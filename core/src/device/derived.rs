@@ -55,7 +55,7 @@ impl ShadowFields {
     pub fn parse(names: &[String]) -> Result<Self, String> {
         if names.len() > Self::MAX {
             return Err(format!(
-                "at most {} fields; one stands for all below it",
+                "at most {} fields are allowed; a field includes all fields nested in it",
                 Self::MAX
             ));
         }
@@ -65,7 +65,7 @@ impl ShadowFields {
                 || name.ends_with(['.', '*'])
             {
                 return Err(format!(
-                    "`{name}` is no field of a shadow, like `shadow.reported.battery`, `shadow.name.NAME.desired.mode` or \
+                    "`{name}` is not a shadow field, like `shadow.reported.battery`, `shadow.name.NAME.desired.mode` or \
                      `shadow.hasDelta`"
                 ));
             }
@@ -90,7 +90,7 @@ impl ShadowFields {
             return Ok(());
         }
         Err(format!(
-            "`{field}` is not indexed: add it to `devices.indexed_shadow_fields` of all nodes"
+            "`{field}` is not indexed: add it to `devices.indexed_shadow_fields` on all nodes"
         ))
     }
 

@@ -17,11 +17,13 @@ pub const ENROLMENT_ALLOWED: &str = "allowed";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum NotEnrolled {
     /// Only listed devices are admitted.
-    #[error("only listed devices are admitted, and this is none: register it first")]
+    #[error(
+        "only listed devices are admitted, and this device is not registered: register it first"
+    )]
     Unlisted,
     /// It has one, or somebody with this name has connected.
     #[error(
-        "a device of this name has enrolled or connected before; to let it enrol again, set its attribute \
+        "a device with this name has enrolled or connected before; to let it enroll again, set its attribute \
          `{ENROLMENT}` to `{ENROLMENT_ALLOWED}`"
     )]
     Taken,

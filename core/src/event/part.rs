@@ -20,18 +20,18 @@ pub const ATTACHMENTS_MAX: usize = 512;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Invalid {
     /// See [`NAME_BYTES_MAX`].
-    #[error("the kind of an event has 1 to {NAME_BYTES_MAX} bytes and no control characters")]
+    #[error("the kind of an event must have 1 to {NAME_BYTES_MAX} bytes and no control characters")]
     Kind,
     /// See [`DATA_BYTES_MAX`].
-    #[error("the data of an event have at most {DATA_BYTES_MAX} bytes as JSON")]
+    #[error("the data of an event can have at most {DATA_BYTES_MAX} bytes as JSON")]
     Data,
     /// See [`NAME_BYTES_MAX`].
     #[error(
-        "name and content type of an attachment have 1 to {NAME_BYTES_MAX} bytes and no control characters"
+        "the name and content type of an attachment must have 1 to {NAME_BYTES_MAX} bytes and no control characters"
     )]
     AttachmentName,
     /// See [`ATTACHMENTS_MAX`].
-    #[error("an event has at most {ATTACHMENTS_MAX} attachments")]
+    #[error("an event can have at most {ATTACHMENTS_MAX} attachments")]
     Attachments,
     /// The device has as many events as it may.
     #[error("the device has {0} events, the most that `events.max_per_device` allows")]
@@ -40,7 +40,7 @@ pub enum Invalid {
     #[error("the device's shard has {0} events, the most that `events.max_per_shard` allows")]
     ShardFull(u64),
     /// Clients fold them out of a path, so nobody could ask for it.
-    #[error("neither an event nor an attachment can be called `.` or `..`")]
+    #[error("an event or an attachment cannot be named `.` or `..`")]
     Dots,
     /// The events of the device exceed this quota. Since release 0.3.
     #[error("{}", Quota::EventBytes.message("the device", *.0))]

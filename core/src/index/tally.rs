@@ -30,7 +30,7 @@ impl Tally {
         let field = Field::parse(name)?;
         match &field {
             Field::Tag(name) | Field::Attribute(name) if name.is_empty() => {
-                Err("say which one, like `tags.floor` or `attributes.model`".to_owned())
+                Err("specify a key, like `tags.floor` or `attributes.model`".to_owned())
             },
             Field::Any
             | Field::Id
@@ -38,9 +38,9 @@ impl Tally {
             | Field::LastSeen
             | Field::Position
             | Field::Metric(_) => Err(format!(
-                "devices cannot be counted by `{name}`: nearly each has its own"
+                "devices cannot be counted by `{name}`: almost every device has a different value"
             )),
-            Field::NotKept(name) => Err(format!("devices cannot be asked for their `{name}` yet")),
+            Field::NotKept(name) => Err(format!("devices cannot be queried by `{name}` yet")),
             Field::State
             | Field::Reason
             | Field::Flapping

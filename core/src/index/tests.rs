@@ -333,8 +333,8 @@ fn too_many_values_are_told_by_those_that_most_have() {
 #[test]
 fn a_field_that_tells_no_groups_is_refused() {
     for (name, cause) in [
-        ("id", "nearly each has its own"),
-        ("tags", "say which one"),
+        ("id", "has a different value"),
+        ("tags", "specify a key"),
         ("thingId", "yet"),
         ("sit", "did you mean `site`?"),
     ] {

@@ -90,7 +90,7 @@ pub struct Edit {
 
 /// A change would make a list too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a list has at most {ENTRIES_MAX} entries")]
+#[error("a list can have at most {ENTRIES_MAX} entries")]
 pub struct ListFull;
 
 /// The entries and tombstones of a list.

@@ -52,7 +52,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "the name of a list has 1 to {NAME_BYTES_MAX} of a-z, 0-9, _ and -"
+        "a list name must have 1 to {NAME_BYTES_MAX} characters of a-z, 0-9, _ and -"
     ))
 }
 

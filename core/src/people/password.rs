@@ -12,16 +12,16 @@ pub const BYTES_MAX: usize = 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Weak {
     /// Too few characters.
-    #[error("a password has at least {CHARACTERS_MIN} characters")]
+    #[error("a password must have at least {CHARACTERS_MIN} characters")]
     Short,
     /// Too many bytes.
-    #[error("a password has at most {BYTES_MAX} bytes")]
+    #[error("a password can have at most {BYTES_MAX} bytes")]
     Long,
     /// The same character, again and again.
-    #[error("a password is not one character repeated")]
+    #[error("a password must not be one character repeated")]
     Repeated,
     /// What everybody tries first.
-    #[error("a password is not the name of its user")]
+    #[error("a password must not be the user name")]
     Name,
 }
 

@@ -182,9 +182,11 @@ impl Named {
         kinds.sort_unstable();
         kinds.dedup();
         match kinds.as_slice() {
-            [""] => "it is judged on `*`, and no Resource is that".to_owned(),
+            [""] => {
+                "the action requires the Resource `*`, which the statement does not have".to_owned()
+            },
             _ => format!(
-                "it is judged on {}…, and no Resource can match one",
+                "the action applies to {}…, and no Resource can match that",
                 kinds.join("…, ")
             ),
         }
@@ -196,11 +198,11 @@ impl Named {
 pub(super) fn named(text: &str) -> Result<Named, String> {
     let name = text.to_ascii_lowercase();
     if name.contains("${") {
-        return Err("an action has no variables".to_owned());
+        return Err("an action cannot contain variables".to_owned());
     }
     let is_wild = name.contains(['*', '?']);
     if !is_wild && !name.contains(':') {
-        return Err("an action is SERVICE:NAME, such as iot:Publish".to_owned());
+        return Err("an action must be SERVICE:NAME, such as iot:Publish".to_owned());
     }
     // AWS names the actions of jobs by a service of their own, too.
     let name = match name.strip_prefix("iotjobsdata:") {

@@ -50,7 +50,7 @@ pub enum PolicyError {
         element: &'static str,
     },
     /// An element that the language does not have, perhaps misspelt.
-    #[error("{place}: there is no element {element}; there are {known}")]
+    #[error("{place}: unknown element {element}; expected one of {known}")]
     UnknownElement {
         /// Where.
         place: Place,
@@ -142,7 +142,7 @@ pub(super) fn parse(text: &str, subject: Subject) -> Result<Vec<Statement>, Poli
     known(members, place, &["Version", "Id", "Statement"])?;
     let version = required(members, place, "Version")?;
     if version.text() != Some(VERSION) {
-        let cause = format!("write \"{VERSION}\", the version that has variables");
+        let cause = format!("write \"{VERSION}\", the version that supports variables");
         return Err(value(place, "Version", version, cause));
     }
     let statements = required(members, place, "Statement")?.one_or_more();
@@ -269,7 +269,7 @@ impl Parts<'_> {
             return Err(self.wrong(
                 "Resource",
                 text,
-                "no Action of this statement is judged on it",
+                "no Action of this statement applies to this resource",
             ));
         }
         Ok(())
@@ -343,7 +343,7 @@ fn texts<'a>(
         return Err(value(place, element, json, cause));
     }
     let text = |json: &'a Json| {
-        let wrong = || value(place, element, json, "must be a text".to_owned());
+        let wrong = || value(place, element, json, "must be a string".to_owned());
         json.text().ok_or_else(wrong)
     };
     list.iter().map(text).collect()

@@ -90,7 +90,7 @@ pub(super) fn read(text: &str, subject: Subject) -> Result<Resource, String> {
     }
     let kinds: Vec<_> = Kind::ALL.iter().map(|kind| kind.prefix()).collect();
     Err(format!(
-        "there is no such kind of resource; there are {}",
+        "unknown resource type; expected one of {}",
         kinds.join(", ")
     ))
 }
@@ -102,7 +102,7 @@ fn valueless(name: &str, subject: Subject) -> String {
         .map(|name| format!("${{{name}}}"))
         .collect();
     format!(
-        "the variable ${{{name}}} never has a value here; these have: {}",
+        "the variable ${{{name}}} never has a value here; available variables: {}",
         known.join(", ")
     )
 }
@@ -181,10 +181,10 @@ fn is_shared(name: &[Token]) -> bool {
 pub(super) fn why_idle(text: &str) -> Option<&'static str> {
     if text.contains("topicfilter/$share/") {
         Some(
-            "a shared subscription is judged by the filter behind its group; leave `$share/GROUP/` out",
+            "a shared subscription is authorized by the filter after its group; remove `$share/GROUP/`",
         )
     } else if text.contains("topic/") && text.contains(['+', '#']) {
-        Some("no topic holds + or #; in a policy the wildcards are * and ?")
+        Some("a topic cannot contain + or #; in a policy the wildcards are * and ?")
     } else {
         None
     }

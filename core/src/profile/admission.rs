@@ -59,7 +59,7 @@ impl Profile {
     /// The device that a client says it is, which shows a shared certificate.
     pub fn claimed(&self, client: &str) -> Result<DeviceId, String> {
         let named = self.client_ids().find_map(|form| form.part(client));
-        let wrong = || format!("the client id has to be like {}", self.forms("{device}"));
+        let wrong = || format!("the client ID must be like {}", self.forms("{device}"));
         self.naming.device(named.ok_or_else(wrong)?)
     }
 

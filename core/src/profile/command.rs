@@ -88,8 +88,8 @@ impl CommandRule {
             .collect();
         let meant = match nearest(name, names.iter().copied()) {
             Some(word) => format!("did you mean `{word}`?"),
-            None if names.is_empty() => "it has none".to_owned(),
-            None => format!("there are {}", names.join(", ")),
+            None if names.is_empty() => "it has no parameters".to_owned(),
+            None => format!("expected one of {}", names.join(", ")),
         };
         format!("the command has no parameter `{}`; {meant}", shown(name))
     }
@@ -138,7 +138,7 @@ impl CommandRule {
         let all = merged(&self.effective(desired), checked);
         let mut parameters = self.parameters.iter();
         match parameters.find(|one| all.get(&one.name).is_none() && one.is_needed(&all)) {
-            Some(one) => Err(format!("`{}` is needed: {}", one.name, one.expected())),
+            Some(one) => Err(format!("`{}` is required: {}", one.name, one.expected())),
             None => Ok(all),
         }
     }
@@ -151,7 +151,7 @@ impl Profile {
             let names: Vec<_> = self.commands().map(|(name, _)| name.as_str()).collect();
             let (profile, names) = (&self.name, names.join(", "));
             format!(
-                "the profile `{profile}` has no command `{}`; there are {names}",
+                "the profile `{profile}` has no command `{}`; expected one of {names}",
                 shown(name)
             )
         })

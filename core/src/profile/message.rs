@@ -214,7 +214,7 @@ fn payload_of(bytes: &[u8]) -> (Json, Option<String>) {
     });
     match read {
         Ok(document @ (Json::Object(_) | Json::Array(_))) => (document, None),
-        Ok(value) => (value, Some("the payload is no JSON object".to_owned())),
+        Ok(value) => (value, Some("the payload is not a JSON object".to_owned())),
         Err(error) => (
             text(said),
             Some(format!("the payload is not JSON: {error}")),
@@ -307,7 +307,7 @@ impl Mapping<'_> {
         if let Some(event) = &rule.event {
             match self.event(event, at) {
                 Ok(event) => self.meant.event = Some(event),
-                Err(why) => self.meant.note(|| format!("the event is left out: {why}")),
+                Err(why) => self.meant.note(|| format!("the event is ignored: {why}")),
             }
         }
         if let Some(decoder) = &rule.metrics {
@@ -342,7 +342,7 @@ impl Mapping<'_> {
         let at = time_of(said.trim()).unwrap_or_else(|| {
             self.meant.note(|| {
                 format!(
-                    "`{}` is no time in seconds, milliseconds or ISO 8601: the time of arrival is taken",
+                    "`{}` is not a time in seconds, milliseconds or ISO 8601: the time of arrival is used",
                     shown(&said)
                 )
             });
@@ -374,12 +374,12 @@ impl Mapping<'_> {
     fn event(&self, rule: &EventRule, at: Timestamp) -> Result<Part, String> {
         let first = |all: &[TextTemplate]| all.iter().find_map(|one| one.text(self.scope()));
         if self.rule.payload == PayloadKind::Json && self.payload.members().is_none() {
-            return Err("the payload is no JSON object".to_owned());
+            return Err("the payload is not a JSON object".to_owned());
         }
         let id = if rule.id.is_empty() {
             self.own_id(rule)
         } else {
-            first(&rule.id).ok_or("the message has no id for it")?
+            first(&rule.id).ok_or("the message has no event ID")?
         };
         let confidence = self.text(rule.confidence.as_ref());
         let confidence = confidence.and_then(|said| said.trim().parse::<f64>().ok());

@@ -34,7 +34,12 @@ impl Naming {
             Case::Upper => name.make_ascii_uppercase(),
             Case::Lower => name.make_ascii_lowercase(),
         }
-        let wrong = |what: &str| format!("`{}` is no device id, which has {what}", shown(spelled));
+        let wrong = |what: &str| {
+            format!(
+                "`{}` is not a valid device ID, which must have {what}",
+                shown(spelled)
+            )
+        };
         if let Some(digits) = self.hex_digits
             && (name.len() != digits || !name.bytes().all(|byte| byte.is_ascii_hexdigit()))
         {
@@ -42,7 +47,7 @@ impl Naming {
         }
         let device = DeviceId::parse(&format!("{}{name}", self.prefix)).ok();
         let device = device.filter(|_| !name.is_empty());
-        device.ok_or_else(|| wrong("1 to 128 of a-z A-Z 0-9 : _ -"))
+        device.ok_or_else(|| wrong("1 to 128 characters of a-z A-Z 0-9 : _ -"))
     }
 
     /// What a device is called in topics.

@@ -72,7 +72,7 @@ impl Parameter {
             return format!("one of {}", words.collect::<Vec<_>>().join(", "));
         }
         let what = match self.of_type {
-            ValueType::Text => "a text",
+            ValueType::Text => "a string",
             ValueType::Integer => "a whole number",
             ValueType::Number => "a number",
             ValueType::Boolean => "true or false",
@@ -81,7 +81,7 @@ impl Parameter {
         };
         match (self.min, self.max) {
             (Some(min), Some(max)) => format!("{what} from {min} to {max}"),
-            (Some(min), None) => format!("{what} from {min} on"),
+            (Some(min), None) => format!("{what} of at least {min}"),
             (None, Some(max)) => format!("{what} up to {max}"),
             (None, None) => what.to_owned(),
         }

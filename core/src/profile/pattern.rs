@@ -33,7 +33,7 @@ impl Affixes {
                 }))
             },
             Some(_) | None => Err(format!(
-                "`{}` may hold one name in braces, like `plug-{{device}}`",
+                "`{}` can contain only one name in braces, like `plug-{{device}}`",
                 shown(text)
             )),
         }
@@ -67,7 +67,7 @@ pub(crate) struct TopicPattern {
 impl TopicPattern {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         if text.starts_with('$') {
-            return Err("topics that begin with `$` are the server's own".to_owned());
+            return Err("topics that begin with `$` are reserved for the server".to_owned());
         }
         let (mut named, mut levels) = (Vec::<(usize, Affixes)>::new(), Vec::new());
         for (at, level) in text.split('/').enumerate() {
@@ -76,7 +76,7 @@ impl TopicPattern {
                 continue;
             };
             if named.iter().any(|(_, known)| known.name == affixes.name) {
-                return Err(format!("`{{{}}}` stands twice", affixes.name));
+                return Err(format!("`{{{}}}` appears twice", affixes.name));
             }
             named.push((at, affixes));
             levels.push("+");

@@ -91,7 +91,7 @@ impl TextTemplate {
                 .strip_prefix('{')
                 .and_then(|open| open.split_once('}'));
             let unpaired =
-                || "has a brace without its partner; `{{` and `}}` are braces".to_owned();
+                || "has an unmatched brace; write `{{` and `}}` for literal braces".to_owned();
             let (inner, behind) = inner.ok_or_else(unpaired)?;
             pieces.push(placeholder(inner, known)?);
             rest = behind;
@@ -123,7 +123,7 @@ impl TextTemplate {
             if matches!(piece, Piece::Placeholder(..)) && (text.is_empty() || text.contains(is_odd))
             {
                 return Err(format!(
-                    "`{}` cannot stand in a topic: it is empty, or holds one of / + # $",
+                    "`{}` cannot be used in a topic: it is empty, or contains one of / + # $",
                     shown(&text)
                 ));
             }
@@ -141,7 +141,7 @@ fn placeholder(inner: &str, known: &Vocabulary) -> Result<Piece, String> {
         let found = FILTERS.iter().find(|(name, _)| *name == word);
         found.map(|(_, filter)| *filter).ok_or_else(|| {
             let all = FILTERS.map(|(name, _)| name).join(", ");
-            format!("there is no filter `{}`; there are {all}", shown(word))
+            format!("unknown filter `{}`; expected one of {all}", shown(word))
         })
     });
     Ok(Piece::Placeholder(
@@ -168,12 +168,15 @@ fn source(text: &str, known: &Vocabulary) -> Result<Source, String> {
     let meant = match nearest(text, known.names.iter().map(String::as_str)) {
         Some(name) => format!("did you mean `{{{name}}}`?"),
         None if known.has_payload => format!(
-            "there are {}, {PAYLOAD}, and its members, like `{{/battery/level}}`",
+            "expected one of {}, {PAYLOAD}, or a payload field, like `{{/battery/level}}`",
             known.names.join(", ")
         ),
-        None => format!("there are {}", known.names.join(", ")),
+        None => format!("expected one of {}", known.names.join(", ")),
     };
-    Err(format!("`{{{}}}` means nothing here; {meant}", shown(text)))
+    Err(format!(
+        "`{{{}}}` is not a valid placeholder here; {meant}",
+        shown(text)
+    ))
 }
 
 impl Piece {

@@ -171,7 +171,12 @@ fn an_event_has_the_time_of_its_device_in_any_form_and_a_will_that_of_the_server
         (&odd["event"]["id"], &odd["event"]["at"]),
         (&json!("7"), &json!(NOW.rfc3339()))
     );
-    assert!(odd["error"].as_str().unwrap().contains("`noon` is no time"));
+    assert!(
+        odd["error"]
+            .as_str()
+            .unwrap()
+            .contains("`noon` is not a time")
+    );
     let will = said_by("C", start, r#"{"timestamp":1700000000}"#);
     let event = cam
         .interpret(&will, Author::Unproven)
@@ -407,17 +412,17 @@ fn payloads_are_json_bare_or_empty_and_parameters_are_checked() {
         (
             "strik",
             json!({}),
-            "no command `strik`; there are reader-result",
+            "no command `strik`; expected one of reader-result",
         ),
         (
             "strike",
             json!({"power-flag": 1}),
-            "`connector` is needed: one of J1",
+            "`connector` is required: one of J1",
         ),
         (
             "strike",
             json!({"connector": "J1", "power-flag": 2}),
-            "`period` is needed",
+            "`period` is required",
         ),
         ("strike", json!({"period": 256}), "from 1 to 255, not 256"),
         ("strike", json!({"period": 1.5}), "a whole number"),
@@ -442,16 +447,16 @@ fn a_mistake_is_named_with_its_place() {
     for (spec, why) in [
         (
             json!({"certificate": {}}),
-            "/spec/certificate: would take every certificate",
+            "/spec/certificate: would match every certificate",
         ),
-        (json!({"policy": {}}), "holds for nobody"),
+        (json!({"policy": {}}), "requires `certificate`"),
         (
             json!({"certificate": shared, "policy": {"subscribe": ["a/+"]}}),
             "/spec/policy/subscribe/0: has a wildcard",
         ),
         (
             json!({"certificate": shared, "policy": {"publish": "$aws/{device}"}}),
-            "the server's own",
+            "reserved for the server",
         ),
         (
             json!({"messages": [{"topics": ["a/{x}{y}"]}]}),
@@ -459,11 +464,11 @@ fn a_mistake_is_named_with_its_place() {
         ),
         (
             rule(json!({"shadow": {"a": {"b": "{devize}"}}})),
-            "/spec/messages/0/shadow/a/b: `{devize}` means nothing",
+            "/spec/messages/0/shadow/a/b: `{devize}` is not a valid placeholder",
         ),
         (rule(json!({"shadow": {"on": {}}})), "needs quotes"),
-        (rule(json!({"time": "{/t | date}"})), "no filter `date`"),
-        (rule(json!({"time": "{/t"})), "without its partner"),
+        (rule(json!({"time": "{/t | date}"})), "filter `date`"),
+        (rule(json!({"time": "{/t"})), "unmatched brace"),
         (
             rule(json!({"restore": ["mode"]})),
             "/spec/messages/0/restore/0",
@@ -474,7 +479,7 @@ fn a_mistake_is_named_with_its_place() {
         ),
         (
             json!({"commands": {"a": {"topic": "all"}}}),
-            "/spec/commands/a/topic: has to hold `{device}`",
+            "/spec/commands/a/topic: must contain `{device}`",
         ),
         (
             json!({"commands": {"a": {"topic": "{device}", "parameters": {"n": {"type": "integer", "default": "x"}}}}}),

@@ -60,7 +60,7 @@ impl Profile {
     fn why_not(&self, topic: &str) -> String {
         let patterns = || self.messages.iter().flat_map(|rule| &rule.topics);
         if patterns().any(|pattern| pattern.parts(topic).is_some()) {
-            return "the topic is the profile's, and the payload meets no `when` of its rules"
+            return "the topic matches the profile, but the payload matches no `when` of its rules"
                 .to_owned();
         }
         let known: Vec<_> = patterns().map(|pattern| pattern.text.as_str()).collect();
@@ -68,7 +68,7 @@ impl Profile {
             return "the profile maps no messages".to_owned();
         }
         format!(
-            "the profile does not take this topic; it takes `{}`",
+            "the profile does not match this topic; it matches `{}`",
             known.join("`, `")
         )
     }

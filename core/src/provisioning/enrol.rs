@@ -59,14 +59,14 @@ pub struct Facts<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Refusal {
     /// It comes with the certificate of another device.
-    #[error("the client certificate is that of {0}, and opens nothing else")]
+    #[error("the client certificate belongs to {0}, and cannot provision another device")]
     Foreign(DeviceId),
     /// The name is not to be had.
     #[error(transparent)]
     Name(#[from] NotEnrolled),
     /// The template is not to change it.
     #[error(
-        "the device is there and has another {0}, and the template says FAIL for that: change the device, or `OverrideSettings`"
+        "the device exists with a different {0}, and the template specifies FAIL for that: change the device, or `OverrideSettings`"
     )]
     Different(&'static str),
 }

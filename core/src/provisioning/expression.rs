@@ -63,7 +63,7 @@ pub(super) struct Names<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Unresolved {
     /// A parameter that it needs was not sent.
-    #[error("the parameter `{0}` is missing: the template needs it, and has no default for it")]
+    #[error("the parameter `{0}` is missing: the template requires it, and has no default for it")]
     Missing(String),
     /// Something was looked up that is not there.
     #[error("the template's mapping `{map}` has no entry {first:?}, {second:?}")]
@@ -79,10 +79,10 @@ pub enum Unresolved {
     #[error("the template selects item {0} of a list that has only {1}")]
     NoItem(String, usize),
     /// A value came out as something else.
-    #[error("{0} came out as something else than {1}")]
+    #[error("{0} did not evaluate to {1}")]
     Kind(String, &'static str),
     /// A text came out too long.
-    #[error("a text of the template came out longer than {TEXT_BYTES_MAX} bytes")]
+    #[error("a string of the template evaluated to a value longer than {TEXT_BYTES_MAX} bytes")]
     TooLong,
     /// The references of a property expand to too much data.
     #[error(
@@ -91,12 +91,12 @@ pub enum Unresolved {
     TooLarge,
     /// It is for another certificate than the device's.
     #[error(
-        "the template does not take the certificate of the device: its `CertificateId` has to be \
-         {{\"Ref\": \"AWS::IoT::Certificate::Id\"}}"
+        "the template does not use the certificate of the device: its `CertificateId` must be {{\"Ref\": \
+         \"AWS::IoT::Certificate::Id\"}}"
     )]
     OtherCertificate,
     /// A value cannot be what it is for.
-    #[error("{what} came out as {value:?}: {why}")]
+    #[error("{what} evaluated to {value:?}: {why}")]
     Value {
         /// What it is for.
         what: String,
@@ -127,7 +127,8 @@ impl Expression {
                 let called = members.iter().find(|(name, _)| is_function(name));
                 if let Some((name, argument)) = called {
                     if members.len() > 1 {
-                        let detail = format!("nothing may stand beside the function `{name}`");
+                        let detail =
+                            format!("the function `{name}` must be the only field of its object");
                         return Err(at.mistake(detail));
                     }
                     return Self::function(name, &at.below(name, argument), names);
@@ -162,7 +163,7 @@ impl Expression {
                 Ok(Self::Select(Box::new(read(&at)?), Box::new(read(&list)?)))
             },
             "Fn::Split" => {
-                let [at, text] = arguments(argument, "a delimiter and a text")?;
+                let [at, text] = arguments(argument, "a delimiter and a string")?;
                 let delimiter = at.text()?;
                 if delimiter.is_empty() {
                     return Err(at.mistake("must not be empty"));
@@ -183,7 +184,7 @@ impl Expression {
             },
             other => {
                 let detail = format!(
-                    "there is no function `{other}`; there are {}",
+                    "unknown function `{other}`; expected one of {}",
                     FUNCTIONS.join(", ")
                 );
                 Err(argument.mistake(detail))
@@ -196,7 +197,7 @@ impl Expression {
         let (at, own) = if argument.json.text().is_some() {
             (argument.clone(), None)
         } else {
-            let [text, values] = arguments(argument, "a text and values for it")?;
+            let [text, values] = arguments(argument, "a string and its variables")?;
             (text, Some(values))
         };
         let mut parts = Vec::new();
@@ -218,7 +219,7 @@ impl Expression {
                 Some(value) => Self::read(&value, names)?,
                 None if name.starts_with("iot:") => {
                     let detail = format!(
-                        "write `${{!{name}}}` for a variable of policies: it stays as it is"
+                        "write `${{!{name}}}` for a policy variable, so that it is not substituted"
                     );
                     return Err(at.mistake(detail));
                 },
@@ -276,7 +277,7 @@ impl Expression {
             },
             Self::Split(at, whole) => {
                 let whole = whole.expand(with, budget)?;
-                let whole = plain("the text of Fn::Split", &whole)?;
+                let whole = plain("the string of Fn::Split", &whole)?;
                 budget.spend(whole.len() + whole.matches(at.as_ref()).count() * ITEM_BYTES)?;
                 let parts = whole.split(at.as_ref());
                 let parts = parts.map(|part| Json::Text(Arc::from(part)));
@@ -365,7 +366,7 @@ impl Names<'_> {
         if self.parameters.contains_key(name) || is_of_certificate(name) {
             return Ok(());
         }
-        let detail = format!("there is no parameter `{name}`: name it in `Parameters`");
+        let detail = format!("there is no parameter `{name}`: declare it in `Parameters`");
         Err(at.mistake(detail))
     }
 }
@@ -398,7 +399,7 @@ pub(super) fn plain<'a>(
             Ok(text.into())
         },
         Json::Null | Json::Array(_) | Json::Object(_) => {
-            Err(Unresolved::Kind(what.to_owned(), "a text"))
+            Err(Unresolved::Kind(what.to_owned(), "a string"))
         },
     }
 }

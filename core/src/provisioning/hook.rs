@@ -47,14 +47,14 @@ pub fn allowed(
         None | Some(Json::Null) => return Ok(parameters),
         Some(overrides) => overrides.members(),
     };
-    let overrides = overrides.ok_or_else(|| odd("`parameterOverrides` is no object"))?;
+    let overrides = overrides.ok_or_else(|| odd("`parameterOverrides` is not an object"))?;
     for (name, value) in overrides.iter() {
         let value = value.text();
         let value = value.filter(|value| value.len() <= PARAMETER_BYTES_MAX);
         let value = value.ok_or_else(|| {
             let name = json::shown(name);
             odd(format!(
-                "`{name}` in `parameterOverrides` is no text of at most {PARAMETER_BYTES_MAX} bytes"
+                "`{name}` in `parameterOverrides` is not a string of at most {PARAMETER_BYTES_MAX} bytes"
             ))
         })?;
         parameters.insert(name.as_ref().to_owned(), value.to_owned());
@@ -73,9 +73,9 @@ fn members(answer: &[u8]) -> Result<Members, NotAllowed> {
         ..JsonLimits::default()
     };
     let read = json::read(answer, &limits);
-    let read = read.map_err(|error| odd(format!("its answer is no JSON: {error}")))?;
+    let read = read.map_err(|error| odd(format!("its response is not JSON: {error}")))?;
     let members = read.members().cloned();
-    members.ok_or_else(|| odd("its answer is no object"))
+    members.ok_or_else(|| odd("its response is not an object"))
 }
 
 fn odd(why: impl Into<String>) -> NotAllowed {

@@ -9,7 +9,7 @@ use crate::{
 
 /// Something wrong at one place of a document.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{detail} (at {})", if .pointer.is_empty() { "the top" } else { .pointer })]
+#[error("{detail} (at {})", if .pointer.is_empty() { "the top level" } else { .pointer })]
 pub struct Mistake {
     /// Where: a JSON pointer (RFC 6901) into the document.
     pub pointer: String,
@@ -88,7 +88,7 @@ impl<'a> At<'a> {
     /// A text without functions.
     pub(super) fn text(&self) -> Result<&'a str, Mistake> {
         let text = self.json.text();
-        text.ok_or_else(|| self.mistake("must be a text, without functions"))
+        text.ok_or_else(|| self.mistake("must be a string, without functions"))
     }
 
     /// Refuses members that nobody would read: they may be misspelt.
@@ -97,10 +97,10 @@ impl<'a> At<'a> {
             if !known.contains(&name) {
                 let meant = match nearest(name, known.iter().copied()) {
                     Some(word) => format!("did you mean `{word}`?"),
-                    None => format!("there are {}", known.join(", ")),
+                    None => format!("expected one of {}", known.join(", ")),
                 };
                 let shown = json::shown(name);
-                return Err(member.mistake(format!("there is no `{shown}` here; {meant}")));
+                return Err(member.mistake(format!("unknown field `{shown}`; {meant}")));
             }
         }
         Ok(())

@@ -109,7 +109,7 @@ impl Template {
         };
         let read = json::read(text.as_bytes(), &limits);
         let document =
-            read.map_err(|error| top(format!("the document is not good JSON: {error}")))?;
+            read.map_err(|error| top(format!("the document is not valid JSON: {error}")))?;
         Self::read(&document)
     }
 
@@ -128,7 +128,8 @@ impl Template {
         for (label, resource) in resources.each()? {
             found.add(label, &resource, names)?;
         }
-        let missing = |what: &str| resources.mistake(format!("there is no {what} among them"));
+        let missing =
+            |what: &str| resources.mistake(format!("a resource of type {what} is required"));
         let certificate = found.certificate;
         let (source, status) = certificate.ok_or_else(|| missing("AWS::IoT::Certificate"))?;
         let thing = found.thing.ok_or_else(|| missing("AWS::IoT::Thing"))?;
@@ -225,12 +226,12 @@ impl Resources {
             },
             "AWS::IoT::Policy" => {
                 if let Some(overrides) = overrides {
-                    return Err(overrides.mistake("policies have none"));
+                    return Err(overrides.mistake("policies do not support override settings"));
                 }
                 self.policies.push(read_policy(&properties, names)?);
                 self.labels.policies.push(Arc::from(label));
                 if self.policies.len() > POLICIES_MAX {
-                    let detail = format!("there may be {POLICIES_MAX} policies");
+                    let detail = format!("at most {POLICIES_MAX} policies are allowed");
                     return Err(resource.mistake(detail));
                 }
                 false
@@ -241,7 +242,7 @@ impl Resources {
             },
         };
         if another {
-            return Err(resource.mistake("there is one of this type already"));
+            return Err(resource.mistake("only one resource of this type is allowed"));
         }
         Ok(())
     }
@@ -263,7 +264,7 @@ fn parameters(top: &At<'_>) -> Result<BTreeMap<Arc<str>, Option<Arc<str>>>, Mist
         parameters.insert(Arc::from(name), default.map(Arc::from));
     }
     if parameters.len() > PARAMETERS_MAX {
-        return Err(all.mistake(format!("there may be {PARAMETERS_MAX}")));
+        return Err(all.mistake(format!("at most {PARAMETERS_MAX} parameters are allowed")));
     }
     Ok(parameters)
 }
@@ -277,11 +278,11 @@ fn mappings(top: &At<'_>) -> Result<Members, Mistake> {
         for (_, entry) in mapping.each()? {
             for (name, value) in entry.each()? {
                 if name == "Ref" || name.starts_with("Fn::") {
-                    return Err(value.mistake("mappings hold no functions"));
+                    return Err(value.mistake("mappings cannot contain functions"));
                 }
                 for item in value.json.one_or_more() {
                     if item.text().is_none() {
-                        return Err(value.mistake("must be a text or a list of texts"));
+                        return Err(value.mistake("must be a string or a list of strings"));
                     }
                 }
             }
@@ -386,7 +387,7 @@ fn read_certificate(
             _ => SourcePart::Pem(read),
         };
         if source.replace(read).is_some() {
-            return Err(value.mistake(format!("only one of {} may stand here", sources.join(", "))));
+            return Err(value.mistake(format!("only one of {} is allowed", sources.join(", "))));
         }
     }
     let source = source
@@ -434,7 +435,7 @@ fn read_policy(properties: &At<'_>, names: Names<'_>) -> Result<PolicyPart, Mist
             Ok(PolicyPart::Document(read))
         },
         (Some(name), Some(_)) => {
-            let detail = "a policy has either `PolicyName` or `PolicyDocument`";
+            let detail = "a policy cannot have both `PolicyName` and `PolicyDocument`";
             Err(name.mistake(detail))
         },
         (None, None) => {
@@ -459,7 +460,7 @@ fn text_expression(at: &At<'_>, names: Names<'_>) -> Result<Expression, Mistake>
     if is_text {
         Ok(read)
     } else {
-        Err(at.mistake("must be a text, or a function that makes one"))
+        Err(at.mistake("must be a string, or a function that returns one"))
     }
 }
 

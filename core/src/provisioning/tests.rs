@@ -202,7 +202,7 @@ fn what_a_device_did_not_send_is_named() {
     assert!(item.contains("item 2 of a list that has only 1"), "{item}");
     let name = refused(r#"{"Ref": "A"}"#, &[("A", "two words")]);
     assert!(
-        name.contains("`ThingName` came out as \"two words\""),
+        name.contains("`ThingName` evaluated to \"two words\""),
         "{name}"
     );
     let long = "x".repeat(4000);
@@ -216,7 +216,7 @@ const SPOILT: [[&str; 4]; 10] = [
         "Fn::Join",
         "Fn::Joined",
         "/Resources/thing/Properties/ThingTypeName/Fn::Joined",
-        "there is no function",
+        "unknown function",
     ],
     [
         r#"{"Ref": "ThingName"}"#,
@@ -234,7 +234,7 @@ const SPOILT: [[&str; 4]; 10] = [
         "AWS::IoT::Policy",
         "AWS::IoT::Certificate",
         "/Resources/policy/Properties/PolicyDocument",
-        "there is no `PolicyDocument`",
+        "unknown field `PolicyDocument`",
     ],
     [
         "ThingTypeName\": {",
@@ -283,10 +283,10 @@ fn a_mistake_is_named_by_its_place() {
         assert!(mistake.detail.contains(says), "{mistake}");
     }
     for (document, says) in [
-        ("{", "not good JSON"),
+        ("{", "not valid JSON"),
         ("[]", "must be an object"),
         ("{}", "`Resources` is missing"),
-        (r#"{"Resources": {}}"#, "there is no AWS::IoT::Certificate"),
+        (r#"{"Resources": {}}"#, "of type AWS::IoT::Certificate"),
     ] {
         let mistake = Template::parse(document).expect_err(document);
         assert!(mistake.to_string().contains(says), "{mistake}");

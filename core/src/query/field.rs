@@ -147,7 +147,7 @@ fn meant(name: &str) -> String {
     let shown = shown(name);
     let meant = match nearest(&shown, WORDS.into_iter()) {
         Some(word) => format!("did you mean `{word}`?"),
-        None => format!("there are {}", WORDS.join(", ")),
+        None => format!("expected one of {}", WORDS.join(", ")),
     };
-    format!("there is no field `{shown}`; {meant}")
+    format!("unknown field `{shown}`; {meant}")
 }

@@ -182,7 +182,7 @@ impl Query {
                 )
             {
                 let cause =
-                    "`last_seen` and metrics can be asked for in lists and counts only".to_owned();
+                    "`last_seen` and metrics can be queried only in lists and counts".to_owned();
                 return Err(QueryError { column, cause });
             }
         }

@@ -16,7 +16,7 @@ pub(super) fn parse(text: &str, limits: &Limits) -> Result<(Node, Option<QueryEr
     if text.len() > limits.bytes {
         return Err(QueryError {
             column: 1,
-            cause: format!("a query has at most {} bytes", limits.bytes),
+            cause: format!("a query can have at most {} bytes", limits.bytes),
         });
     }
     let mut reader = Reader {
@@ -75,7 +75,10 @@ impl<'a> Reader<'a> {
     /// Parts up to the end or a closing parenthesis. Behind a field only values may stand.
     fn query(&mut self, depth: usize, of: Option<&Field>) -> Result<Node, QueryError> {
         if depth > self.limits.depth {
-            let cause = format!("more than {} parentheses in each other", self.limits.depth);
+            let cause = format!(
+                "parentheses are nested more than {} levels deep",
+                self.limits.depth
+            );
             return Err(self.wrong(cause));
         }
         let (mut any, mut all) = (Vec::new(), Vec::new());
@@ -131,7 +134,7 @@ impl<'a> Reader<'a> {
             });
         }
         if of.is_some() {
-            return Err(self.wrong("a field inside the values of another"));
+            return Err(self.wrong("a field cannot appear inside the values of another field"));
         }
         let field = self.field()?;
         if field == Field::Position {
@@ -157,7 +160,7 @@ impl<'a> Reader<'a> {
             None => self.value()?,
         };
         if self.peek() == Some(Token::Sign(":")) {
-            return Err(self.wrong("a value with a colon stands in quotes, like id:\"a:1\""));
+            return Err(self.wrong("a value with a colon needs quotes, like id:\"a:1\""));
         }
         self.check_versions(&field, from)?;
         self.check_state(&field, &test)?;
@@ -255,20 +258,20 @@ impl<'a> Reader<'a> {
         self.at -= 1;
         let meant = match nearest(wanted, states.iter().copied()) {
             Some(word) => format!("did you mean `{word}`?"),
-            None => format!("there are {}", states.join(", ")),
+            None => format!("expected one of {}", states.join(", ")),
         };
-        Err(self.wrong(format!("there is no state `{}`; {meant}", shown(wanted))))
+        Err(self.wrong(format!("unknown state `{}`; {meant}", shown(wanted))))
     }
 
     /// `1 TO 5]`, after its first bracket. `*` leaves an end open.
     fn rest_of_range(&mut self, opening: &str, field: &Field) -> Result<Test, QueryError> {
         let from = self.word()?;
         if !self.takes_word("TO") {
-            return Err(self.wrong("a range is like [1 TO 5]"));
+            return Err(self.wrong("a range must be like [1 TO 5]"));
         }
         let to = self.word()?;
         let Some(closing) = self.takes_sign(&["]", "}"]) else {
-            return Err(self.wrong("a range ends with ] or }"));
+            return Err(self.wrong("a range must end with ] or }"));
         };
         self.counted()?;
         let bound = |written: &str, is_included| match written {
@@ -284,7 +287,7 @@ impl<'a> Reader<'a> {
 
     fn field(&mut self) -> Result<Field, QueryError> {
         let Some(Token::Word(name)) = self.peek() else {
-            return Err(self.wrong("a field is a word without quotes"));
+            return Err(self.wrong("a field name must be a word without quotes"));
         };
         let name = plain(name);
         let field = match Field::parse(&name) {
@@ -294,7 +297,7 @@ impl<'a> Reader<'a> {
         if let Field::NotKept(name) = &field
             && self.not_kept.is_none()
         {
-            let cause = format!("devices cannot be asked for their `{name}` yet");
+            let cause = format!("devices cannot be queried by `{name}` yet");
             self.not_kept = Some(self.wrong(cause));
         }
         Ok(field)
@@ -332,7 +335,10 @@ impl<'a> Reader<'a> {
         self.terms += 1;
         if self.terms > self.limits.terms {
             self.at -= 1;
-            return Err(self.wrong(format!("a query has at most {} terms", self.limits.terms)));
+            return Err(self.wrong(format!(
+                "a query can have at most {} terms",
+                self.limits.terms
+            )));
         }
         Ok(())
     }

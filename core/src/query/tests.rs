@@ -76,11 +76,11 @@ fn a_mistake_is_named_by_its_column() {
         ("site:hq AND", 12, "a value is missing"),
         ("(site:hq", 9, "never closed"),
         ("site:hq)", 8, "never opened"),
-        ("größe:1", 1, "there is no field `größe`"),
+        ("größe:1", 1, "unknown field `größe`"),
         ("ü stat:offline", 3, "did you mean `state`?"),
         ("site:\"hq", 6, "never closed"),
-        ("t:1", 1, "there is no field"),
-        ("tags.:1", 1, "there is no field"),
+        ("t:1", 1, "unknown field"),
+        ("tags.:1", 1, "unknown field"),
         (
             "connectivity.connectedx:true",
             1,
@@ -89,7 +89,7 @@ fn a_mistake_is_named_by_its_column() {
         ("tags.a:[1 5]", 11, "like [1 TO 5]"),
         ("tags.a:(b:c)", 9, "inside the values"),
         ("\"site\":hq", 1, "without quotes"),
-        ("id:a:b", 5, "stands in quotes"),
+        ("id:a:b", 5, "needs quotes"),
     ] {
         let error = Query::parse(bad).expect_err(bad);
         assert_eq!(error.column, column, "{bad}: {error}");
@@ -383,7 +383,7 @@ fn a_state_that_no_device_can_have_is_refused_with_what_was_meant() {
         (
             "state:\"broken\"",
             7,
-            "there are never, online, stale, offline",
+            "expected one of never, online, stale, offline",
         ),
     ] {
         let error = Query::parse(text).expect_err(text);
@@ -420,8 +420,8 @@ fn what_would_silently_find_nothing_is_refused() {
 #[test]
 fn quotes_and_versions_that_would_choose_other_devices_are_refused() {
     for (text, column, cause) in [
-        ("NOT site:“hq”", 10, "quotes are written \" and not “"),
-        ("site:'north hall'", 6, "quotes are written \" and not '"),
+        ("NOT site:“hq”", 10, "use \" for quotes, not “"),
+        ("site:'north hall'", 6, "use \" for quotes, not '"),
         (
             "config_version:<2.10",
             17,

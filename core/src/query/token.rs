@@ -39,7 +39,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, QueryError> 
             let phrase = inner.get(..end).unwrap_or_default();
             (Some(Token::Phrase(phrase)), end + 2)
         } else if OTHER_QUOTES.contains(first) {
-            let cause = format!("quotes are written \" and not {first}");
+            let cause = format!("use \" for quotes, not {first}");
             return Err(QueryError { column, cause });
         } else {
             let ends = |c: char| c.is_whitespace() || "()[]{}:\"<>".contains(c);

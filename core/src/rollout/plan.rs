@@ -40,7 +40,7 @@ pub fn next_step(rollout: &Rollout, observed: &Observed, now: Timestamp) -> Step
         State::Draft | State::Aborted | State::RolledBack | State::Done => Step::Idle,
         State::Scheduled => match schedule.start.filter(|start| *start > now) {
             Some(start) => Step::Wait(format!("its start at {}", start.rfc3339())),
-            None => Step::Steer(Order::Start.because("its time has come")),
+            None => Step::Steer(Order::Start.because("its start time was reached")),
         },
         State::Running | State::Paused if schedule.end.is_some_and(|end| end <= now) => {
             Step::Steer(Order::Abort(schedule.at_end).because("its schedule has ended"))
@@ -48,10 +48,10 @@ pub fn next_step(rollout: &Rollout, observed: &Observed, now: Timestamp) -> Step
         State::Running | State::Paused | State::Aborting | State::RollingBack
             if !observed.is_settled =>
         {
-            Step::Wait("the owners of its devices".to_owned())
+            Step::Wait("the shard owners of its devices".to_owned())
         },
         State::RollingBack if counts.open() > 0 => {
-            Step::Wait(format!("{} to go back", devices(counts.open())))
+            Step::Wait(format!("{} to roll back", devices(counts.open())))
         },
         State::Aborting | State::RollingBack => Step::Steer(Order::Finish.into()),
         State::Running | State::Paused => live_step(rollout, counts, now),
@@ -66,7 +66,7 @@ fn live_step(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
     let waiting = counts.get(Status::Waiting);
     if waiting + counts.open() == 0 && !rollout.is_continuous() {
         return Step::Steer(match counts.released() {
-            0 => Order::Finish.because("no device was there to reach"),
+            0 => Order::Finish.because("no device matched its targets"),
             _ => Order::Finish.into(),
         });
     }
@@ -98,7 +98,7 @@ impl Gate {
         if percent(failed, released) > self.max_failed || released - failed < needed {
             let allowed = self.max_failed.min(100.0 - self.min_succeeded);
             let share = share(failed, released);
-            let why = format!("{share} failed, and {}% may", rounded(allowed));
+            let why = format!("{share} failed, and the limit is {}%", rounded(allowed));
             return Step::Steer(closed(rollout, &why));
         }
         let missing = needed.saturating_sub(counts.get(Status::Succeeded));
@@ -126,7 +126,7 @@ impl Gate {
         }
         let share = share(offline, all);
         (percent(offline, all) > max)
-            .then(|| format!("{share} with `{query}` are offline, and {max}% may be"))
+            .then(|| format!("{share} with `{query}` are offline, and the limit is {max}%"))
     }
 
     /// What follows [`Step::Check`], given what others have against the next stage.

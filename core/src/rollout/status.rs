@@ -273,14 +273,11 @@ impl Status {
             (Order::Abort(_), Draft | Scheduled) | (Order::Finish, Aborting) => Aborted,
             (Order::Abort(_), Running | Paused | Aborting | Aborted | RollingBack) => Aborting,
             (Order::RollBack, _) if !definition.action.is_reversible() => {
-                return Err(
-                    "what devices did for a job or a command cannot be undone: abort the rollout"
-                        .to_owned(),
-                );
+                return Err("a job or a command cannot be undone: abort the rollout".to_owned());
             },
             (Order::RollBack, RolledBack) | (Order::Finish, RollingBack) => RolledBack,
             (Order::RollBack, _) if self.is_expired(now) => {
-                return Err("what devices had before is not kept any more".to_owned());
+                return Err("the previous state of the devices is no longer stored".to_owned());
             },
             (Order::RollBack, state) if state.has_started() => RollingBack,
             (Order::Finish, Running | Paused) => Done,

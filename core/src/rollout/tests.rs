@@ -230,7 +230,7 @@ fn a_gate_waits_for_successes_then_for_its_time_and_pauses_for_failures() {
     for order in [Order::Resume, Order::Advance] {
         assert_eq!(
             defined.drive(&second),
-            "paused: the gate of stage 3: 2 of 20 devices (10%) failed, and 5% may"
+            "paused: the gate of stage 3: 2 of 20 devices (10%) failed, and the limit is 5%"
         );
         defined.order(order).unwrap();
     }

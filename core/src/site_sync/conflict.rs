@@ -142,22 +142,22 @@ impl Conflict {
                 "one end wrote a value where the other wrote an object, and the {winner}'s change was {lead:.1} s later"
             ),
             Why::TooLarge => format!(
-                "the changes of both ends together are more than the {winner} may hold"
+                "the combined changes of both ends exceed the {winner}'s limits"
             ),
             Why::Refused => format!(
-                "the {winner} does not take this from the {loser}: it is not valid, a list is full, it is a group with policies, or these are events of a device that is not the site's"
+                "the {winner} rejects this change from the {loser}: it is not valid, a list is full, it is a group with policies, or these are events of a device outside the site"
             ),
             Why::Moved if matches!(self.item, Item::Certificate(..) | Item::Ban(_)) => {
-                "the cloud had taken the device from this site, so this holds only at the site: if it is a revocation, \
-                 revoke in the cloud, too"
+                "the cloud had removed the device from this site, so this change applies only at the site: if it is a \
+                 revocation, revoke in the cloud, too"
                     .to_owned()
             },
-            Why::Moved => "the cloud had taken the device from this site, and the site did not know yet".to_owned(),
-            Why::NameTaken => "the cloud has a device or shadows of this name that are not at this site, so the site keeps its own to itself; \
-                               to merge the two, PUT the device in the cloud with this `site`; if only shadows are there, you can delete those"
+            Why::Moved => "the cloud had removed the device from this site, and the site did not know yet".to_owned(),
+            Why::NameTaken => "the cloud has a device or shadows with this name outside this site, so the site does not sync its own; to merge the two, \
+                               PUT the device in the cloud with this `site`; if the cloud has only shadows, you can delete them"
                 .to_owned(),
             Why::Revoked => format!("the {winner} revoked the certificate, which is final"),
-            Why::CloudOwns => "the resource comes from the cloud, and only changes there last".to_owned(),
+            Why::CloudOwns => "the resource comes from the cloud, and only changes made in the cloud persist".to_owned(),
         }
     }
 }

@@ -177,7 +177,7 @@ pub(crate) fn named(
     publisher: Option<&ClientId>,
     author: Author<'_>,
 ) -> Result<DeviceId, DecodeError> {
-    let missing = DecodeError::NoDevice("the payload lacks what the stream names it by");
+    let missing = DecodeError::NoDevice("the payload lacks the field that identifies the device");
     let device = device(name.ok_or(missing)?, publisher)?;
     let is_publisher = publisher.is_some_and(|client| client.as_str() == device.as_str());
     let allows =

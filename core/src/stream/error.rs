@@ -17,10 +17,10 @@ pub enum DecodeError {
         cause: String,
     },
     /// It is well formed, and holds nothing that the stream looks for.
-    #[error("the payload holds no metric and no event")]
+    #[error("the payload contains no metric and no event")]
     Empty,
     /// One value is left out.
-    #[error("metric `{name}` is left out: {cause}")]
+    #[error("metric `{name}` is ignored: {cause}")]
     Reading {
         /// Its name, or the beginning of it.
         name: String,
@@ -31,30 +31,32 @@ pub enum DecodeError {
     #[error("{0}")]
     Mapping(String),
     /// What lies deeper is left out.
-    #[error("values below {DEPTH_MAX} levels of nesting are left out")]
+    #[error("values below {DEPTH_MAX} levels of nesting are ignored")]
     TooDeep,
     /// The rest is left out.
-    #[error("a message gives at most {REPORTS_MAX} reports: the rest is left out")]
+    #[error("a message can produce at most {REPORTS_MAX} reports: the rest is ignored")]
     TooManyReports,
     /// The time of arrival is taken instead.
     #[error(
-        "`{0}` is no time of the last 400 days or the next five minutes, in RFC 3339 or since 1970: the time of arrival is taken"
+        "`{0}` is not a time in the last 400 days or the next five minutes, in RFC 3339 or Unix time: the time of arrival is used"
     )]
     Time(String),
     /// The event is left out.
     #[error(
-        "the event is left out: its kind has to be a text of 1 to {METRIC_BYTES_MAX} bytes, its data at most {EVENT_BYTES_MAX}"
+        "the event is ignored: its kind must be a string of 1 to {METRIC_BYTES_MAX} bytes, and its data at most {EVENT_BYTES_MAX} bytes"
     )]
     Event,
     /// Nothing says whose values these are.
     #[error("no device is named: {0}")]
     NoDevice(&'static str),
     /// What names the device cannot be the name of one.
-    #[error("`{0}` is no device id, which has 1 to 128 of a-z A-Z 0-9 : _ -")]
+    #[error(
+        "`{0}` is not a valid device ID, which must have 1 to 128 characters of a-z A-Z 0-9 : _ -"
+    )]
     DeviceId(String),
     /// The payload names a device that its publisher may not speak for.
     #[error(
-        "the publisher may not speak for `{0}`: its policy has to allow publishing to `umbel/devices/{0}/telemetry`"
+        "the publisher has no permission to report for `{0}`: its policy must allow publishing to `umbel/devices/{0}/telemetry`"
     )]
     NotAuthorized(DeviceId),
     /// The metadata of controllers does not say what the message means.

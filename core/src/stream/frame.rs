@@ -75,14 +75,14 @@ fn hex(text: &str) -> Result<Vec<u8>, String> {
             let value = digit
                 .to_digit(16)
                 .and_then(|value| u8::try_from(value).ok());
-            let value = value.ok_or_else(|| format!("{digit:?} is no digit"))?;
+            let value = value.ok_or_else(|| format!("{digit:?} is not a valid digit"))?;
             match high.take() {
                 Some(high) => bytes.push(high << 4 | value),
                 None => high = Some(value),
             }
         }
         if high.is_some() {
-            return Err("each byte has two digits".to_owned());
+            return Err("each byte needs two digits".to_owned());
         }
     }
     Ok(bytes)

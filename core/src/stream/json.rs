@@ -74,10 +74,10 @@ impl Selection {
 
     fn at(&mut self, pointer: &str) -> Result<&mut Self, String> {
         if !pointer.is_empty() && !pointer.starts_with('/') {
-            return Err("is no JSON pointer, like `/sensors/0/temperature`".to_owned());
+            return Err("is not a JSON pointer, like `/sensors/0/temperature`".to_owned());
         }
         if pointer.matches('/').count() > DEPTH_MAX {
-            return Err(format!("may have {DEPTH_MAX} levels"));
+            return Err(format!("can have at most {DEPTH_MAX} levels"));
         }
         let keys = pointer.split('/').skip(1);
         let keys = keys.map(|key| key.replace("~1", "/").replace("~0", "~"));

@@ -36,7 +36,7 @@ impl Pattern {
                 METRIC => &mut metric,
                 _ if level.contains(['{', '}']) => {
                     return Err(format!(
-                        "`{}` means nothing: a whole level may be `{DEVICE}` or `{METRIC}`",
+                        "`{}` is not a valid placeholder: a whole level can be `{DEVICE}` or `{METRIC}`",
                         shown(level)
                     ));
                 },
@@ -46,14 +46,14 @@ impl Pattern {
                 },
             };
             if place.replace(at).is_some() {
-                return Err(format!("`{level}` stands twice"));
+                return Err(format!("`{level}` appears twice"));
             }
             levels.push("+");
         }
         let filter = levels.join("/");
         let parsed = Filter::parse(&filter, &Limits::default());
         if parsed.map_err(|error| error.to_string())?.group().is_some() {
-            return Err("a stream gets every message: leave out `$share/GROUP/`".to_owned());
+            return Err("a stream receives every message: remove `$share/GROUP/`".to_owned());
         }
         // `a/#` matches `a`.
         let literal = filter.split(['+', '#']).next().unwrap_or_default();

@@ -64,10 +64,10 @@ pub struct Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ReadingError {
     /// See [`READINGS_MAX`].
-    #[error("a report has at most {READINGS_MAX} metrics")]
+    #[error("a report can have at most {READINGS_MAX} metrics")]
     TooMany,
     /// See [`METRIC_BYTES_MAX`].
-    #[error("the name of a metric has 1 to {METRIC_BYTES_MAX} bytes and no control characters")]
+    #[error("a metric name must have 1 to {METRIC_BYTES_MAX} bytes and no control characters")]
     Name,
     /// Infinite, or not a number.
     #[error("the value is not a finite number")]

@@ -92,7 +92,7 @@ fn what_does_not_fit_is_named_and_the_rest_is_taken() {
         (
             Value::from(many).to_string(),
             128,
-            "`m128` is left out: a report has at most 128",
+            "`m128` is ignored: a report can have at most 128",
         ),
         (
             format!(r#"{{"a":1,"{}":2}}"#, "é".repeat(65)),
@@ -105,7 +105,7 @@ fn what_does_not_fit_is_named_and_the_rest_is_taken() {
         (
             r#"{"a":1,"b":NaN}"#.to_owned(),
             1,
-            "`b` is left out: the value is not a finite number",
+            "`b` is ignored: the value is not a finite number",
         ),
         (r#"{"a":1} x"#.to_owned(), 0, "trailing characters"),
         ("12abc".to_owned(), 0, "not JSON"),
@@ -241,14 +241,14 @@ fn frames_of_modbus_sensors_give_their_decimal_values() {
             "Int16",
             6,
             0.01,
-            "! metric `v` is left out: it needs 8 bytes, and the frame has 2",
+            "! metric `v` is ignored: it needs 8 bytes, and the frame has 2",
         ),
         (
             "1 3",
             "Int8",
             0,
             1.0,
-            "! the payload is not hex: each byte has two digits",
+            "! the payload is not hex: each byte needs two digits",
         ),
     ] {
         let metrics = json!([{"name": "v", "type": kind, "offset": offset, "scale": scale}]);
@@ -290,7 +290,7 @@ fn a_plain_number_is_named_by_its_topic() {
     assert_eq!(said("t/x", "\"-3\""), "sender 0 value=-3");
     assert!(said("t/x", "21,5").contains("`21,5` is not like `21.5`"));
     assert!(said("t/x", "nan").contains("not a finite number"));
-    assert!(said("home/a b/watts", "1").contains("`a b` is no device id"));
+    assert!(said("home/a b/watts", "1").contains("`a b` is not a valid device ID"));
 }
 
 #[test]
@@ -315,14 +315,17 @@ fn senml_is_resolved_against_its_base_fields() {
     for (pack, cause) in [
         (
             r#"[{"n":"a","v":1},{"bver":11}]"#,
-            "only versions up to 10 are known",
+            "only versions up to 10 are supported",
         ),
         (
             r#"[{"n":"a","v":1,"x_":1}]"#,
-            "`x_` has to be understood, and is not",
+            "`x_` is a must-understand field",
         ),
-        (r#"[{"n":"a","v":"x"}]"#, "`v` has a value of another type"),
-        (r#"{"n":"a","v":1}"#, "a pack is an array of records"),
+        (
+            r#"[{"n":"a","v":"x"}]"#,
+            "`v` has a value of the wrong type",
+        ),
+        (r#"{"n":"a","v":1}"#, "a pack must be an array of records"),
     ] {
         assert_eq!(
             read("keep", pack),
@@ -364,7 +367,10 @@ fn a_payload_speaks_only_for_devices_that_its_author_may_publish_for() {
         Author::Device(&sender, &own),
         Author::Unproven,
     ] {
-        assert!(said(author).starts_with("sender 0 a=1; ! the publisher may not speak for `7`"));
+        assert!(
+            said(author)
+                .starts_with("sender 0 a=1; ! the publisher has no permission to report for `7`")
+        );
     }
     for author in [Author::Client(&open), Author::Trusted] {
         assert_eq!(said(author), "sender 0 a=1; 7 0 a=2");
@@ -393,19 +399,19 @@ fn basic_ingest_reaches_the_stream_of_its_name_if_that_asks_for_it() {
 fn a_wrong_spec_is_refused_at_its_place() {
     let frame = |metric: Value| json!({"format": "bytes", "metrics": [metric]});
     for (mut spec, fault) in [
-        (json!({"topics": []}), "/spec/topics: is needed"),
+        (json!({"topics": []}), "/spec/topics: is required"),
         (
             json!({"topics": ["a/{id}"]}),
-            "/spec/topics/0: `{id}` means nothing",
+            "/spec/topics/0: `{id}` is not a valid placeholder",
         ),
         (json!({"topics": ["a/#/b"]}), "/spec/topics/0: wildcard"),
         (
             json!({"topics": ["$aws/rules/s/#"]}),
-            "/spec/topics/0: name the stream as the rule",
+            "/spec/topics/0: give the stream the name of the rule",
         ),
         (
             json!({"topics": ["{metric}"]}),
-            "/spec/topics: `{metric}` is for",
+            "/spec/topics: `{metric}` requires",
         ),
         (
             json!({"device_pointer": "/id"}),
@@ -413,14 +419,14 @@ fn a_wrong_spec_is_refused_at_its_place() {
         ),
         (
             json!({"time_pointer": "ts"}),
-            "/spec/time_pointer: is no JSON pointer",
+            "/spec/time_pointer: is not a JSON pointer",
         ),
         (
             json!({"format": "number", "event": {}}),
-            "/spec/event: is for payloads in JSON",
+            "/spec/event: applies only to JSON payloads",
         ),
-        (json!({"event": {}}), "/spec/event: needs either"),
-        (json!({"format": "hex"}), "/spec/metrics: is needed"),
+        (json!({"event": {}}), "/spec/event: requires either"),
+        (json!({"format": "hex"}), "/spec/metrics: is required"),
         (
             frame(json!({"name": "a", "offset": 0, "type": "word"})),
             "/spec/metrics/0/type: must be one of int8",

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::tests::{decode, stream, telemetry, told};
 
-const NOT_FINITE: &str = "! metric `t` is left out: the value is not a finite number";
+const NOT_FINITE: &str = "! metric `t` is ignored: the value is not a finite number";
 
 #[test]
 fn a_value_that_is_not_finite_costs_only_itself() {

@@ -45,7 +45,7 @@ pub enum TopicError {
         max: usize,
     },
     /// NUL (MQTT-4.7.3-2) or another control character.
-    #[error("topic holds a control character")]
+    #[error("topic contains a control character")]
     ControlCharacter,
     /// A wildcard in a name (MQTT-3.3.2-2), or one that shares its level or stands before the end
     /// (MQTT-4.7.1-1, MQTT-4.7.1-2).

@@ -354,7 +354,7 @@ async fn a_stolen_device_is_refused_with_all_it_had_and_let_in_with_what_it_gets
         });
     }
     let why = refusal(house.connect("own", "lamp", &lamp).await);
-    assert!(why.contains("made before"), "{why}");
+    assert!(why.contains("issued before"), "{why}");
     assert!(!house.calls(&lamp).await && !house.stays(&lamp));
     assert!(house.connect("fleet", "cam-1", &cameras).await.is_err());
     assert!(house.connect("fleet", "cam-2", &cameras).await.is_ok());

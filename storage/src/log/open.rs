@@ -45,7 +45,7 @@ pub enum OpenError {
         source: io::Error,
     },
     /// The files are damaged before their end, or the directory is in use.
-    #[error("log in {} does not open: {detail}", path.display())]
+    #[error("log in {} cannot be opened: {detail}", path.display())]
     Damaged {
         /// Where.
         path: PathBuf,

@@ -148,7 +148,7 @@ impl State for MemoryState {
         let io = |error: std::io::Error| StateError::Io(error.to_string());
         let latest = self.latest_snapshot(shard)?.map(|latest| latest.mark.index);
         if latest > Some(self.applied(shard)?.index) {
-            let detail = "a newer one waits to be installed".to_owned();
+            let detail = "a newer snapshot is waiting to be installed".to_owned();
             return Err(StateError::Snapshot { shard, detail });
         }
         let bytes = self.sound(shard, |of| {

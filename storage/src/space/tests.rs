@@ -72,12 +72,12 @@ fn a_file_system_without_writes_is_told_from_a_full_one() {
     assert_eq!(admitted(&space), 0);
     let told = space.told();
     assert!(
-        told.contains("read-only") && !told.contains("make room"),
+        told.contains("read-only") && !told.contains("free some space"),
         "{told}"
     );
     *kind.lock() = io::ErrorKind::StorageFull;
     assert_eq!(admitted(&space), 0);
-    assert!(space.told().contains("make room"));
+    assert!(space.told().contains("free some space"));
 }
 
 /// `/dev/shm` is another file system on every Linux machine that has one.

@@ -84,7 +84,7 @@ fn open_and_check(
     try_to_open(dir, options, space).map_err(|failed| match failed {
         // After a refused write sled says many things, and so it does while others fill the disk.
         Ok(Fault::Full) => {
-            space.note_refusal(&"no room to open the state");
+            space.note_refusal(&"not enough disk space to open the state");
             Unopened::Full
         },
         _ if space.refusals() != refusals || space.is_exhausted() => Unopened::Full,

@@ -68,7 +68,7 @@ impl StateStore {
         let mark = applied.mark.clone();
         // A leader's snapshot waits there to be installed, and the log may be cleared already: older rows must not replace it.
         if self.snapshots.is_newer(id, &mark)? {
-            let detail = "a newer one waits to be installed".to_owned();
+            let detail = "a newer snapshot is waiting to be installed".to_owned();
             return Err(StateError::Snapshot { shard: id, detail });
         }
         if !self.space.fits(self.snapshots.bytes_of(id)) {

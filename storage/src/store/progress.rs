@@ -94,7 +94,10 @@ impl Proof {
     /// How far the shard is applied, if its rows are the ones that were written.
     pub(super) fn conclude(self) -> Result<Mark, String> {
         if self.others.0 != self.intent.others {
-            return Err("rows are missing, old or not ours: the digest does not match".to_owned());
+            return Err(
+                "rows are missing, stale or from another store: the digest does not match"
+                    .to_owned(),
+            );
         }
         let mut whole = true;
         for Touched { key, before, after } in &self.intent.touched {

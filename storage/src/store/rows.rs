@@ -155,7 +155,8 @@ impl Rows {
             Err(error) => {
                 let fault = Fault::from(error);
                 if fault == Fault::Full && !self.is_stalled() {
-                    self.space.note_refusal(&"no room for a large page");
+                    self.space
+                        .note_refusal(&"not enough disk space for a large page");
                     self.is_stuck.store(true, Ordering::Relaxed);
                     self.provoke();
                 }

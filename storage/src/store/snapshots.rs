@@ -86,7 +86,7 @@ impl Snapshots {
         let shard = received.shard;
         let from = received.path().ok_or_else(|| StateError::Snapshot {
             shard,
-            detail: "it is not of this store".to_owned(),
+            detail: "the snapshot belongs to another store".to_owned(),
         })?;
         let path = self.path(shard);
         if from != path {

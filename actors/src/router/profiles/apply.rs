@@ -119,7 +119,7 @@ impl FleetRouter {
     pub(super) fn give_up(&self, job: &Job, why: &str) {
         let common = &self.0.fleet.common;
         let reason = format!(
-            "a message of `{}` was not stored, or not wholly: {why}",
+            "a message of `{}` was not stored, or only in part: {why}",
             job.device
         );
         let failure = match &job.message {
@@ -186,7 +186,7 @@ impl FleetRouter {
             speaker: device::Speaker::Claim,
         };
         let noted = self.heartbeat(&job.device, heartbeat, None).await?;
-        let taken = || Stop::Rejected("its name is that of an app".to_owned());
+        let taken = || Stop::Rejected("an app uses this name".to_owned());
         noted.map(drop).ok_or_else(taken)
     }
 
@@ -210,7 +210,7 @@ impl FleetRouter {
         match self.shadow_patiently(&job.device, request).await {
             Ok(shadow::Reply::Accepted(_)) => Ok(true),
             Ok(shadow::Reply::Rejected(why)) => Err(Stop::Rejected(format!(
-                "its shadow refuses it: {}",
+                "the shadow rejected the update: {}",
                 why.error
             ))),
             Err(Refused::Superseded) => Ok(false),

@@ -58,8 +58,7 @@ impl Executions {
         };
         let profiles = router.local().profiles();
         let profile = profiles.of(&view.record.attributes);
-        let profile =
-            profile.ok_or_else(|| format!("the device `{device}` has no profile that is applied"));
+        let profile = profile.ok_or_else(|| format!("no profile applies to the device `{device}`"));
         if let Err(why) = profile.and_then(|profile| profile.find_command(command)) {
             return Ok(Err(Code::InvalidRequest.because(why)));
         }
@@ -72,7 +71,7 @@ impl Executions {
         );
         let (Ok(id), Ok(command)) = (Name::parse(&id), Name::parse(command)) else {
             return Ok(Err(
-                Code::InvalidRequest.because("that is no name of a command")
+                Code::InvalidRequest.because("the command name is not valid")
             ));
         };
         let (mut request, began) = (invoke(id.clone(), command, parameters, by), Instant::now());

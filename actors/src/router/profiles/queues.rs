@@ -82,7 +82,7 @@ impl FleetRouter {
             Ok(false) => {},
             Ok(true) => drop(tokio::spawn(self.clone().work_off(device))),
             Err(job) => {
-                self.give_up(&job, "too many messages wait to be stored");
+                self.give_up(&job, "too many messages are waiting to be stored");
                 return Box::pin(std::future::ready(Err(Refused::Overloaded)));
             },
         }

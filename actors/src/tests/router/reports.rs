@@ -117,7 +117,7 @@ async fn a_shard_without_an_owner_fills_its_queue_and_not_that_of_the_others() {
         publish(&net, 1, "d", format!("[{batch}]"));
     }
     let failure = status(&net, 1).last_failure.expect("a sample");
-    assert!(failure.reason.contains("too many wait"), "{failure:?}");
+    assert!(failure.reason.contains("the queue for"), "{failure:?}");
     report(&net, 1, &other, 7);
     assert_eq!(history.values(1).await, [7.0]);
 }

@@ -69,7 +69,12 @@ async fn admit(shared: Arc<Shared>, stream: TcpStream, address: SocketAddr, plac
         _ = phase.wait_for(|phase| *phase != Phase::Running) => return,
         greeted = timeout(shared.handshake, Box::pin(greet(&shared, Socket::new(stream)))) => greeted,
     };
-    let late = |_| Err(Turned(Refusal::Timeout, "no handshake in time".to_owned()));
+    let late = |_| {
+        Err(Turned(
+            Refusal::Timeout,
+            "the handshake timed out".to_owned(),
+        ))
+    };
     let guest = match greeted.unwrap_or_else(late) {
         Ok(guest) => guest,
         Err(Turned(refusal, why)) => {
@@ -117,20 +122,22 @@ async fn greet(shared: &Shared, stream: Socket) -> Result<Guest, Turned> {
     let packet = hello::read(&mut stream)
         .await
         .map_err(|error| rubbish(error.to_string()))?
-        .ok_or_else(|| rubbish("it does not speak the link".to_owned()))?;
+        .ok_or_else(|| rubbish("the peer does not use the cluster link protocol".to_owned()))?;
     let checked = match Versions::peek(&packet).map(|theirs| shared.versions.common(theirs)) {
         Some(Some(_)) => match Hello::decode(packet) {
             Some(hello) => check(shared, &stream, &hello).map(|()| hello),
-            None => Err(rubbish("its hello is not understood".to_owned())),
+            None => Err(rubbish(
+                "the peer's hello message cannot be decoded".to_owned(),
+            )),
         },
         Some(None) => Err(Turned(
             Refusal::Version,
             format!(
-                "this node speaks versions {} to {} of the link, and none of the other's",
+                "this node supports link protocol versions {} to {}, and the peer supports none of them",
                 shared.versions.min, shared.versions.max
             ),
         )),
-        None => Err(rubbish("its hello is too short".to_owned())),
+        None => Err(rubbish("the peer's hello message is too short".to_owned())),
     };
     match checked {
         Ok(hello) => Ok(Guest::Node(stream, hello)),
@@ -152,7 +159,7 @@ fn check(shared: &Shared, stream: &TlsStream<Socket>, hello: &Hello) -> Result<(
     let identity = |why: String| Err(Turned(Refusal::Identity, why));
     if hello.cluster != shared.cluster_id {
         let why = format!(
-            "it is of cluster {:?}, this one is {:?}",
+            "the peer belongs to cluster {:?}, but this node belongs to {:?}",
             hello.cluster, shared.cluster_id
         );
         return Err(Turned(Refusal::Cluster, why));
@@ -162,7 +169,7 @@ fn check(shared: &Shared, stream: &TlsStream<Socket>, hello: &Hello) -> Result<(
         Err(error) => return identity(format!("the certificate: {error}")),
         Ok(node) if node != hello.from => {
             return identity(format!(
-                "it says it is node {}, and its certificate that it is node {node}",
+                "the peer claims to be node {}, but its certificate is for node {node}",
                 hello.from
             ));
         },
@@ -170,12 +177,12 @@ fn check(shared: &Shared, stream: &TlsStream<Socket>, hello: &Hello) -> Result<(
     }
     if hello.to != shared.me {
         return identity(format!(
-            "it looks for node {}, this is node {}",
+            "the peer expects node {}, but this is node {}",
             hello.to, shared.me
         ));
     }
     if hello.from == shared.me {
-        return identity("it has this node's own id".to_owned());
+        return identity("the peer has this node's own ID".to_owned());
     }
     if shared.banned.read().contains(&hello.from) {
         let why = format!("node {} was removed from the cluster", hello.from);

@@ -74,7 +74,7 @@ pub enum LinkError {
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
     /// The address cannot be listened on.
-    #[error("the link cannot listen on {address}: {source}")]
+    #[error("the cluster link cannot listen on {address}: {source}")]
     Bind {
         /// Which.
         address: SocketAddr,

@@ -67,11 +67,11 @@ impl End {
 impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Closed => f.write_str("the other side closed it"),
+            Self::Closed => f.write_str("the peer closed the connection"),
             Self::Farewell(why) => write!(f, "the other side is {why}"),
             Self::Reset(error) => f.write_str(error),
-            Self::Silent => f.write_str("nothing was heard for too long"),
-            Self::Protocol(what) => write!(f, "it does not speak as agreed: {what}"),
+            Self::Silent => f.write_str("the peer was silent for too long"),
+            Self::Protocol(what) => write!(f, "protocol violation: {what}"),
             Self::Cut(why) => f.write_str(why),
         }
     }
@@ -339,6 +339,6 @@ impl Conn {
             Ok(why) => *why,
             Err(_) => None,
         };
-        End::Cut(why.unwrap_or("it is not needed any more"))
+        End::Cut(why.unwrap_or("the connection is no longer needed"))
     }
 }

@@ -84,14 +84,14 @@ pub(super) async fn dial(
             None => failure,
         });
     }
-    Err(told.unwrap_or_else(|| Failure::Unreachable("it has no address".to_owned())))
+    Err(told.unwrap_or_else(|| Failure::Unreachable("the node has no address".to_owned())))
 }
 
 async fn resolve(address: &str) -> Result<Vec<SocketAddr>, Failure> {
     match timeout(RESOLVE, lookup_host(address)).await {
         Ok(Ok(found)) => Ok(found.collect()),
         Ok(Err(error)) => Err(Failure::Unreachable(error.to_string())),
-        Err(_) => Err(Failure::Unreachable("not resolved in time".to_owned())),
+        Err(_) => Err(Failure::Unreachable("the DNS lookup timed out".to_owned())),
     }
 }
 
@@ -121,7 +121,8 @@ async fn first(
             None => failure,
         });
     }
-    Err(told.unwrap_or_else(|| Failure::Unreachable("the name has no address".to_owned())))
+    Err(told
+        .unwrap_or_else(|| Failure::Unreachable("the host name resolves to no address".to_owned())))
 }
 
 /// TLS and the first words, within the time they may take.
@@ -146,8 +147,9 @@ async fn greet(
     lane: Lane,
     stream: TcpStream,
 ) -> Result<Established, Failure> {
-    let name = tls::wanted(&shared.cluster_id, peer.node)
-        .ok_or_else(|| Failure::Unreachable("its name is no DNS name".to_owned()))?;
+    let name = tls::wanted(&shared.cluster_id, peer.node).ok_or_else(|| {
+        Failure::Unreachable("the node's name is not a valid DNS name".to_owned())
+    })?;
     let connector = TlsConnector::from(Arc::clone(&shared.sides().client));
     let mut stream = connector
         .connect(name, stream)
@@ -159,7 +161,7 @@ async fn greet(
         Ok(node) => {
             return Err(Failure::Turned(
                 Refusal::Identity,
-                format!("it is node {node}"),
+                format!("the peer is node {node}"),
             ));
         },
         Err(error) => return Err(Failure::Turned(Refusal::Identity, error.to_string())),
@@ -176,7 +178,12 @@ async fn greet(
         address: *shared.address.read(),
         election_timeout: Some(shared.election_timeout),
     };
-    let rubbish = || Failure::Turned(Refusal::Rubbish, "it does not speak the link".to_owned());
+    let rubbish = || {
+        Failure::Turned(
+            Refusal::Rubbish,
+            "the peer does not use the cluster link protocol".to_owned(),
+        )
+    };
     hello::write(&mut stream, &hello.encode())
         .await
         .map_err(|error| mistrusted(&error))?;

@@ -149,7 +149,7 @@ async fn follow(
     loop {
         match Box::pin(dial(&shared, &peer, lane)).await {
             Ok((_, welcome)) if (welcome.boot, welcome.nonce) != life => {
-                peer.cut("the other side was started again");
+                peer.cut("the peer restarted");
             },
             Ok((stream, welcome)) => {
                 attempt = 0;
@@ -231,7 +231,7 @@ async fn carry(
             | Frame::Pong(_)
             | Frame::Goaway(_) => false,
         };
-        let nobody_asked = || End::Protocol("an answer nobody asked for".to_owned());
+        let nobody_asked = || End::Protocol("a response without a request".to_owned());
         let taken = if asked { Ok(()) } else { Err(nobody_asked()) };
         std::future::ready(taken)
     };

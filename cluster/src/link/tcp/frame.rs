@@ -65,11 +65,11 @@ pub(super) enum FrameError {
     Long(usize),
     #[error("a frame of {0} bytes is too short")]
     Short(usize),
-    #[error("there is no frame of kind {0}")]
+    #[error("unknown frame kind {0}")]
     Kind(u8),
-    #[error("there is no service {0}")]
+    #[error("unknown service {0}")]
     Service(u8),
-    #[error("there is no outcome {0}")]
+    #[error("unknown outcome {0}")]
     Outcome(u8),
 }
 

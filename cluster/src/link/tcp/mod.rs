@@ -107,7 +107,7 @@ impl TcpTransport {
         known.retain(|node, remote| {
             let stays = book.contains_key(node) && belongs(node);
             if !stays {
-                remote.leave("it is not in the address book any more");
+                remote.leave("the node's address is no longer known");
             }
             stays
         });

@@ -187,7 +187,7 @@ impl Remote {
     /// It has introduced itself on a connection of its own. What leads to an older life of it leads nowhere.
     pub(super) fn heard(&self, boot: Boot) {
         if self.detector.lock().heard(boot, Instant::now()) {
-            self.cut("the other side was started again");
+            self.cut("the peer restarted");
         }
         self.changed.notify_one();
         self.kick.notify_one();

@@ -63,7 +63,7 @@ impl<'a> Seat<'a> {
                 };
                 Arc::clone(older)
             };
-            older.conn.cut("a newer connection took its place");
+            older.conn.cut("a newer connection replaced this one");
             drop(older.over.subscribe().wait_for(|over| *over).await);
         }
         Seat {
@@ -130,7 +130,7 @@ impl Guest {
                 self.shared.dispatch.notice(self.from, service, body);
             },
             Frame::Answer { .. } | Frame::Ping(_) | Frame::Pong(_) | Frame::Goaway(_) => {
-                return Err(End::Protocol("an answer to no question".to_owned()));
+                return Err(End::Protocol("a response without a request".to_owned()));
             },
         }
         Ok(())

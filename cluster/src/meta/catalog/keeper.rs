@@ -91,7 +91,7 @@ impl Keeper {
             Ask::Uses(uses) => self.note_uses(uses).await,
             Ask::Seal => self.make_sealing_key().await,
             Ask::Command(_) | Ask::Observe | Ask::Order { .. } | Ask::Revoke(_) => {
-                Answer::Failed("no question about the catalog".to_owned())
+                Answer::Failed("not a catalog request".to_owned())
             },
         }
     }
@@ -182,7 +182,7 @@ impl Keeper {
         let ledger = self.groups.as_ref();
         let is_whole = self.copy.refresh(ledger);
         if !is_whole.map_err(|error| error.to_string())? {
-            return Err("the catalog is not whole here".to_owned());
+            return Err("this node's replica of the catalog is incomplete".to_owned());
         }
         let head = rows::head(ledger).map_err(|error| error.to_string())?;
         let catalog = self.copy.read(|known| known.catalog.clone());

@@ -121,7 +121,7 @@ impl Keeper {
         let mut turn: Turn<'_> = self.desk.turn(self.groups()).await?;
         let failed = |error: RowError| Answer::Failed(error.to_string());
         if !self.follow().map_err(failed)? {
-            let why = "the list of refused certificates is not whole here";
+            let why = "this node's replica of the revocation list is incomplete";
             return Err(Answer::Failed(why.to_owned()));
         }
         let mut head = rows::head(self.groups()).map_err(failed)?;

@@ -43,11 +43,11 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub enum RevocationError {
     /// Not every node would obey it.
     #[error(
-        "a node of the cluster runs release {0}, which refuses no certificates: update it first; `umbel ctl nodes` shows which"
+        "a node of the cluster runs release {0}, which does not support revocation: upgrade it first; `umbel ctl nodes` shows which"
     )]
     TooOld(Release),
     /// A bound was reached: nothing was changed.
-    #[error("the list of refused certificates is full: it holds {ORDERS_MAX} orders at most")]
+    #[error("the revocation list is full: it holds at most {ORDERS_MAX} entries")]
     Full,
     /// The meta group could not decide it.
     #[error(transparent)]

@@ -29,7 +29,7 @@ impl Handler for Receiver {
     fn request(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let hosted = self.0.upgrade();
         Box::pin(async move {
-            let hosted = hosted.ok_or("the node stops")?;
+            let hosted = hosted.ok_or("the node is stopping")?;
             let ask: Ask = wire::decode(&body).map_err(|error| error.to_string())?;
             let (Ask::Begin(which) | Ask::Piece { which, .. } | Ask::Finish { which, .. }) = &ask;
             let group = u16::try_from(which.group)
@@ -65,7 +65,7 @@ impl Group {
                 bytes,
             } => {
                 if crc32fast::hash(&bytes) != crc {
-                    return Err("a piece came damaged".to_owned());
+                    return Err("a snapshot chunk arrived damaged".to_owned());
                 }
                 let here = self
                     .machine
@@ -119,7 +119,7 @@ impl Group {
                     "snapshot received"
                 );
                 if response.vote == vote && !self.heard(vote.leader_id, taken) {
-                    return Err("the receiver stands for election".to_owned());
+                    return Err("the receiver is a candidate in an election".to_owned());
                 }
                 Ok(Answer::Done(response.vote.into()))
             },

@@ -82,8 +82,9 @@ impl Group {
             Ok(request) => request,
             Err(error) => {
                 // Never skipped: those who understand it would go on with other rows.
-                self.machine
-                    .quarantine(format!("an entry of the leader is not understood: {error}"));
+                self.machine.quarantine(format!(
+                    "cannot decode a log entry from the leader: {error}"
+                ));
                 return Answer::NotUnderstood;
             },
         };

@@ -54,7 +54,7 @@ pub enum ChangeError {
     #[error("this node does not own the shard{}", Hint(.0))]
     NotLeader(Option<NodeId>),
     /// Another change of this shard is under way.
-    #[error("another change is under way")]
+    #[error("another change is in progress")]
     Busy,
     /// A new member does not have the log in time; it goes on catching up.
     #[error("node {0} has not caught up")]
@@ -63,7 +63,7 @@ pub enum ChangeError {
     #[error("node {0} does not answer")]
     Unreachable(NodeId),
     /// The node is no voter of the shard.
-    #[error("node {0} does not vote in the shard")]
+    #[error("node {0} is not a voter of the shard")]
     NotMember(NodeId),
     /// What is asked for would leave the shard without a majority that has its data.
     #[error("the shard would be left without enough voters: {0}")]
@@ -78,7 +78,7 @@ struct Hint<'a>(&'a Option<NodeId>);
 impl fmt::Display for Hint<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Some(node) => write!(f, "; node {node} may"),
+            Some(node) => write!(f, "; the owner may be node {node}"),
             None => Ok(()),
         }
     }
@@ -148,7 +148,7 @@ impl Group {
             .try_lock()
             .map_err(|_held| ChangeError::Busy)?;
         if voters.is_empty() {
-            return Err(ChangeError::Unsafe("nobody would vote"));
+            return Err(ChangeError::Unsafe("no voter would remain"));
         }
         let deadline = Instant::now() + self.config.changes.catch_up;
         for step in 0..STEPS_MAX {
@@ -297,7 +297,7 @@ impl Group {
                 return Err(match error {
                     ChangeMembershipError::InProgress(_) => ChangeError::Busy,
                     ChangeMembershipError::EmptyMembership(_) => {
-                        ChangeError::Unsafe("nobody would vote")
+                        ChangeError::Unsafe("no voter would remain")
                     },
                     ChangeMembershipError::LearnerNotFound(missing) => {
                         ChangeError::NotMember(NodeId(missing.node_id))

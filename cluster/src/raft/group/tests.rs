@@ -275,7 +275,7 @@ async fn a_shard_that_cannot_be_rebuilt_says_what_is_missing() {
     };
     let why = wiped.refused().await;
     assert!(
-        why.contains("there is no snapshot") && why.contains("is missing"),
+        why.contains("there is no snapshot") && why.contains("are missing"),
         "{why}"
     );
 }
@@ -369,7 +369,7 @@ async fn a_batch_of_a_newer_release_stops_the_shard() {
 async fn a_batch_that_does_not_decode_stops_the_shard() {
     let why = with_entry(Bytes::from_static(&[1, 1, 255, 255])).await;
     assert!(
-        why.contains("log entry 3: the batch does not decode"),
+        why.contains("log entry 3: the batch cannot be decoded"),
         "{why}"
     );
 }

@@ -105,7 +105,7 @@ async fn a_node_that_a_group_needs_for_its_majority_is_not_removed_even_with_for
     };
     let meta = Arc::clone(&world.at(one).meta);
     let refused = meta.command(remove()).await.unwrap_err().to_string();
-    assert!(refused.contains("would have no majority"), "{refused}");
+    assert!(refused.contains("would lose quorum"), "{refused}");
     assert_eq!(meta.map().nodes[&two].state, NodeState::Active);
     let three = world.join(3).await;
     until("all hold everything", || {

@@ -39,7 +39,7 @@ fn built_in_rules_are_listed_among_the_others_and_applying_them_changes_nothing(
 #[test]
 fn a_rule_that_cannot_be_meant_is_refused_by_its_member() {
     for (spec, said) in [
-        (r#"{"by":"region"}"#, "/spec/type is needed"),
+        (r#"{"by":"region"}"#, "/spec/type is required"),
         (
             r#"{"type":"offline","above":0.1}"#,
             "/spec/above must be a whole number",
@@ -70,7 +70,7 @@ fn a_rule_that_cannot_be_meant_is_refused_by_its_member() {
         ),
         (
             r#"{"type":"node","by":"region"}"#,
-            "means nothing with the type `node`",
+            "does not apply to the type `node`",
         ),
         (r#"{"type":"metric","metric":"t"}"#, "/spec/value_above"),
         (
@@ -83,7 +83,7 @@ fn a_rule_that_cannot_be_meant_is_refused_by_its_member() {
     }
     let silence = r#"{"rule":"region","ends_at":"2027-01-31T12:00:00Z"}"#;
     assert!(refusal(Kind::Silence, silence).contains("no alert-rule `region`"));
-    assert!(refusal(Kind::Silence, "{}").contains("/spec/ends_at is needed"));
+    assert!(refusal(Kind::Silence, "{}").contains("/spec/ends_at is required"));
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn a_channel_that_cannot_work_or_would_leak_is_refused_without_its_secret() {
     for (members, said) in [
         (
             r#""type":"webhook","url":"example.com""#,
-            "/spec/url must be an address",
+            "/spec/url must be a URL",
         ),
         (
             r#""type":"webhook","url":"http://example.com""#,
@@ -120,7 +120,7 @@ fn a_channel_that_cannot_work_or_would_leak_is_refused_without_its_secret() {
         (r#""type":"mqtt","topic":"a/#""#, "/spec/topic"),
         (
             r#""type":"mqtt","topic":"a","token":"1:SECRET""#,
-            "means nothing",
+            "does not apply",
         ),
     ] {
         let refusal = refusal(Kind::Channel, &format!("{{{members}}}"));
@@ -134,7 +134,7 @@ fn a_channel_that_cannot_work_or_would_leak_is_refused_without_its_secret() {
 #[test]
 fn a_mail_goes_to_addresses_only_and_its_password_never_in_the_clear() {
     for (members, said) in [
-        (r#""to":"a@b.c, d@e.f""#, "several go into a list"),
+        (r#""to":"a@b.c, d@e.f""#, "use a list"),
         (r#""to":"x\r\nBcc: <a@b.c>""#, "/spec/to"),
         (
             r#""to":"a@b.c","tls":"none","username":"u","password":"p""#,

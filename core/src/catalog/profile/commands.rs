@@ -84,7 +84,7 @@ fn named<T>(
         return Ok(Vec::new());
     };
     if all.members().len() > most {
-        return Err(parent.fault(member, format!("has more than {most} members")));
+        return Err(parent.fault(member, format!("has more than {most} fields")));
     }
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
     let each = all.members().iter().map(|(key, _)| {
@@ -93,7 +93,7 @@ fn named<T>(
         let wrong = || {
             all.fault(
                 key,
-                format!("a name has 1 to {NAME_BYTES_MAX} of a-z A-Z 0-9 _ -"),
+                format!("a name must have 1 to {NAME_BYTES_MAX} characters of a-z A-Z 0-9 _ -"),
             )
         };
         read(&name.ok_or_else(wrong)?, &all.needed(key, Spec::object)?)
@@ -115,7 +115,7 @@ fn command(spec: &Spec<'_>, envelope: Option<&Arc<Template>>) -> Result<CommandR
     if let Some(name) = unknown_condition(&parameters) {
         return Err(spec.fault(
             "parameters",
-            format!("`needed_if` names `{name}`, which is none of them"),
+            format!("`needed_if` names `{name}`, which is not a parameter of the command"),
         ));
     }
     let known = &vocabulary(&parameters);
@@ -124,7 +124,7 @@ fn command(spec: &Spec<'_>, envelope: Option<&Arc<Template>>) -> Result<CommandR
     if written.starts_with('$') || written.contains(['+', '#']) || !written.contains("{device") {
         return Err(spec.fault(
             "topic",
-            "has to hold `{device}`, and neither a wildcard nor a leading `$`",
+            "must contain `{device}`, and must not contain a wildcard or begin with `$`",
         ));
     }
     let body = match (
@@ -134,11 +134,11 @@ fn command(spec: &Spec<'_>, envelope: Option<&Arc<Template>>) -> Result<CommandR
         (None, None) => Body::Empty,
         (None, Some(text)) => Body::Text(text),
         (Some(payload), None) => Body::Json(payload, envelope.cloned()),
-        (Some(_), Some(_)) => return Err(spec.fault("text", "excludes `payload`")),
+        (Some(_), Some(_)) => return Err(spec.fault("text", "cannot be combined with `payload`")),
     };
     let timeout = spec.span("timeout")?.unwrap_or(USUAL_TIMEOUT);
     if timeout > COMMAND_RETENTION {
-        return Err(spec.fault("timeout", "may be `7d` at most"));
+        return Err(spec.fault("timeout", "must be at most `7d`"));
     }
     Ok(CommandRule {
         description: spec.text("description")?.map(str::to_owned),
@@ -171,10 +171,7 @@ fn desired(spec: &Spec<'_>) -> Result<Option<Desired>, Fault> {
             let member = spec.text("desired")?;
             Ok(member.map(|member| Desired::Below(member.to_owned())))
         },
-        Some(_) => Err(spec.fault(
-            "desired",
-            "must be `true`, or the name of a member of the shadow",
-        )),
+        Some(_) => Err(spec.fault("desired", "must be `true`, or the name of a shadow field")),
     }
 }
 
@@ -183,7 +180,7 @@ fn parameter(name: &Name, spec: &Spec<'_>) -> Result<Parameter, Fault> {
     spec.text("description")?;
     if NAMES.contains(&name.as_str()) {
         let place = spec.pointer("");
-        let detail = format!("`{{{name}}}` has a meaning already: call the parameter otherwise");
+        let detail = format!("`{{{name}}}` is reserved: rename the parameter");
         return Err(Fault::new(place.trim_end_matches('/'), detail));
     }
     let members = |member| Ok::<_, Fault>(spec.object(member)?.map(|one| one.members().clone()));
@@ -202,7 +199,7 @@ fn parameter(name: &Name, spec: &Spec<'_>) -> Result<Parameter, Fault> {
     if !is_number && (parameter.min.is_some() || parameter.max.is_some()) {
         return Err(spec.fault(
             "type",
-            "must be `integer` or `number` where there is `min` or `max`",
+            "must be `integer` or `number` if `min` or `max` is set",
         ));
     }
     let values = spec.list("values", VALUES_MAX)?.iter();

@@ -68,13 +68,13 @@ fn rule(spec: &Spec<'_>, commands: &BTreeMap<Name, CommandRule>) -> Result<Messa
     spec.text("description")?;
     let topics = each(spec, "topics", TopicPattern::parse)?;
     if topics.is_empty() {
-        return Err(spec.fault("topics", "is needed"));
+        return Err(spec.fault("topics", "is required"));
     }
     let before = vocabulary(&topics, &[]);
     let known = &vocabulary(&topics, &NAMES);
     let device = text_template(spec, "device", &before)?;
     if device.is_some() && before.names.iter().any(|name| name == "device") {
-        return Err(spec.fault("device", "is for topics without `{device}`"));
+        return Err(spec.fault("device", "applies only to topics without `{device}`"));
     }
     let format = spec.choice("format", &FORMATS)?;
     let (payload, is_metrics) = format.unwrap_or((PayloadKind::Json, false));
@@ -139,7 +139,10 @@ fn presence(rule: &Spec<'_>, known: &Vocabulary) -> Result<Option<PresenceRule>,
     let value = spec.needed("value", |spec, member| text_template(spec, member, known))?;
     let (online, offline) = (words(&spec, "online")?, words(&spec, "offline")?);
     if online.is_empty() && offline.is_empty() {
-        return Err(spec.fault("online", "is needed, or `offline`: the words that mean it"));
+        return Err(spec.fault(
+            "online",
+            "`online` or `offline` is required: the values that indicate that state",
+        ));
     }
     Ok(Some(PresenceRule {
         value: Some(value),
@@ -174,7 +177,7 @@ fn event(spec: &Spec<'_>, known: &Vocabulary) -> Result<EventRule, Fault> {
         data: object_template(spec, "data", known)?,
     };
     if rule.is_stop && rule.id.is_empty() {
-        return Err(spec.fault("id", "is needed, to say which event ends"));
+        return Err(spec.fault("id", "is required to identify the event that ends"));
     }
     Ok(rule)
 }
@@ -183,7 +186,7 @@ fn restore(spec: &Spec<'_>, commands: &BTreeMap<Name, CommandRule>) -> Result<Ve
     each(spec, "restore", |name| {
         let mut all = commands.iter();
         let found = all.find(|(known, rule)| known.as_str() == name && rule.desired.is_some());
-        let missing = || "is no command of this profile that has `desired`".to_owned();
+        let missing = || "must be a command of this profile that has `desired`".to_owned();
         found.map(|(name, _)| name.clone()).ok_or_else(missing)
     })
 }

@@ -88,12 +88,12 @@ impl Profile {
         spec.only(&MEMBERS)?;
         spec.text("description")?;
         if name.as_str().len() > NAME_BYTES_MAX {
-            let detail = format!("the name of a profile has at most {NAME_BYTES_MAX} characters");
+            let detail = format!("a profile name can have at most {NAME_BYTES_MAX} characters");
             return Err(Fault::new("/name", detail));
         }
         let heartbeat = spec.span("heartbeat")?;
         if heartbeat.is_some_and(|every| every > HEARTBEAT_MAX) {
-            return Err(spec.fault("heartbeat", "may be `6h` at most"));
+            return Err(spec.fault("heartbeat", "must be at most `6h`"));
         }
         let naming = spec.object("device")?.as_ref().map(naming).transpose()?;
         let naming = naming.unwrap_or_default();
@@ -139,7 +139,7 @@ fn naming(spec: &Spec<'_>) -> Result<Naming, Fault> {
     spec.only(&["prefix", "case", "hex_digits", "separator"])?;
     let prefix = spec.text_up_to("prefix", 32)?;
     if prefix.is_some_and(|prefix| DeviceId::parse(prefix).is_err()) {
-        return Err(spec.fault("prefix", "may hold a-z A-Z 0-9 : _ -"));
+        return Err(spec.fault("prefix", "can contain only a-z A-Z 0-9 : _ -"));
     }
     let naming = Naming {
         prefix: prefix.unwrap_or_default().to_owned(),
@@ -150,7 +150,7 @@ fn naming(spec: &Spec<'_>) -> Result<Naming, Fault> {
     if naming.separator.is_some() && naming.hex_digits.is_none() {
         return Err(spec.fault(
             "separator",
-            "stands between pairs of digits: say `hex_digits`, too",
+            "separates pairs of digits, and requires `hex_digits`",
         ));
     }
     Ok(naming)
@@ -163,7 +163,7 @@ fn certificate(profile: &Spec<'_>, naming: &Naming) -> Result<Option<Certificate
     spec.only(&["shared", "client_ids", "other_clients"])?;
     let form = |text: &str| match Affixes::parse(text)? {
         Some(form) if form.name == "device" => Ok(form),
-        Some(_) | None => Err("has to hold `{device}`".to_owned()),
+        Some(_) | None => Err("must contain `{device}`".to_owned()),
     };
     let mut rule = CertificateRule {
         shared: words(&spec, "shared")?,
@@ -174,13 +174,12 @@ fn certificate(profile: &Spec<'_>, naming: &Naming) -> Result<Option<Certificate
         rule.client_ids.extend(form("{device}"));
     }
     if rule.shared.is_empty() && naming.prefix.is_empty() && naming.hex_digits.is_none() {
-        let detail = "would take every certificate: name the `shared` ones, or say by `device.prefix` or `device.hex_digits` \
-                      which common names are those of these devices";
+        let detail = "would match every certificate: list the `shared` certificates, or restrict the common names with \
+                      `device.prefix` or `device.hex_digits`";
         return Err(profile.fault("certificate", detail));
     }
     if rule.has_other_clients && !rule.shared.is_empty() {
-        let detail =
-            "cannot be with a shared certificate, where only the client id names the device";
+        let detail = "cannot be used with a shared certificate, because only the client ID identifies the device";
         return Err(spec.fault("other_clients", detail));
     }
     Ok(Some(rule))
@@ -195,17 +194,20 @@ fn rights(
         return Ok((Vec::new(), Vec::new()));
     };
     if !has_certificates {
-        return Err(profile.fault("policy", "holds for nobody without `certificate`"));
+        return Err(profile.fault("policy", "requires `certificate`"));
     }
     spec.only(&["publish", "subscribe"])?;
     let read = |text: &str| {
         let pattern = TopicPattern::parse(text)?;
         if pattern.names().any(|name| name != "device") {
-            return Err("only `{device}` has a value here: write `+` for any level".to_owned());
+            return Err(
+                "only the placeholder `{device}` is allowed here: write `+` for any level"
+                    .to_owned(),
+            );
         }
         if pattern.names().next().is_none() && text.contains(['+', '#']) {
             return Err(
-                "has a wildcard and no `{device}`: it would open the topics of other devices"
+                "has a wildcard and no `{device}`: it would grant access to the topics of other devices"
                     .to_owned(),
             );
         }
@@ -223,7 +225,7 @@ fn aliases(profile: &Spec<'_>) -> Result<Members, Fault> {
     };
     for (name, _) in spec.members().iter() {
         if &**name == "device" {
-            return Err(spec.fault(name, "would let one device speak for another"));
+            return Err(spec.fault(name, "would let one device impersonate another"));
         }
         spec.object(name)?;
     }
@@ -248,7 +250,7 @@ fn each<T>(
         .collect()
 }
 
-const NO_TEXT: &str = "must be a text; in YAML it needs quotes if it begins with `{`";
+const NO_TEXT: &str = "must be a string; in YAML it needs quotes if it begins with `{`";
 
 fn words(spec: &Spec<'_>, member: &str) -> Result<Vec<String>, Fault> {
     each(spec, member, |word| Ok(word.to_owned()))
@@ -297,7 +299,7 @@ fn object_template(
         {
             return Err(object.fault(
                 name,
-                "says nothing; in YAML a placeholder needs quotes: \"{/on}\"",
+                "has no value; in YAML a placeholder needs quotes: \"{/on}\"",
             ));
         }
     }

@@ -13,7 +13,7 @@ pub(super) fn of_commands(profile: &Spec<'_>, subscribe: &[TopicPattern]) -> Res
     for (name, _) in all.members().iter() {
         let command = all.needed(name, Spec::object)?;
         if is_shut(command.needed("topic", Spec::text)?, subscribe) {
-            let detail = "is outside `policy.subscribe`: no device would get it";
+            let detail = "is outside `policy.subscribe`: no device would receive it";
             return Err(command.fault("topic", detail));
         }
     }
@@ -28,7 +28,7 @@ pub(super) fn of_messages(profile: &Spec<'_>, publish: &[TopicPattern]) -> Resul
             .iter()
             .all(|topic| topic.contains("{device}") && is_shut(topic, publish))
         {
-            let detail = "are all outside `policy.publish`: no device could send there";
+            let detail = "are all outside `policy.publish`: no device could publish to them";
             return Err(rule.fault("topics", detail));
         }
     }

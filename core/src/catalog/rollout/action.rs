@@ -27,7 +27,7 @@ pub(super) fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, Fault> 
     spec.only(&ACTIONS)?;
     let mut named = spec.members().iter();
     let (Some((word, _)), None) = (named.next(), named.next()) else {
-        let detail = format!("needs exactly one of {}", ACTIONS.join(", "));
+        let detail = format!("requires exactly one of {}", ACTIONS.join(", "));
         return Err(Fault::new("/spec/action", detail));
     };
     let action = spec.needed(word, Spec::object)?;
@@ -41,7 +41,7 @@ pub(super) fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, Fault> 
             Ok(Action::Edit(action.members().clone()))
         },
         _ if action.members().is_empty() => Ok(Action::RenewCertificate),
-        _ => Err(spec.fault(word, "has no members: write `{}`")),
+        _ => Err(spec.fault(word, "takes no fields: write `{}`")),
     }
 }
 
@@ -63,11 +63,16 @@ fn job(spec: &Spec<'_>) -> Result<Action, Fault> {
     };
     let document = Json::Object(merged(&Members::default(), &said)).to_text();
     if document.len() > DOCUMENT_BYTES_MAX {
-        return Err(wrong(format!("may have {DOCUMENT_BYTES_MAX} bytes")));
+        return Err(wrong(format!(
+            "can have at most {DOCUMENT_BYTES_MAX} bytes"
+        )));
     }
     let namespace = spec.name("namespace")?;
     if !namespace.as_ref().is_none_or(is_topic_level) {
-        return Err(spec.fault("namespace", "has 1 to 64 characters of a-z A-Z 0-9 _ -"));
+        return Err(spec.fault(
+            "namespace",
+            "must have 1 to 64 characters of a-z A-Z 0-9 _ -",
+        ));
     }
     Ok(Action::Job {
         document: document.into(),

@@ -26,11 +26,11 @@ pub(super) fn stages(spec: &Spec<'_>) -> Result<Vec<Stage>, Fault> {
         stage.only(&["size", "gate"])?;
         let size = size(stage)?;
         if (size == Size::All) != (number == said.len()) {
-            let detail = "the last stage, and no other, has the size `100%`";
+            let detail = "the last stage, and only the last stage, must have the size `100%`";
             return Err(stage.fault("size", detail));
         }
         if stages.iter().any(|before| covers(before.size, size)) {
-            let detail = "counts the devices of earlier stages, too, so it has to be larger";
+            let detail = "must be larger, because it includes the devices of earlier stages";
             return Err(stage.fault("size", detail));
         }
         let gate = stage.object("gate")?.as_ref().map(gate).transpose()?;
@@ -161,7 +161,7 @@ pub(super) fn retries(spec: &Spec<'_>) -> Result<Retries, Fault> {
     let (failed, timed_out) = (times(&each, "failed")?, times(&each, "timed_out")?);
     let total = failed + timed_out;
     if total > RETRIES_MAX {
-        return Err(spec.fault("retries", format!("may be {RETRIES_MAX} together")));
+        return Err(spec.fault("retries", format!("must total at most {RETRIES_MAX}")));
     }
     Ok(Retries {
         failed,

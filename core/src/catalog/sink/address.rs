@@ -20,7 +20,7 @@ pub(super) struct Url<'a> {
 pub(super) fn url<'a>(spec: &Spec<'a>, schemes: &[(&'static str, u16)]) -> Result<Url<'a>, Fault> {
     let whole = spec.text("url")?.map(str::trim);
     let wrong = |detail: &str| spec.fault("url", detail);
-    let whole = whole.ok_or_else(|| wrong("is needed"))?;
+    let whole = whole.ok_or_else(|| wrong("is required"))?;
     let known = whole.split_once("://").and_then(|(said, rest)| {
         let is_said = |(scheme, _): &&(&str, u16)| scheme.eq_ignore_ascii_case(said);
         Some((*schemes.iter().find(is_said)?, rest))
@@ -37,7 +37,7 @@ pub(super) fn url<'a>(spec: &Spec<'a>, schemes: &[(&'static str, u16)]) -> Resul
     let (user, host) = authority.rsplit_once('@').unzip();
     if user.is_some_and(|user| user.contains(':')) {
         return Err(wrong(
-            "holds a password, which everybody who sees the sink could read: secrets have members of their own",
+            "contains a password, which every user who can read the sink would see: use the separate field for the secret",
         ));
     }
     if !whole
@@ -45,10 +45,10 @@ pub(super) fn url<'a>(spec: &Spec<'a>, schemes: &[(&'static str, u16)]) -> Resul
         .all(|byte| byte.is_ascii_graphic() && !b"#\"<>\\`".contains(&byte))
     {
         return Err(wrong(
-            "must have blanks, `#` and other special characters as `%XX`",
+            "must encode spaces, `#` and other special characters as `%XX`",
         ));
     }
-    let user = user.map(|user| unescaped(user).ok_or_else(|| wrong("has a broken `%XX`")));
+    let user = user.map(|user| unescaped(user).ok_or_else(|| wrong("has an invalid `%XX` escape")));
     Ok(Url {
         whole,
         scheme,

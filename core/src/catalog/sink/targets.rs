@@ -67,13 +67,19 @@ pub(super) fn kafka(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
     })?;
     let brokers = lists.concat();
     if brokers.is_empty() {
-        return Err(spec.fault("brokers", "is needed, like `[kafka-1:9092, kafka-2:9092]`"));
+        return Err(spec.fault(
+            "brokers",
+            "is required, like `[kafka-1:9092, kafka-2:9092]`",
+        ));
     }
     let topic = spec.text_up_to("topic", 249)?;
-    let topic = topic.ok_or_else(|| spec.fault("topic", "is needed"))?;
+    let topic = topic.ok_or_else(|| spec.fault("topic", "is required"))?;
     let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if !topic.bytes().all(is_letter) || [".", ".."].contains(&topic) {
-        return Err(spec.fault("topic", "a topic of Kafka has letters, digits and . _ -"));
+        return Err(spec.fault(
+            "topic",
+            "a Kafka topic can contain only letters, digits and . _ -",
+        ));
     }
     let format = spec.choice("format", &FORMATS)?.unwrap_or(Format::Umbel);
     let has_tls = said_tls(spec)?.unwrap_or_else(|| is_tls_usual(spec, &brokers));
@@ -100,7 +106,7 @@ fn sasl(spec: &Spec<'_>) -> Result<Option<Sasl>, Fault> {
         let detail = format!("must be one of {} to log in", MECHANISMS.join(", "));
         return Err(spec.fault("sasl", detail));
     };
-    let needed = |member| spec.fault(member, "is needed with `sasl`");
+    let needed = |member| spec.fault(member, "is required with `sasl`");
     Ok(Some(Sasl {
         mechanism,
         username: username.ok_or_else(|| needed("username"))?.to_owned(),
@@ -111,7 +117,9 @@ fn sasl(spec: &Spec<'_>) -> Result<Option<Sasl>, Fault> {
 fn ids(spec: &Spec<'_>, format: Format) -> Result<Option<NumericIds>, Fault> {
     let ids = match (spec.object("ids")?, format == Format::F2Processed) {
         (None, is_wanted) => return Ok(is_wanted.then(NumericIds::default)),
-        (Some(_), false) => return Err(spec.fault("ids", "is for the format `f2-processed`")),
+        (Some(_), false) => {
+            return Err(spec.fault("ids", "applies only to the format `f2-processed`"));
+        },
         (Some(ids), true) => ids,
     };
     ids.only(&["devices", "datapoints"])?;
@@ -138,7 +146,7 @@ pub(super) fn postgres(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
         "sslmode=disable" => Some(false),
         "sslmode=require" | "sslmode=verify-ca" | "sslmode=verify-full" => Some(true),
         _ => {
-            let detail = "may have no parameter but `sslmode` with disable, require, verify-ca or verify-full";
+            let detail = "can have only the parameter `sslmode`, with disable, require, verify-ca or verify-full";
             return Err(spec.fault("url", detail));
         },
     };
@@ -153,12 +161,13 @@ pub(super) fn postgres(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
     let schema = spec.text_up_to("schema", 63)?.unwrap_or("umbel");
     let is_letter = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
     if !schema.bytes().all(is_letter) || schema.starts_with("pg_") {
-        let detail = "must be of small letters, digits and `_`, and not begin with `pg_`";
+        let detail =
+            "must contain only lowercase letters, digits and `_`, and must not begin with `pg_`";
         return Err(spec.fault("schema", detail));
     }
     let format = spec.choice("format", FORMATS.split_at(2).0)?;
     let postgres = Postgres {
-        username: username(spec, &url)?.ok_or_else(|| spec.fault("username", "is needed"))?,
+        username: username(spec, &url)?.ok_or_else(|| spec.fault("username", "is required"))?,
         address: url.address,
         database: database.ok_or_else(|| {
             spec.fault(
@@ -188,7 +197,10 @@ fn days(spec: &Spec<'_>, member: &str) -> Result<Option<Duration>, Fault> {
 pub(super) fn webhook(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
     let url = url(spec, &[("https", 443), ("http", 80)])?;
     if url.user.is_some() {
-        return Err(spec.fault("url", "holds a login: that stands in `authorization`"));
+        return Err(spec.fault(
+            "url",
+            "must not contain credentials: put them in `authorization`",
+        ));
     }
     let authorization = secret(spec, "authorization")?;
     let is_header = |text: &str| {
@@ -227,11 +239,11 @@ pub(super) fn mqtt(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
         address: url.address,
     };
     if bridge.outbound.is_empty() && bridge.inbound.is_empty() {
-        let detail = "a bridge needs `out` or `in`, like `[{filter: \"sensors/#\"}]`";
+        let detail = "a bridge requires `out` or `in`, like `[{filter: \"sensors/#\"}]`";
         return Err(spec.fault("out", detail));
     }
     if bridge.password.is_some() && bridge.username.is_none() {
-        return Err(spec.fault("username", "is needed with `password`"));
+        return Err(spec.fault("username", "is required with `password`"));
     }
     Ok((Target::Mqtt(bridge), has_tls))
 }
@@ -240,21 +252,20 @@ fn mappings(spec: &Spec<'_>, member: &str) -> Result<Vec<Mapping>, Fault> {
     let read = |one: Spec<'_>| {
         one.only(&["filter", "strip", "prefix"])?;
         let said = one.text("filter")?;
-        let said = said.ok_or_else(|| one.fault("filter", "is needed"))?;
+        let said = said.ok_or_else(|| one.fault("filter", "is required"))?;
         let filter = filter(said).map_err(|detail| one.fault("filter", detail))?;
         let part = |member| match one.text(member)?.unwrap_or_default() {
-            text if text.contains(['+', '#']) || text.contains(char::is_control) => Err(one.fault(
-                member,
-                "must be the beginning of a topic, without wildcards",
-            )),
+            text if text.contains(['+', '#']) || text.contains(char::is_control) => {
+                Err(one.fault(member, "must be a topic prefix without wildcards"))
+            },
             text => Ok(text.to_owned()),
         };
         let (strip, prefix) = (part("strip")?, part("prefix")?);
         if !said.starts_with(&strip) {
-            return Err(one.fault("strip", "must be what `filter` begins with"));
+            return Err(one.fault("strip", "must be a prefix of `filter`"));
         }
         if said == strip && prefix.is_empty() {
-            return Err(one.fault("strip", "leaves nothing of the topic: add a `prefix`"));
+            return Err(one.fault("strip", "would leave the topic empty: add a `prefix`"));
         }
         Ok(Mapping {
             filter,
@@ -277,7 +288,7 @@ fn secret(spec: &Spec<'_>, member: &str) -> Result<Option<SecretText>, Fault> {
 fn username(spec: &Spec<'_>, url: &Url<'_>) -> Result<Option<String>, Fault> {
     match (spec.text("username")?, &url.user) {
         (Some(one), Some(other)) if one != other => {
-            Err(spec.fault("username", "is another one than in `url`"))
+            Err(spec.fault("username", "differs from the user name in `url`"))
         },
         (one, other) => Ok(one.map(str::to_owned).or_else(|| other.clone())),
     }
@@ -300,7 +311,7 @@ fn tls_of_scheme(spec: &Spec<'_>, url: &Url<'_>, secure: &str) -> Result<bool, F
         Some(said) if said != is_on => Err(spec.fault("tls", "contradicts the scheme of `url`")),
         None if !is_on && !url.address.is_loopback() => {
             let detail = format!(
-                "others could listen: use `{secure}://`, or say `tls: false` if the network is trusted"
+                "is not encrypted: use `{secure}://`, or set `tls: false` if the network is trusted"
             );
             Err(spec.fault("url", detail))
         },

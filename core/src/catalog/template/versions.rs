@@ -49,7 +49,7 @@ pub struct Versions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum VersionError {
     /// There are too many.
-    #[error("a template has {VERSIONS_MAX} versions at most: delete one first")]
+    #[error("a template can have at most {VERSIONS_MAX} versions: delete one first")]
     Full,
     /// There is none of this number.
     #[error("the template has no version {0}")]
@@ -100,13 +100,13 @@ impl Versions {
         for entry in &entries {
             entry.only(&["number", "made_at", "document"])?;
             let number = number(entry, "number")?
-                .ok_or_else(|| entry.fault("number", "must be there: the number of the version"))?;
+                .ok_or_else(|| entry.fault("number", "is required: the version number"))?;
             if all.iter().any(|one| one.number == number) {
-                return Err(entry.fault("number", "is that of another version"));
+                return Err(entry.fault("number", "is already used by another version"));
             }
             let document = entry.members().get("document").cloned();
             if document.is_none() && holding.replace(number).is_some() {
-                let detail = "must be there: only one version has that of the template";
+                let detail = "is required: only one version can use the template's own document";
                 return Err(entry.fault("document", detail));
             }
             all.push(Version {
@@ -116,14 +116,15 @@ impl Versions {
             });
         }
         let holding = holding.ok_or_else(|| {
-            let detail = "the version whose document is that of the template is missing: it has a number only";
+            let detail =
+                "one version must have no `document`, so that it uses the template's own document";
             spec.fault("versions", detail)
         })?;
         all.sort_by_key(|one| one.number);
         let last = all.last().map_or(0, |last| last.number);
         let next = next.unwrap_or_else(|| last.saturating_add(1));
         if next <= last {
-            let detail = "must be above the numbers of all versions";
+            let detail = "must be greater than all version numbers";
             return Err(spec.fault("next_version", detail));
         }
         Ok(Self { all, holding, next })
@@ -209,7 +210,8 @@ fn number(spec: &Spec<'_>, member: &str) -> Result<Option<u64>, Fault> {
     } else {
         None
     };
-    let number = number.ok_or_else(|| spec.fault(member, "must be a whole number from 1"))?;
+    let number =
+        number.ok_or_else(|| spec.fault(member, "must be a whole number of at least 1"))?;
     Ok(Some(number))
 }
 

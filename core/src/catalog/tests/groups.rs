@@ -29,7 +29,7 @@ fn groups_stand_below_each_other_and_never_below_themselves() {
     for parent in ["building", "room", "floor"] {
         let (pointer, detail) = fault(world.put(Kind::Group, "building", &below(parent)));
         assert_eq!(pointer, "/spec/parent");
-        assert!(detail.contains("above itself"), "{detail}");
+        assert!(detail.contains("own ancestor"), "{detail}");
     }
     for level in 3..7 {
         let parent = if level == 3 {

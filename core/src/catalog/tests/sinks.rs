@@ -110,11 +110,11 @@ const MISTAKES: &[(&str, &str, &str)] = &[
         "topics/0",
         "wildcard",
     ),
-    (r#""type":"mqtt","url":"mqtts://h""#, "out", "needs"),
+    (r#""type":"mqtt","url":"mqtts://h""#, "out", "requires"),
     (
         r#""type":"mqtt","url":"mqtts://h","in":[{"filter":"a/#","strip":"b/"}]"#,
         "in/0/strip",
-        "begins",
+        "prefix",
     ),
 ];
 
@@ -227,7 +227,7 @@ fn a_secret_is_sealed_for_its_destination_and_kept_while_that_stays() {
     world.apply(Verb::Merge, r#"{"paused":true}"#).unwrap();
     assert!(world.opened().unwrap().contains(r#""secret":"hush""#));
     let copied = world.apply(Verb::Replace, &HOOK.replace("hush", stored));
-    assert!(fault(copied).1.contains("not a sealed one"));
+    assert!(fault(copied).1.contains("not an encrypted one"));
 }
 
 #[test]

@@ -125,7 +125,7 @@ fn a_policy_for_devices_can_be_that_of_a_template_and_not_of_a_role() {
     let wider = allowing("all/${iot:Connection.Thing.ThingName}");
     world.put(Kind::Policy, "lamps", &wider).unwrap();
     let (_, why) = fault(world.put(Kind::Role, "lamps", r#"{"policy":"lamps"}"#));
-    assert!(why.contains("none for apps"), "{why}");
+    assert!(why.contains("not valid for apps"), "{why}");
     let site = change(Kind::Site, "hq", Verb::Create("{}".to_owned()));
     world.decide(&site).unwrap();
     let versions = change(Kind::Site, "hq", Verb::Revise(Revise::Attach));

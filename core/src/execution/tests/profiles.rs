@@ -94,7 +94,7 @@ fn only_a_command_that_says_so_waits_for_a_device_that_is_offline() {
         world
             .order("d", "bep", &json!({}))
             .unwrap_err()
-            .contains("there are beep")
+            .contains("expected one of beep")
     );
     assert_eq!(world.statuses().len(), 3);
 }

@@ -26,7 +26,7 @@ const DOCUMENTS: &[(&str, &str)] = &[
     ),
     (
         r#"{"version":"2012-10-17","Statement":[]}"#,
-        "no element version; there are Version",
+        "unknown element version; expected one of Version",
     ),
     (
         r#"{"Version":"2012-10-17","Statement":7}"#,
@@ -41,7 +41,7 @@ const DOCUMENTS: &[(&str, &str)] = &[
 const STATEMENTS: &[(&str, &str)] = &[
     (
         r#"{"Effect":"Deny","Action":"*","Resources":"*"}"#,
-        "no element Resources; there are",
+        "unknown element Resources; expected one of",
     ),
     (
         r#"{"Effect":"deny","Action":"*","Resource":"*"}"#,
@@ -70,7 +70,7 @@ const STATEMENTS: &[(&str, &str)] = &[
     ),
     (
         r#"{"Effect":"Allow","Action":[1],"Resource":"*"}"#,
-        "Action 1: must be a text",
+        "Action 1: must be a string",
     ),
     (
         r#"[{"Effect":"Allow","Action":"*","Resource":"*"},{"Effect":"Deny","Action":"*"}]"#,
@@ -125,13 +125,9 @@ const IDLE: &[(&str, &str, &str)] = &[
     (
         r#""iot:Publish""#,
         r#""arn:aws:iot:r:1:topics/a""#,
-        "no such kind of resource",
+        "unknown resource type",
     ),
-    (
-        r#""iot:Publish""#,
-        r#""Topic/a""#,
-        "no such kind of resource",
-    ),
+    (r#""iot:Publish""#, r#""Topic/a""#, "unknown resource type"),
     (r#""iot:Publish""#, r#""topic""#, "`kind/name`"),
     (
         r#""iot:Publish""#,
@@ -157,7 +153,7 @@ const IDLE: &[(&str, &str, &str)] = &[
     (
         r#""iot:Subscribe""#,
         r#""topic/secret""#,
-        "judged on topicfilter/",
+        "applies to topicfilter/",
     ),
     (
         r#"["iot:Publish","iot:Subscribe"]"#,
@@ -172,14 +168,18 @@ const IDLE: &[(&str, &str, &str)] = &[
     (
         r#""iot:Subscribe""#,
         r#""topicfilter/$share/g/a""#,
-        "leave `$share/GROUP/` out",
+        "remove `$share/GROUP/`",
     ),
     (
         r#""iot:ListRetainedMessages""#,
         r#""topic/*""#,
-        "judged on `*`",
+        "the Resource `*`",
     ),
-    (r#""iot:GetThingShadow""#, r#""thing/a b""#, "can match one"),
+    (
+        r#""iot:GetThingShadow""#,
+        r#""thing/a b""#,
+        "can match that",
+    ),
 ];
 
 #[test]
@@ -214,8 +214,12 @@ fn what_policies_of_aws_allow_besides_is_taken() {
         parse(&text, Subject::Device).expect(&text);
     }
     for (action, resource, part) in [
-        (r#""iot:Publish""#, r#""topicfilter/a""#, "judged on topic/"),
-        (r#""iot:Publish""#, r#""topics/a""#, "no such kind"),
+        (
+            r#""iot:Publish""#,
+            r#""topicfilter/a""#,
+            "applies to topic/",
+        ),
+        (r#""iot:Publish""#, r#""topics/a""#, "resource type"),
         (r#""iot:Receivee""#, r#""*""#, "did you mean iot:Receive?"),
     ] {
         let error = refusal(&statement("Allow", action, resource));
@@ -235,7 +239,7 @@ fn apps_have_no_thing() {
         .map(drop)
         .expect_err("apps have not")
         .to_string();
-    assert!(error.contains("these have: ${iot:ClientId}"), "{error}");
+    assert!(error.contains("variables: ${iot:ClientId}"), "{error}");
 }
 
 #[test]

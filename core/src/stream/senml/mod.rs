@@ -75,12 +75,12 @@ pub(super) fn of_json(
     flaw: &mut Flaw,
 ) -> Result<(), DecodeError> {
     if !text.starts_with('[') {
-        return Err(wrong("a pack is an array of records"));
+        return Err(wrong("a pack must be an array of records"));
     }
     let mut pack = Pack::new(base_name, now, flaw);
     json::each(text, &mut |_, record| {
         if !record.starts_with('{') {
-            return Err(wrong("a record is an object"));
+            return Err(wrong("a record must be an object"));
         }
         json::each(record, &mut |label, value| {
             let value = match value {
@@ -145,14 +145,16 @@ impl<'a, 'f> Pack<'a, 'f> {
                 return self.field(label, Value::Number(number));
             },
             ("bver", Value::Number(version)) if version <= VERSION => {},
-            ("bver", _) => return Err(wrong("only versions up to 10 are known")),
+            ("bver", _) => return Err(wrong("only versions up to 10 are supported")),
             ("bn" | "bt" | "bv" | "bs" | "n" | "t" | "v" | "vb" | "s", _) => {
-                return Err(wrong(format!("`{label}` has a value of another type")));
+                return Err(wrong(format!("`{label}` has a value of the wrong type")));
             },
             // 4.4
             _ if label.ends_with('_') => {
                 let label = shown(label);
-                return Err(wrong(format!("`{label}` has to be understood, and is not")));
+                return Err(wrong(format!(
+                    "`{label}` is a must-understand field that is not supported"
+                )));
             },
             _ => {},
         }

@@ -322,7 +322,7 @@ async fn each_member_that_is_described_is_known_and_no_other() {
             .as_str()
             .expect("text")
             .to_owned();
-        let known = detail.rsplit_once("there are ").expect("a list").1;
+        let known = detail.rsplit_once("expected one of ").expect("a list").1;
         let mut known: Vec<_> = known.split(", ").collect();
         known.sort_unstable();
         described.sort_unstable();

@@ -115,11 +115,11 @@ async fn a_mistake_in_a_query_is_named_by_its_column() {
     for (query, detail) in [
         (
             "state:offline%20AND%20sit:hq",
-            "column 19: there is no field `sit`; did you mean `site`?",
+            "column 19: unknown field `sit`; did you mean `site`?",
         ),
         (
             "thingId:1.2",
-            "column 1: devices cannot be asked for their `thingId` yet",
+            "column 1: devices cannot be queried by `thingId` yet",
         ),
     ] {
         let answer = api.get(&format!("/api/v1/devices?q={query}")).await;

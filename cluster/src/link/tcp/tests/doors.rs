@@ -96,7 +96,7 @@ async fn t33_the_certificate_of_one_node_does_not_speak_for_another() {
     let Reply::Refused { why, .. } = reply(&mut stream, &hello()).await else {
         panic!("C speaks for B");
     };
-    assert!(why.contains("it says it is node 2"), "{why}");
+    assert!(why.contains("claims to be node 2"), "{why}");
     assert_eq!(a.refusals(Refusal::Identity), 1);
     let stolen = TcpConfig {
         credentials: authority.node(CLUSTER, B),
@@ -219,14 +219,14 @@ async fn who_looks_for_another_node_or_has_our_own_id_is_told() {
     let mut lost = hello();
     lost.to = C;
     let why = refusal(&a, &authority, &lost).await;
-    assert!(why.contains("looks for"), "{why}");
+    assert!(why.contains("expects node"), "{why}");
     let mut twin = hello();
     twin.from = A;
     let mut stream = connect(&a, &authority.node(CLUSTER, A), A).await;
     let Reply::Refused { why, .. } = reply(&mut stream, &twin).await else {
         panic!("it is let in");
     };
-    assert!(why.contains("own id"), "{why}");
+    assert!(why.contains("own ID"), "{why}");
 }
 
 #[tokio::test]
