@@ -208,7 +208,7 @@ impl Team {
             &["delete", "site", "plant"],
             &["kick", "lamp"],
         ] {
-            refused(&self.viewer.ctl(change), "victor has no right to");
+            refused(&self.viewer.ctl(change), "victor has no permission to");
         }
         refused(&self.viewer.ctl(&["get", "users"]), "(403)");
         refused(&self.viewer.ctl(&["audit"]), "(403)");

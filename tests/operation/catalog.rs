@@ -208,7 +208,7 @@ fn a_list_says_what_the_file_of_a_node_defines_and_what_it_hides() {
     let missing = ctl(&node, &["get", "policy", "app"]);
     assert_eq!(missing.code, Some(3), "{missing:?}");
     assert!(
-        missing.error.contains("of node 1 stands in "),
+        missing.error.contains("node 1 defines it in "),
         "{missing:?}"
     );
 }

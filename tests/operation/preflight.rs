@@ -333,5 +333,5 @@ fn a_certificate_that_was_copied_in_part_is_told_in_words() {
     let site = Site::new();
     let whole = fs::read_to_string(site.path("ca/server.pem")).unwrap();
     site.write("ca/server.pem", &whole.as_bytes()[..whole.len() / 2]);
-    site.refused("was it copied whole?");
+    site.refused("copied completely");
 }

@@ -51,8 +51,11 @@ fn refusals_of_every_door_are_listed_with_their_cause() {
         "umbel token create eyes --user admin --role viewer 2>/dev/null",
     );
     let refused = est(&node, &format!("-u any:{}", viewer.trim()), 1);
-    assert_eq!(refused, "token:eyes has no right to write devices\n403 ");
-    logged(&node, "est", "AccessDenied", "no right");
+    assert_eq!(
+        refused,
+        "token:eyes has no permission to write devices\n403 "
+    );
+    logged(&node, "est", "AccessDenied", "no permission");
 
     done(&node, "umbel ctl certificate revoke factory/batch-7.pem");
     assert_ne!(publish(&node, "box", "factory/batch-7").code, Some(0));

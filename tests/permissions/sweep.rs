@@ -235,7 +235,7 @@ impl Intruder {
                         let answer = self.fleet.ask(&self.token, &method, &path, &body);
                         self.inspect((&method, &path), &answer);
                         // The guard rejects these before it reads the body.
-                        if answer.status == 404 || answer.text().contains("has no right to") {
+                        if answer.status == 404 || answer.text().contains("has no permission to") {
                             break;
                         }
                     }

@@ -230,7 +230,7 @@ def files(dev: Dev) -> None:
         (RECORDING[:-30], 400, "ZIP"),
         (archive(("a\\..\\..\\x.jpg", JPEG)), 400, ".."),
         (archive((link, b"elsewhere")), 400, "link"),
-        (archive(("720p/1.ts", b"a"), ("720p/1.ts", b"b")), 400, "one name"),
+        (archive(("720p/1.ts", b"a"), ("720p/1.ts", b"b")), 400, "same name"),
         (archive(*((f"720p/{n}.ts", b"a") for n in range(30_000))), 413, "entries"),
         (bomb(3 << 30), 413, "unpacks"),
         (bomb(1000), 400, ""),

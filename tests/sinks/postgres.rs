@@ -260,7 +260,7 @@ fn with_timescale_the_table_is_a_hypertable_with_policies() {
         status["last_error"]["detail"]
             .as_str()
             .unwrap()
-            .contains("did not take a policy"),
+            .contains("did not accept a policy"),
         "{status}"
     );
 }

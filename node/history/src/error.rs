@@ -12,7 +12,7 @@ pub(crate) enum FileError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Sqlite(#[from] rusqlite::Error),
-    #[error("it is no history file of a format that this release knows")]
+    #[error("not a history file, or a format that this release does not support")]
     Format,
     #[error("a row does not match its checksum")]
     Checksum,

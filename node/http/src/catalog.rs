@@ -22,13 +22,13 @@ pub enum Refused {
     #[error(transparent)]
     Forbidden(#[from] Escalation),
     /// Too few nodes answer to decide it: nothing was changed.
-    #[error("no majority of the cluster answers, so nothing can be decided")]
+    #[error("the cluster has no quorum, so it cannot accept changes")]
     NoQuorum,
     /// The disk of the node that decides is full: nothing was changed.
-    #[error("the disk is full; changes are refused until there is space")]
+    #[error("the disk is full; changes are rejected until space is available")]
     StorageFull,
     /// Nobody said in time whether it was done.
-    #[error("nobody said in time whether it was done")]
+    #[error("the request timed out: the change may or may not have been applied")]
     Unknown,
     /// This node has too much to do: nothing was changed.
     #[error("{0}")]

@@ -138,7 +138,7 @@ impl Edge {
         let is_probe = PROBES.contains(&parts.uri.path());
         if self.limits.local_names_only && !is_probe && !is_local(&parts.uri, &parts.headers) {
             return Err(Problem::new(Kind::Forbidden).with_detail(
-                "this API answers to an address or to localhost only; see `open_to_network` in [http]",
+                "the Host header must be an IP address or localhost; see `open_to_network` in [http]",
             ));
         }
         let _slot = self.slot(&mut parts).await?;
@@ -185,8 +185,9 @@ impl Edge {
             },
             Err(_elapsed) => {
                 tracing::warn!(request = id, "an HTTP request timed out");
-                Err(Problem::new(Kind::OutcomeUnknown)
-                    .with_detail("no answer in time; whether something was changed is not known"))
+                Err(Problem::new(Kind::OutcomeUnknown).with_detail(
+                    "the request timed out: a change may or may not have been applied",
+                ))
             },
         }
     }
@@ -229,7 +230,7 @@ impl Edge {
             Ok(Err(_broken)) => Err(Problem::invalid(
                 "#",
                 "incomplete",
-                "the body ended before its end",
+                "the request body is incomplete",
             )),
             Err(_elapsed) => Err(Problem::new(Kind::RequestTimeout)),
         }

@@ -208,7 +208,7 @@ pub enum Unsigned {
     #[error("{0}")]
     Nobody(String),
     /// There is none of this name.
-    #[error("there is no authority `{0}` that signs")]
+    #[error("there is no signing CA `{0}`")]
     Unknown(Name),
     /// It could not be written down that it was signed.
     #[error(transparent)]

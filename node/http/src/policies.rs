@@ -76,7 +76,7 @@ async fn change(
     let mut attempts = 0;
     loop {
         let Some(known) = certificates.get(id).await? else {
-            let why = format!("nothing is known of the certificate {id}");
+            let why = format!("the certificate {id} is unknown");
             return Err(Refused::Nothing(why));
         };
         let mut policies = known.policies.clone();

@@ -121,46 +121,46 @@ impl Kind {
     /// The kind in words.
     pub(crate) const fn title(self) -> &'static str {
         match self {
-            Self::InvalidRequest => "The request is not valid",
-            Self::Unauthorized => "Who asks is not known",
+            Self::InvalidRequest => "Invalid request",
+            Self::Unauthorized => "Authentication required",
             Self::Forbidden => "Not allowed",
             Self::NotFound => "Not found",
             Self::MethodNotAllowed => "Method not allowed",
-            Self::RequestTimeout => "The request took too long to arrive",
-            Self::Conflict => "In conflict with the current state",
-            Self::PreconditionFailed => "The condition of the request does not hold",
+            Self::RequestTimeout => "Request timeout",
+            Self::Conflict => "Conflict with the current state",
+            Self::PreconditionFailed => "Precondition failed",
             Self::TooLarge => "Too large",
             Self::UnsupportedMediaType => "Unsupported media type",
             Self::TooManyRequests => "Too many requests",
             Self::HeadersTooLarge => "Headers too large",
-            Self::Internal => "A fault of the server",
+            Self::Internal => "Internal server error",
             Self::Overloaded => "Overloaded",
-            Self::NotOwner => "The owner of this device is changing",
-            Self::NoQuorum => "Too few nodes answer",
+            Self::NotOwner => "The shard owner is changing",
+            Self::NoQuorum => "No quorum",
             Self::StorageFull => "The disk is full",
             Self::Quarantined => "The device is quarantined",
             Self::Stopping => "The node is stopping",
-            Self::OutcomeUnknown => "Whether it was done is not known",
-            Self::IdentityProvider => "The identity provider does not answer as it should",
+            Self::OutcomeUnknown => "Outcome unknown",
+            Self::IdentityProvider => "Identity provider error",
         }
     }
 
     /// What the caller can do about it.
     pub(crate) const fn advice(self) -> &'static str {
         match self {
-            Self::InvalidRequest => "Correct what `errors` names and send it again.",
+            Self::InvalidRequest => "Correct the fields listed in `errors` and retry.",
             Self::Unauthorized => {
-                "Log in, or send a token that is still good; `detail` says what is wrong with the one you sent."
+                "Log in, or send a valid token. `detail` says why the credentials were rejected."
             },
             Self::Forbidden => {
-                "The caller may not do this, or the device is not on the list of admitted devices."
+                "The caller lacks the permission, or the device is not on the list of admitted devices."
             },
-            Self::NotFound => "There is nothing of this name. Names are case-sensitive.",
+            Self::NotFound => "No resource has this name. Names are case-sensitive.",
             Self::MethodNotAllowed => "Use one of the methods in the `Allow` header.",
             Self::RequestTimeout => "Nothing was changed. Send the body without pauses.",
-            Self::Conflict => "Read the resource again and decide anew.",
+            Self::Conflict => "Read the resource again, and retry if the change still applies.",
             Self::PreconditionFailed => {
-                "Somebody else changed the resource. Read it again and decide anew."
+                "Another request changed the resource. Read it again, and retry if the change still applies."
             },
             Self::TooLarge => {
                 "The body, or the document it would produce, exceeds its limit. Nothing was changed."
@@ -168,24 +168,24 @@ impl Kind {
             Self::UnsupportedMediaType => {
                 "Send `application/json`, or `application/merge-patch+json` with PATCH, in UTF-8."
             },
-            Self::TooManyRequests => "Wait as long as `Retry-After` says.",
+            Self::TooManyRequests => "Retry after the delay in `Retry-After`.",
             Self::HeadersTooLarge => "Send fewer or shorter headers.",
             Self::Internal => "Report it with the request id in `instance`.",
             Self::Overloaded | Self::NotOwner => {
-                "Wait as long as `Retry-After` says. Nothing was changed."
+                "Retry after the delay in `Retry-After`. Nothing was changed."
             },
             Self::NoQuorum => {
-                "Wait as long as `Retry-After` says. It works again when enough nodes are back: see \
-                 /api/v1/cluster/shards."
+                "Retry after the delay in `Retry-After`. Requests succeed again when a \
+                 quorum of nodes is back: see /api/v1/cluster/shards."
             },
             Self::StorageFull => {
-                "Reads go on. Writes work again, without a restart, when there is space."
+                "Reads continue. Writes resume without a restart when space is available."
             },
-            Self::Quarantined => "Its actor failed again and again. See /api/v1/quarantine.",
-            Self::Stopping => "Use another node, or wait as long as `Retry-After` says.",
+            Self::Quarantined => "The device's actor failed repeatedly. See /api/v1/quarantine.",
+            Self::Stopping => "Use another node, or retry after the delay in `Retry-After`.",
             Self::OutcomeUnknown => {
-                "It was done once or not at all, as when a node fails while it works. With `Retry-After` the request may be \
-                 sent again as it is: doing it twice is doing it once. Without, look first whether it was done."
+                "The request was applied once or not at all, for example because a node failed. If the response has `Retry-After`, the \
+                 request is idempotent and you can retry it. Otherwise, first check whether it was applied."
             },
             Self::IdentityProvider => {
                 "Log in with a password, or try again later; `detail` says what is wrong."
@@ -331,8 +331,10 @@ impl Problem {
     /// A condition of the request that does not hold.
     pub(crate) fn precondition_failed(header: &str, current: Option<u64>) -> Self {
         let detail = match current {
-            Some(version) => format!("{header} does not hold: the current version is {version}"),
-            None => format!("{header} does not hold: there is no such resource"),
+            Some(version) => {
+                format!("{header} precondition failed: the current version is {version}")
+            },
+            None => format!("{header} precondition failed: there is no such resource"),
         };
         Self {
             current,
@@ -362,39 +364,36 @@ impl Problem {
 impl From<Refused> for Problem {
     fn from(refused: Refused) -> Self {
         let (kind, detail) = match refused {
-            Refused::Overloaded => (
-                Kind::Overloaded,
-                "the shard of this device has too much to do",
-            ),
+            Refused::Overloaded => (Kind::Overloaded, "the shard of this device is overloaded"),
             Refused::TooManyInFlight => (
                 Kind::TooManyRequests,
                 "too many requests in flight for this device",
             ),
             // No request over HTTP names a connection.
             Refused::NotOwner | Refused::Superseded => {
-                (Kind::NotOwner, "the owner of the device is changing")
+                (Kind::NotOwner, "the shard owner of the device is changing")
             },
             Refused::Unavailable => (
                 Kind::NoQuorum,
-                "nobody who owns the device can be reached: it moves, or too few nodes answer",
+                "the device's shard has no reachable owner: ownership is moving, or quorum is lost",
             ),
             Refused::StorageFull => (
                 Kind::StorageFull,
-                "the disk of the device's owner is full, or those of most nodes that keep copies; writes are refused until there \
-                 is space",
+                "the disk is full on the shard owner or on most replicas; writes \
+                 are rejected until space is available",
             ),
             Refused::Quarantined => (Kind::Quarantined, "the device is quarantined"),
             Refused::Stopping => (Kind::Stopping, "the node is stopping"),
             // As usual when an owner goes.
             Refused::Unknown | Refused::Restarting => (
                 Kind::OutcomeUnknown,
-                "whether it was done is not known: a node went, failed, or took too long",
+                "the request may or may not have been applied: a node left, failed or timed out",
             ),
             Refused::NotListed => (
                 Kind::Forbidden,
                 "the device is not on the list of admitted devices",
             ),
-            Refused::TooLarge => (Kind::TooLarge, "what would be stored exceeds its limit"),
+            Refused::TooLarge => (Kind::TooLarge, "the data to store exceeds its size limit"),
             Refused::Unreadable => {
                 // The cause is for the log, not for the caller.
                 tracing::warn!(%refused, "an HTTP request failed");
@@ -410,10 +409,10 @@ impl From<EditError> for Problem {
         match error {
             EditError::Refused(refused) => refused.into(),
             EditError::NotFound => {
-                Self::new(Kind::NotFound).with_detail("there is nothing of this name")
+                Self::new(Kind::NotFound).with_detail("no resource has this name")
             },
             EditError::Exists => {
-                Self::new(Kind::Conflict).with_detail("there is one of this name already")
+                Self::new(Kind::Conflict).with_detail("a resource with this name already exists")
             },
             EditError::PreconditionFailed { revision } => {
                 Self::precondition_failed("If-Match", Some(revision))

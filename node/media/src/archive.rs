@@ -31,7 +31,7 @@ const PNG: &[u8] = b"\x89PNG";
 #[derive(Debug, Error)]
 pub enum ArchiveError {
     /// It cannot be read.
-    #[error("it is no whole ZIP archive: {0}")]
+    #[error("not a complete ZIP archive: {0}")]
     Damaged(String),
     /// One entry spoils it.
     #[error("the entry {name:?} {why}")]
@@ -109,7 +109,7 @@ fn survey(
         return Err(ArchiveError::TooManyEntries);
     }
     if archive.has_duplicate_names() {
-        return Err(damaged("two entries have one name"));
+        return Err(damaged("two entries have the same name"));
     }
     let (mut wanted, mut bytes) = (BTreeMap::new(), 0_u64);
     for index in 0..archive.len() {
@@ -129,14 +129,14 @@ fn survey(
             _ if file.is_symlink() => return Err(refused("is a symbolic link")),
             None => {},
             Some(Entry::Key) if file.size() != KEY_BYTES => {
-                return Err(refused("is no key of 16 bytes"));
+                return Err(refused("is not a key of 16 bytes"));
             },
             Some(_) if file.size() == 0 => {},
             Some(Entry::Picture) if wanted.contains_key(&Entry::Picture) => {},
             Some(Entry::Picture) if file.size() > PICTURE_BYTES_MAX => {
                 return Err(refused("is a picture of more than 10 MiB"));
             },
-            Some(entry) if wanted.contains_key(&entry) => return Err(refused("is there twice")),
+            Some(entry) if wanted.contains_key(&entry) => return Err(refused("appears twice")),
             Some(entry) => wanted.extend([(entry, index)]),
         }
     }
@@ -170,7 +170,7 @@ fn copy(
             Some(0) if read == 0 => return Ok(()),
             Some(left) if read > 0 => left,
             Some(_) | None => {
-                let why = "has another size than the archive says";
+                let why = "does not have the size that the archive declares";
                 return Err(ArchiveError::Entry { name, why });
             },
         };
@@ -322,15 +322,15 @@ mod tests {
             (zip(&[("a\\..\\..\\x.jpg", b"b")]), "has `..`"),
             (link.finish().unwrap().into_inner(), "symbolic link"),
             (zip(&[("720p/1.ts", b"a"), ("/720p/01.ts", b"b")]), "twice"),
-            (forged(two.clone(), b"2.ts", b"1.ts"), "one name"),
+            (forged(two.clone(), b"2.ts", b"1.ts"), "same name"),
             (many(501), "more than 500 entries"),
             (many(5000), "more than 500 entries"),
             (zip(&[("720p/1.ts", &vec![0; 2 << 20])]), "unpacks to more"),
             (zip(&[("aes.key", b"short")]), "16 bytes"),
             (zip(&[("notes.txt", b"x")]), "neither"),
             (zip(&[KEY, ("720p/clip.ts", b"x")]), "its number"),
-            (two[..two.len() / 2].to_vec(), "no whole ZIP"),
-            (vec![1; 3 << 20], "no whole ZIP"),
+            (two[..two.len() / 2].to_vec(), "complete ZIP"),
+            (vec![1; 3 << 20], "complete ZIP"),
         ] {
             let (why, written) = refused(&file);
             assert!(why.contains(cause) && written == 0, "{cause}: {why}");

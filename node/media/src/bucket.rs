@@ -66,7 +66,7 @@ impl Bucket {
         } else {
             UrlStyle::Path
         };
-        let url = endpoint.parse().map_err(|_malformed| "it is no URL")?;
+        let url = endpoint.parse().map_err(|_malformed| "not a valid URL")?;
         let bucket = rusty_s3::Bucket::new(url, style, name.to_owned(), region.to_owned());
         Ok(Self {
             address: bucket.map_err(|why| why.to_string())?,
@@ -148,7 +148,7 @@ impl Client {
         let answer = self.call(attempt, small(bytes)).await?;
         if answer.is_cut || answer.body.len() != bytes {
             return Err(failed(
-                "it answers with other bytes than those asked for".to_owned(),
+                "the response does not match the requested byte range".to_owned(),
             ));
         }
         Ok(answer.body)

@@ -12,19 +12,19 @@ pub enum MediaError {
     #[error("the file exceeds {0} bytes")]
     TooLarge(u64),
     /// There is no room, for this reason.
-    #[error("there is no room for media on this node: {0}")]
+    #[error("there is no space for media on this node: {0}")]
     Full(&'static str),
     /// Its sender went away, or fell silent.
-    #[error("the body ended before its end, or paused for too long")]
+    #[error("the request body is incomplete, or paused for too long")]
     Incomplete,
     /// It lies on this node, which does not answer.
-    #[error("the file lies on node {0}, which does not answer")]
+    #[error("the file is stored on node {0}, which does not answer")]
     Away(NodeId),
     /// It is not where its event says.
-    #[error("the file is not there any more")]
+    #[error("the file no longer exists")]
     Gone,
     /// The disk failed.
-    #[error("the folder of media: {0}")]
+    #[error("media directory: {0}")]
     Io(String),
     /// The S3-compatible store did.
     #[error("the S3 store: {0}")]

@@ -252,7 +252,7 @@ impl Inner {
             return Ok(());
         }
         self.release(bytes);
-        Err(full("they take all of `media.max_size`"))
+        Err(full("media files have reached `media.max_size`"))
     }
 
     pub(crate) fn release(&self, bytes: u64) {
@@ -265,7 +265,7 @@ impl Inner {
             return Ok(());
         }
         Err(full(
-            "the rest of the disk is for devices and their shadows",
+            "the remaining disk space is reserved for devices and their shadows",
         ))
     }
 

@@ -92,7 +92,7 @@ impl BrokerAdmission {
             connect.client_id = Broker::assign_client_id();
         } else if connect.client_id.starts_with(RESERVED) {
             // such a client could pass for the HTTP edge, which publishes as `$http`
-            let words = "client ids that begin with `$` are the server's own";
+            let words = "client ids that begin with `$` are reserved for the server";
             return Err(refused(ReasonCode::ClientIdentifierNotValid, words).into());
         }
         let shown = Credentials {
@@ -147,7 +147,7 @@ impl BrokerAdmission {
         if self.authenticator.is_revoked(&principal) {
             let (reason, cause) = (ReasonCode::NotAuthorized, CloseCause::Refused);
             opened.0.close(Close::because(reason, cause)).await;
-            let words = "what the client proved was revoked in this moment";
+            let words = "the client's credentials were revoked while it connected";
             return Err(refused(reason, words).into());
         }
         if self.authenticator.has_new_rules(&principal) {

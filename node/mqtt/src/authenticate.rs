@@ -162,7 +162,9 @@ pub enum AuthError {
     #[error("{}", .0.why)]
     Waiting(Box<Denied>),
     /// Not an identifier this server takes.
-    #[error("a client id has at most 128 bytes, a device's only letters, digits, `:`, `_` and `-`")]
+    #[error(
+        "a client id can have at most 128 bytes, and a device's id only letters, digits, `:`, `_` and `-`"
+    )]
     ClientId,
     /// Too many checks at once; nothing was decided.
     #[error("too busy to authenticate")]

@@ -48,7 +48,7 @@ impl Chat {
             chat,
         } = &channel.destination
         else {
-            return Err(Failure::permanent("it is no channel of Telegram"));
+            return Err(Failure::permanent("not a Telegram channel"));
         };
         Ok(Self {
             web: http::client(endpoint).await?,
@@ -143,7 +143,9 @@ fn multipart(members: &Map<String, Value>, picture: &Picture) -> Result<(String,
     // Whoever made the picture must not know it.
     let mut chance = [0; 16];
     let drawn = SystemRandom::new().fill(&mut chance);
-    drawn.map_err(|_unspecified| Failure::transient("the system gives no random numbers"))?;
+    drawn.map_err(|_unspecified| {
+        Failure::transient("cannot get random numbers from the operating system")
+    })?;
     let boundary = format!("{:032x}", u128::from_be_bytes(chance));
     let begin =
         |name: &str| format!("--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"");

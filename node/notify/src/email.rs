@@ -69,7 +69,7 @@ pub(crate) async fn send(server: &Smtp, key: &str, text: &Text) -> Result<(), Fa
     let reached = all.saturating_sub(refused.len());
     Err(Failure {
         detail: format!(
-            "it reached {reached} of {all} recipients; {}",
+            "the message reached {reached} of {all} recipients; {}",
             named.collect::<Vec<_>>().join("; ")
         ),
         // Those who have it must not get it again.

@@ -51,13 +51,13 @@ pub(crate) fn verdict(mut answer: Answer, token: &str) -> Result<(), Failure> {
     let reply: Reply = serde_json::from_slice(&answer.body).unwrap_or_default();
     if answer.status.is_success() && !reply.ok && !answer.is_cut {
         return Err(Failure::permanent(
-            "what answers at `base_url` is not Telegram's Bot API",
+            "the server at `base_url` is not Telegram's Bot API",
         ));
     }
     let asked = reply.parameters.retry_after.map(Duration::from_secs);
     answer.retry_after = asked.or(answer.retry_after);
     let moved = reply.parameters.migrate_to_chat_id;
-    let explanation = moved.map(|chat| format!("the `chat_id` is {chat} now"));
+    let explanation = moved.map(|chat| format!("the `chat_id` has changed to {chat}"));
     // A proxy may quote the path.
     let secret = token.rsplit(':').next().unwrap_or(token);
     let explanation = explanation.or_else(|| Some(reply.description?.replace(secret, "…")));

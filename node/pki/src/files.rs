@@ -37,8 +37,8 @@ pub fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Pk
 pub fn load_key(path: &Path) -> Result<PrivateKeyDer<'static>, PkiError> {
     let text = pem_of(path, "openssl pkey -inform der")?;
     if text.contains("ENCRYPTED") {
-        let detail = "the key is encrypted, and nobody could type its password at a start; `openssl pkey -in FILE -out \
-                      PLAIN` decrypts it";
+        let detail = "the key is encrypted, and the node cannot ask for a password at startup; \
+                      decrypt it with `openssl pkey -in FILE -out PLAIN`";
         return Err(parse(path, detail.to_owned()));
     }
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
@@ -53,10 +53,12 @@ fn told(error: &pem::Error) -> String {
     let line = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     if let pem::Error::MissingSectionEnd { end_marker } = error {
         let marker = line(end_marker);
-        return format!("the file ends before its line `{marker}`: was it copied whole?");
+        return format!(
+            "the file ends before its line `{marker}`: check that it was copied completely"
+        );
     }
     if let pem::Error::IllegalSectionStart { line: begun } = error {
-        return format!("`{}` begins no part of a PEM file", line(begun));
+        return format!("`{}` does not begin a valid PEM section", line(begun));
     }
     error.to_string()
 }

@@ -12,10 +12,10 @@ use crate::period::{Moment, Period, shown};
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum NoAuthority {
     /// It cannot be read.
-    #[error("it is no certificate in PEM form")]
+    #[error("it is not a certificate in PEM format")]
     Malformed,
     /// `basicConstraints` does not say that it may sign others.
-    #[error("it is no certificate of an authority: its `basicConstraints` do not say `CA:TRUE`")]
+    #[error("it is not a CA certificate: its `basicConstraints` lack `CA:TRUE`")]
     Leaf,
     /// A handshake could not be checked with it.
     #[error("it cannot be used: {0}")]
@@ -24,7 +24,7 @@ pub enum NoAuthority {
     #[error("it is not valid before {0}")]
     Early(String),
     /// It has ended.
-    #[error("it ended at {0}")]
+    #[error("it expired at {0}")]
     Late(String),
 }
 

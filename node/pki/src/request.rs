@@ -32,22 +32,22 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 pub enum RequestError {
     /// It cannot be read.
     #[error(
-        "it is no certificate signing request (PKCS #10, in PEM, DER or base64): `openssl req -new -key KEY -subj /CN=NAME` makes one"
+        "it is not a certificate signing request (PKCS #10, in PEM, DER or base64): create one with `openssl req -new -key KEY -subj /CN=NAME`"
     )]
     Malformed,
     /// Whoever made it sent the wrong file.
     #[error(
-        "it holds a private key, which must never leave the device: make a new one, and send its request only"
+        "it contains a private key, which must never leave the device: generate a new key, and send only its CSR"
     )]
     PrivateKey,
     /// Whoever sent it does not have the key.
-    #[error("its signature does not fit its key")]
+    #[error("its signature does not match its key")]
     Signature,
     /// Nothing here can check how it was signed.
     #[error("its signature cannot be checked: sign it with SHA-256 (`openssl req -sha256`)")]
     Digest,
     /// Our listeners would refuse the key.
-    #[error("its key is {0}; it may be P-256, P-384, Ed25519 or RSA from {RSA_BITS_MIN} bits")]
+    #[error("its key is {0}; use P-256, P-384, Ed25519 or RSA with at least {RSA_BITS_MIN} bits")]
     Key(String),
 }
 

@@ -22,7 +22,7 @@ struct Chance(SystemRandom);
 
 /// The system gives none.
 #[derive(Debug, Error)]
-#[error("the system gives no random numbers")]
+#[error("cannot get random numbers from the operating system")]
 struct NoChance;
 
 impl rand_core::TryRng for Chance {

@@ -43,25 +43,25 @@ const CLAIM: &str = "template/";
 pub enum SignerError {
     /// The key cannot be read.
     #[error(
-        "it is no private key of P-256, P-384, Ed25519 or RSA from 2048 bits, in PEM and without a password"
+        "it contains no private key in unencrypted PEM format of type P-256, P-384, Ed25519 or RSA with at least 2048 bits"
     )]
     Key,
     /// The certificate cannot be read.
-    #[error("it is no certificate in PEM form")]
+    #[error("it is not a certificate in PEM format")]
     Certificate,
     /// They are not a pair.
     #[error("the key does not belong to the certificate")]
     Mismatch,
     /// It may sign devices, and no other authority.
     #[error(
-        "its certificate allows it to sign devices only (`pathlen:0`): authorities made by `umbel ca init` from 0.2 on may sign others"
+        "its certificate allows it to sign devices only (`pathlen:0`): CAs created by `umbel ca init` in release 0.2 or later can sign other CAs"
     )]
     NoIntermediates,
     /// Nothing here made it.
-    #[error("it has names that are neither of DNS nor addresses, which nothing here can write")]
+    #[error("it has names other than DNS names and IP addresses, which Umbel cannot issue")]
     ServerNames,
     /// It is over.
-    #[error("its own certificate ended at {0}")]
+    #[error("its own certificate expired at {0}")]
     Ended(String),
     /// The library refused.
     #[error("signing: {0}")]

@@ -63,7 +63,7 @@ pub(crate) fn check(target: &Kafka, tls: Option<&Tls>) -> Result<(), (&'static s
         (Some(_), _) => (
             "tls",
             "TLS",
-            "; or say `tls: false` if the network is trusted",
+            "; or set `tls: false` if the network is trusted",
         ),
         (None, true) => ("sasl", "SCRAM", ""),
     };
@@ -216,7 +216,7 @@ impl Producer {
             Ok(_) => return Ok(()),
         };
         Err(format!(
-            "there is no topic `{topic}`, and it cannot be made: {why}"
+            "the topic `{topic}` does not exist and cannot be created: {why}"
         ))
     }
 
@@ -289,7 +289,7 @@ impl Producer {
     fn not_taken(&self, error: &KafkaError) -> NotTaken {
         let (code, topic) = (error.rdkafka_error_code(), &self.target.topic);
         let why = code.map_or_else(|| error.to_string(), |code| code.to_string());
-        let why = format!("the topic `{topic}` did not take a record: {why}");
+        let why = format!("the topic `{topic}` did not accept a record: {why}");
         if code.map(Verdict::of_kafka) == Some(Verdict::DeadLetter) {
             NotTaken::Refused(why)
         } else {
@@ -364,7 +364,7 @@ where
         Ok(client) => Ok(Detached(Some(client))),
         // This error would show the value.
         Err(KafkaError::ClientConfig(_, _, key, _)) => {
-            Err(format!("librdkafka does not take `{key}`"))
+            Err(format!("librdkafka does not accept `{key}`"))
         },
         Err(error) => Err(error.to_string()),
     }

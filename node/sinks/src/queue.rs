@@ -335,7 +335,7 @@ impl Queue {
             }));
         }
         let Store::Open(spools) = store else {
-            return Err(io::Error::other("it is closed"));
+            return Err(io::Error::other("the spool is closed"));
         };
         let room = self.host.room();
         let done = work(spools, room);

@@ -117,7 +117,7 @@ impl Endpoint {
             }
         }
         let request = request.body(Full::from(body));
-        request.map_err(|error| format!("no request can be made: {error}"))
+        request.map_err(|error| format!("cannot build the request: {error}"))
     }
 
     /// The beginning of the body after a colon, for a dead letter; cut where it seems to quote our login.

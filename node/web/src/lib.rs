@@ -134,7 +134,7 @@ where
     pub async fn call(&self, request: Request<B>, bounds: Bounds) -> Result<Answer, Unanswered> {
         let unanswered = |detail: String, was_sent| Unanswered { detail, was_sent };
         if !self.allows_http && !is_private(request.uri()) {
-            let detail = "others could listen: it has no https://";
+            let detail = "the URL must use https://, because others could read the traffic";
             return Err(unanswered(detail.to_owned(), false));
         }
         let answer = async {

@@ -54,7 +54,7 @@ pub fn client_config(
         .map_err(|_quotes| wrong("must be the PEM text of a private key without a passphrase"))?;
     builder
         .with_client_auth_cert(chain, key)
-        .map_err(|_why| wrong("is not the key of `certificate`, or of a kind that cannot be used"))
+        .map_err(|_why| wrong("is not the key of `certificate`, or its type is not supported"))
 }
 
 pub(crate) fn builder(
@@ -156,7 +156,7 @@ fn certificates(member: &'static str, pem: &str) -> Result<Vec<CertificateDer<'s
 const fn unreadable(member: &'static str) -> TlsError {
     TlsError {
         member,
-        detail: "is no certificate in PEM; in YAML write it after `|`, so that its lines stay",
+        detail: "is not a PEM certificate; in YAML, write it after `|` to keep its line breaks",
     }
 }
 

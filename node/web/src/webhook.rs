@@ -15,7 +15,7 @@ pub struct KeyError;
 
 impl std::fmt::Display for KeyError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "must go on in Base64 after `{PREFIX}`")
+        write!(f, "must continue in Base64 after `{PREFIX}`")
     }
 }
 

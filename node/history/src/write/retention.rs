@@ -98,8 +98,10 @@ pub(super) fn make_room(
 /// For operators.
 pub(super) const fn why(room: Room) -> &'static str {
     match room {
-        Room::Enough => "there is room",
+        Room::Enough => "enough space is available",
         Room::ForChanges | Room::Full => "the history has reached history.max_size",
-        Room::DiskFull => "the disk is nearly full, and the rest of it is kept for shadows",
+        Room::DiskFull => {
+            "the disk is nearly full, and the remaining space is reserved for shadows"
+        },
     }
 }

@@ -201,7 +201,7 @@ async fn silence(
         Problem::invalid(
             "#/duration",
             "invalid",
-            "must be like `30m`, `2h` or `7d`, and a year at most",
+            "must be like `30m`, `2h` or `7d`, and at most one year",
         )
     })?;
     let mut alert = to_change(&context, &scope, id).await?;
@@ -265,11 +265,12 @@ async fn unsilence(
         })?;
         Some((alert::Silence::of(name, &stored)?, stored.revision))
     });
-    let (silence, revision) = found.ok_or_else(|| conflict("it is not silenced".to_owned()))?;
+    let (silence, revision) =
+        found.ok_or_else(|| conflict("the alert is not silenced".to_owned()))?;
     let group = alert.by.as_ref().map(|_| &alert.group);
     if silence.rule.as_ref() != Some(&alert.rule) || silence.group.as_ref() != group {
         return Err(conflict(format!(
-            "the silence `{}` is for other alerts, too: delete it by its name",
+            "the silence `{}` also covers other alerts: delete it by its name",
             silence.name
         )));
     }
@@ -286,7 +287,7 @@ async fn unsilence(
     match context.backend.catalog().change(change).await {
         Ok(_) => Ok(StatusCode::NO_CONTENT),
         Err(catalog::Refused::Rejected(_)) => Err(conflict(
-            "somebody has changed the silence meanwhile".to_owned(),
+            "another request changed the silence: read it again".to_owned(),
         )),
         Err(refused) => Err(problem(refused, &Conditions::default())),
     }
@@ -427,7 +428,7 @@ async fn find(context: &Context, scope: &Scope, id: u64) -> Result<alert::Alert,
 async fn to_change(context: &Context, scope: &Scope, id: u64) -> Result<alert::Alert, Problem> {
     let alert = find(context, scope, id).await?;
     if !alert.is_within(&scope.0, true) {
-        let detail = "your rights are for some devices, and this alert is about the cluster";
+        let detail = "this alert is about the cluster: use credentials without a device scope";
         return Err(Problem::new(Trouble::Forbidden).with_detail(detail));
     }
     Ok(alert)
@@ -441,7 +442,7 @@ fn audited(what: &serde_json::Value) -> audit::Change {
 fn unserved(why: Refused) -> Problem {
     if matches!(why, Refused::Unavailable | Refused::NotOwner) {
         return Problem::from(why)
-            .with_detail("alerts are kept in shard 0, and nobody serves it now");
+            .with_detail("alerts are stored in shard 0, which is unavailable: retry later");
     }
     why.into()
 }

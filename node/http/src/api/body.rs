@@ -128,11 +128,11 @@ pub(super) fn check_type(headers: &HeaderMap, accepted: &[&str]) -> Result<(), P
     let essence = parts.next().unwrap_or_default();
     let is_known = |name: &&str| essence.eq_ignore_ascii_case(name);
     let cause = if essence.is_empty() {
-        "the request names no Content-Type".to_owned()
+        "the request has no Content-Type".to_owned()
     } else if !accepted.iter().any(is_known) {
-        format!("the body is called `{essence}`")
+        format!("the Content-Type is `{essence}`")
     } else if let Some(charset) = parts.find_map(foreign_charset) {
-        format!("the body is called `{charset}`, and only UTF-8 is read")
+        format!("the charset is `{charset}`, but only UTF-8 is supported")
     } else {
         return Ok(());
     };

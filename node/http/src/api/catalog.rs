@@ -358,7 +358,7 @@ fn made(
     let found = older.into_iter().find(is_it).map(Arc::new);
     found.ok_or_else(|| {
         Problem::new(Trouble::OutcomeUnknown)
-            .with_detail("it was done, and others have changed it since; read it again")
+            .with_detail("the change was applied, but another request has changed the resource since: read it again")
     })
 }
 

@@ -130,7 +130,7 @@ pub(super) async fn expiry(
     parameters: Parameters,
 ) -> Result<Json<CertificateEnds>, Problem> {
     if !scope.is_whole() {
-        let detail = "your rights are for some devices, and this counts all: list theirs";
+        let detail = "this count covers the whole fleet, but you have a device scope: list the certificates of your devices instead";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
     let ends = context
@@ -214,7 +214,7 @@ pub(super) async fn register(
         .chain(recorded.clone())
         .collect();
     if all.len() > reached(&context, &scope, all).await.len() {
-        let detail = "your rights are for some devices, and this is no certificate of them";
+        let detail = "this certificate does not belong to a device in your device scope";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
     let grantor = crate::grants::Grantor::new(context.backend.as_ref(), &caller.rights);

@@ -257,7 +257,7 @@ async fn settled(
             },
         }
     }
-    let detail = "others change the configuration of this device faster than this request";
+    let detail = "concurrent requests keep changing the configuration of this device: retry";
     Err(Problem::new(Kind::Conflict).with_detail(detail))
 }
 

@@ -465,7 +465,7 @@ pub(super) fn is_race(error: &EditError) -> bool {
 }
 
 pub(super) fn outrun() -> Problem {
-    Problem::new(Kind::Conflict).with_detail("others change this device faster than this request")
+    Problem::new(Kind::Conflict).with_detail("concurrent requests keep changing this device: retry")
 }
 
 fn unknown(id: &DeviceId) -> Problem {

@@ -103,7 +103,7 @@ fn wanted(parameters: &Parameters) -> Result<Wanted, Problem> {
     parameters.only(&["kind", "client"], &[])?;
     let kind = parameters.one("kind").map(str::to_owned);
     if kind.as_deref().is_some_and(|kind| !CHANGES.contains(&kind)) {
-        let detail = format!("a kind is one of {}", CHANGES.join(", "));
+        let detail = format!("the kind must be one of {}", CHANGES.join(", "));
         return Err(Problem::invalid("query:kind", "unknown-kind", detail));
     }
     Ok(Wanted {

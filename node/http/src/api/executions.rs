@@ -276,7 +276,7 @@ pub(super) async fn page(
         of,
         statuses: statuses.ok_or_else(|| {
             let detail = format!(
-                "a status is one of {}",
+                "the status must be one of {}",
                 Status::ALL.map(Status::as_str).join(", ")
             );
             Problem::invalid("query:status", "malformed", detail)
@@ -287,7 +287,7 @@ pub(super) async fn page(
             Reach::Devices(devices) => Some(devices),
             Reach::Nothing => {
                 return Err(Problem::new(Kind::Forbidden)
-                    .with_detail("this needs the right to read devices"));
+                    .with_detail("this request needs permission to read devices"));
             },
         },
         after: parameters.after(|key| Some(key.to_owned()))?,

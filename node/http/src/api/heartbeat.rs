@@ -80,8 +80,7 @@ pub(super) async fn send(
 ) -> Result<Response, Problem> {
     let backend = context.backend.as_ref();
     if !backend.takes_heartbeats() {
-        let detail =
-            "heartbeats are taken once every node of the cluster runs release 0.2 or later";
+        let detail = "heartbeats require release 0.2 or later on every node";
         return Err(Problem::new(Kind::NotOwner).with_detail(detail));
     }
     let body = super::faces::wire::unwrapped(body);
@@ -106,7 +105,7 @@ pub(super) async fn send(
     let noted = backend.heartbeat(&id, heartbeat, said).await?;
     let noted = noted.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     let not_kept = if noted.is_unkept {
-        Some("this node keeps the words of as many devices as it can".to_owned())
+        Some("this node has reached its limit of devices whose heartbeat data it stores".to_owned())
     } else {
         is_shortened.then(|| format!(
             "long texts and arrays were shortened to fit {HEARTBEAT_VALUES_MAX} values and {HEARTBEAT_BYTES_MAX} bytes"
@@ -191,8 +190,8 @@ fn too_much(words: &Value) -> Problem {
     let first = all.into_iter().enumerate().find(|one| !fits(one));
     let place = first.map_or_else(|| "#".to_owned(), |(_, (place, _))| place);
     let detail = format!(
-        "a heartbeat has at most {HEARTBEAT_VALUES_MAX} values and {HEARTBEAT_BYTES_MAX} bytes: from `{place}` on it is too \
-         much"
+        "a heartbeat can have at most {HEARTBEAT_VALUES_MAX} values and \
+         {HEARTBEAT_BYTES_MAX} bytes: the limit is exceeded at `{place}`"
     );
     Problem::invalid(place, "too-much", detail)
 }

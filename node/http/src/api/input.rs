@@ -268,7 +268,7 @@ impl Parameters {
             Some(_) => Err(Problem::invalid(
                 "query:consistency",
                 "unknown",
-                "a consistency is `linearizable` or `stale`",
+                "the consistency must be `linearizable` or `stale`",
             )),
         }
     }

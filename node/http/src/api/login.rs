@@ -182,8 +182,7 @@ pub(super) async fn change_password(
 ) -> Result<StatusCode, Problem> {
     let Passwords { present, next } = body::shape(&headers, &body)?;
     if !matches!(asker.principal.by, Proof::Session(_)) {
-        let detail =
-            "only who logged in with a password has one to change; for others see `umbel user`";
+        let detail = "only a user who logged in with a password can change it here; otherwise see `umbel user`";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
     let change = PasswordChange {

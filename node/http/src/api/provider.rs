@@ -138,14 +138,13 @@ async fn come_back(
     let origin = context.origin(headers)?;
     if let Some(error) = parameters.one("error") {
         let words = parameters.one("error_description").unwrap_or_default();
-        let detail = format!("the identity provider did not let you in: {error} {words}");
+        let detail = format!("the identity provider rejected the login: {error} {words}");
         return Err(Problem::new(Kind::Unauthorized).with_detail(detail.trim_end()));
     }
-    let missing =
-        |name: &str| Problem::invalid(format!("query:{name}"), "missing", "must be there");
+    let missing = |name: &str| Problem::invalid(format!("query:{name}"), "missing", "is required");
     let said = |name: &str| parameters.one(name).ok_or_else(|| missing(name));
     let begun = LoginCookie::read(headers, said("state")?).ok_or_else(|| {
-        let why = "this login is over, or was begun in another browser; begin again: GET /api/v1/login/oidc";
+        let why = "this login has expired, or was started in another browser; start again: GET /api/v1/login/oidc";
         Denied::Unproven(why.into())
     })?;
     let callback = Callback {
@@ -200,7 +199,7 @@ impl Context {
     /// How a browser calls this server. What it keeps of a login, it keeps for HTTPS.
     fn origin(&self, headers: &HeaderMap) -> Result<String, Problem> {
         if !self.is_secure {
-            let detail = "an identity provider brings people to the HTTPS listener: see [api]";
+            let detail = "login with an identity provider requires the HTTPS listener: see [api]";
             return Err(Problem::new(Kind::NotFound).with_detail(detail));
         }
         let host = headers

@@ -63,7 +63,7 @@ pub(super) async fn get(
         None | Some("der") => false,
         Some("pem") => true,
         Some(_) => {
-            let detail = "a list is written as `der` or `pem`";
+            let detail = "the format must be `der` or `pem`";
             return Err(Problem::invalid("query:format", "unknown-format", detail));
         },
     };

@@ -102,7 +102,7 @@ pub(super) async fn list_all(
     let after = parameters.after(|key| Name::parse(key).ok())?;
     let user = parameters.one("user");
     if user.is_some_and(|user| Name::parse(user).is_err()) {
-        let detail = "`user` is no name of a user";
+        let detail = "`user` is not a valid user name";
         return Err(Problem::invalid("query:user", "pattern", detail));
     }
     let mut sessions = context.gatekeeper.sessions(user);

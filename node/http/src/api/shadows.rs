@@ -254,7 +254,7 @@ pub(super) async fn put(
         }
     }
     Err(Problem::new(Kind::Conflict)
-        .with_detail("others change this shadow faster than this request"))
+        .with_detail("concurrent requests keep changing this shadow: retry"))
 }
 
 /// Delete a shadow.

@@ -83,7 +83,7 @@ async fn list(
         .into_iter()
         .all(sees)
     {
-        let detail = "dead letters may be about anybody: they are for those who see all devices, shadows and clients";
+        let detail = "dead letters can concern any device: you need permission to read all devices, shadows and clients";
         return Err(Problem::new(Trouble::Forbidden).with_detail(detail));
     }
     let limit = parameters.limit()?;

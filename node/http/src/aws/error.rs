@@ -378,7 +378,7 @@ mod tests {
         let quota = AwsError::from(PublishRefused::QuotaExceeded);
         assert_eq!(
             (quota.status().as_u16(), quota.message.as_str()),
-            (429, "a quota is used up")
+            (429, "a quota is exceeded")
         );
         let away = AwsError::from(RetainedUnavailable);
         assert_eq!(away.status().as_u16(), 503);

@@ -76,7 +76,7 @@ impl Asking {
             _ => {
                 return Err(AwsError::new(
                     Exception::MethodNotAllowed,
-                    "jobs have no such call",
+                    "unknown jobs operation",
                 ));
             },
         })

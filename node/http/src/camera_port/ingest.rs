@@ -74,12 +74,12 @@ impl About {
     ) -> Result<Self, Problem> {
         let event = event.or_else(|| camera::event_of_file(file_name).map(str::to_owned));
         if matches!(event.as_deref(), Some("." | "..")) {
-            let detail = "the id of the event is a dot or two, which no address can hold";
+            let detail = "the event ID cannot be `.` or `..`, because a URL cannot contain it";
             return Err(Problem::new(Kind::InvalidRequest).with_detail(detail));
         }
         let event = EventId::parse(&event.unwrap_or_else(|| format!("upload_{unique}")));
         let invalid = |error| {
-            Problem::new(Kind::InvalidRequest).with_detail(format!("the id of the event: {error}"))
+            Problem::new(Kind::InvalidRequest).with_detail(format!("invalid event ID: {error}"))
         };
         Ok(Self {
             camera,
@@ -149,7 +149,7 @@ impl BesideFile {
         chunks.map(move |chunk| {
             let chunk = chunk.map_err(Failure)?;
             if self.0.fetch_add(chunk.len(), Relaxed) > BESIDE_FILE_BYTES_MAX {
-                let detail = "the form has more than 1 MiB beside its file";
+                let detail = "the form has more than 1 MiB of data beside its file";
                 return Err(Failure(Problem::new(Kind::TooLarge).with_detail(detail)));
             }
             Ok(chunk)
@@ -214,7 +214,7 @@ async fn fitting_event(
             });
         }
     }
-    Err(Problem::new(Kind::Conflict).with_detail("its event has too many other recordings"))
+    Err(Problem::new(Kind::Conflict).with_detail("the event already has too many recordings"))
 }
 
 /// Whether the key and the segments that both have are the same. In CBC the last block depends on all before it, so that block is
@@ -266,7 +266,7 @@ impl Port {
         }
         self.uploads.try_acquire().map_err(|_full| {
             Problem::new(Kind::Overloaded)
-                .with_detail("this node has as many uploads as `cameras.uploads_max` allows")
+                .with_detail("this node has reached its upload limit, `cameras.uploads_max`")
         })
     }
 

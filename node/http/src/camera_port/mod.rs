@@ -140,7 +140,7 @@ async fn pass(State(port): State<Arc<Port>>, request: Request, next: Next) -> Re
     };
     let answer = timeout(port.settings.upload_timeout, run).await;
     let mut response = answer.unwrap_or_else(|_elapsed| {
-        let detail = "it took longer than `cameras.upload_timeout`";
+        let detail = "the upload took longer than `cameras.upload_timeout`";
         let late = Problem::new(Kind::RequestTimeout).with_detail(detail);
         late.into_response()
     });

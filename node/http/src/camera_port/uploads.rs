@@ -50,7 +50,7 @@ fn invalid(detail: impl Into<String>) -> Problem {
 }
 
 fn file_name(said: &str) -> Result<&str, Problem> {
-    let detail = "the name of a file has 1 to 255 bytes, no `..` and no control characters";
+    let detail = "a file name must have 1 to 255 bytes, no `..` and no control characters";
     camera::file_name(said).ok_or_else(|| invalid(detail))
 }
 
@@ -82,7 +82,7 @@ async fn address(port: &Port, headers: &HeaderMap, body: Body) -> Result<String,
     let wish = serde_json::from_slice::<Wish>(body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&body));
     let wish = wish.map_err(|error| {
         invalid(format!(
-            "the body is no JSON object with `fileName`: {error}"
+            "the body is not a JSON object with `fileName`: {error}"
         ))
     })?;
     let (name, category) = (
@@ -155,15 +155,17 @@ async fn put_once(
     let claim = Claim::of(port, &key);
     // Not 409, which senders take for a refusal for good: the first try may hang, and end with nothing.
     let _claim = claim.ok_or_else(|| {
-        Problem::new(Kind::Overloaded).with_detail("a file is on its way to this address")
+        Problem::new(Kind::Overloaded).with_detail("an upload to this URL is already in progress")
     })?;
     if used.get(&key).await?.is_some() {
-        return Err(forbidden("this address was used: ask for another"));
+        return Err(forbidden(
+            "this upload URL was already used: request a new one",
+        ));
     }
     let camera = text(headers, SOURCE).unwrap_or_else(|| source.to_owned());
     if camera == UNKNOWN {
         return Err(invalid(
-            "the header `x-amz-meta-sourceId` has to name the camera",
+            "the header `x-amz-meta-sourceId` must name the camera",
         ));
     }
     let camera = port.admit(&camera).await?;
@@ -189,9 +191,9 @@ async fn redeem<'a>(port: &Port, path: &'a str) -> Result<(Ticket, &'a str, &'a 
     category(Some(kind))?;
     file_name(name)?;
     let why = if !ticket.is_for(&port.upload_key().await?, [camera, kind, name]) {
-        "this address is none that POST /fileservice/presignedUploadUrl gave"
+        "this URL was not issued by POST /fileservice/presignedUploadUrl"
     } else if ticket.ends_at() <= port.backend.shared_now() {
-        "this address is older than 15 minutes: ask for another"
+        "this upload URL is older than 15 minutes: request a new one"
     } else {
         return Ok((ticket, camera, name));
     };

@@ -70,7 +70,7 @@ fn answer(role: Role, request: &Request, name: &str) -> Result<Response, Problem
     let absent = |detail| Problem::new(Kind::NotFound).with_detail(detail);
     if role != Role::SecureApi && !is_from_here(request) {
         return Err(absent(
-            "this listener has no TLS and offers the console on the machine of the node only; others use HTTPS: see [api]",
+            "this listener has no TLS and serves the console only to the node's own machine; from other machines use HTTPS: see [api]",
         ));
     }
     let file = files::find(name).ok_or_else(|| absent("there is no such path"))?;

@@ -27,7 +27,7 @@ pub trait Gatekeeper: Send + Sync + 'static {
     /// Who signs requests with the token of this name, and with what secret. They are known only once
     /// [`again`](Self::again) says so of a request whose signature is right.
     fn signer(&self, _token: &str) -> Result<(Principal, Secret), Denied> {
-        Err(Denied::Unproven("this node knows nobody".into()))
+        Err(Denied::Unproven("this node has no users".into()))
     }
     /// Whose session this is.
     fn session(&self, secret: &str) -> Result<Session, Denied>;
@@ -52,7 +52,7 @@ pub trait Gatekeeper: Send + Sync + 'static {
     fn login(&self, login: Login) -> BoxFuture<'_, Result<NewSession, Denied>>;
     /// Begins a session for somebody who has a login link.
     fn login_by_link(&self, _login: LinkLogin) -> BoxFuture<'_, Result<NewSession, Denied>> {
-        Box::pin(async { Err(Denied::Unproven("this node knows nobody".into())) })
+        Box::pin(async { Err(Denied::Unproven("this node has no users".into())) })
     }
     /// Whether there is an identity provider.
     fn has_provider(&self) -> bool {
@@ -159,7 +159,7 @@ pub enum Denied {
     #[error("{0}")]
     Unproven(Cow<'static, str>),
     /// Too many wrong tries from this account or address: not before this time has passed.
-    #[error("too many wrong tries; wait {} s", .0.as_secs().max(1))]
+    #[error("too many failed attempts; wait {} s", .0.as_secs().max(1))]
     Wait(Duration),
     /// The identity provider says who they are, and they are not let in.
     #[error("{who}: {why}")]
@@ -170,7 +170,7 @@ pub enum Denied {
         why: Cow<'static, str>,
     },
     /// The identity provider does not answer, or not as it should.
-    #[error("{0}; a login with a password works as always")]
+    #[error("{0}; login with a password still works")]
     Provider(String),
     /// There is no identity provider.
     #[error("no identity provider is configured here: see [oidc]")]

@@ -57,7 +57,8 @@ pub(super) async fn permit(
             path = path.as_str(),
             "internal error: the route has no permission rule"
         );
-        return Err(Problem::new(Kind::Forbidden).with_detail("nobody may use this route"));
+        return Err(Problem::new(Kind::Forbidden)
+            .with_detail("this route has no permission rule, so access is denied"));
     };
     let reach = match need {
         Need::Nothing if !asker.is_far || routes::is_open(route.0, route.1) => Reach::Nothing,
@@ -121,7 +122,7 @@ impl Asker {
             if routes::is_open(method, path) {
                 return Ok(());
             }
-            let detail = "this listener has no TLS and offers this on the machine of the node only; others use HTTPS: see [api]";
+            let detail = "this listener has no TLS and serves this route only to the node's own machine; from other machines use HTTPS: see [api]";
             return Err(Problem::new(Kind::Forbidden).with_detail(detail));
         }
         if self.principal.by == Proof::Nothing {
@@ -130,7 +131,7 @@ impl Asker {
             return Err(Problem::new(Kind::Unauthorized).with_detail(detail));
         }
         if self.principal.by == Proof::Local && method != "get" && is_cross_origin(headers) {
-            let detail = "a page of another origin may change nothing, also in a browser on the machine of the node";
+            let detail = "cross-origin requests cannot make changes, even from a browser on the node's own machine";
             return Err(Problem::new(Kind::Forbidden).with_detail(detail));
         }
         let Some(csrf) = self.csrf.as_deref().filter(|_| method != "get") else {
@@ -163,7 +164,7 @@ impl Asker {
         match self.principal.rights.reach(area, verb) {
             Reach::Nothing => {
                 let (name, verb, area) = (&self.principal.name, verb.word(), area.word());
-                let detail = format!("{name} has no right to {verb} {area}");
+                let detail = format!("{name} has no permission to {verb} {area}");
                 Err(Problem::new(Kind::Forbidden).with_detail(detail))
             },
             reach @ (Reach::Devices(_) | Reach::Everything) => Ok(reach),
@@ -195,7 +196,7 @@ fn is_itself(device: &crate::aws::Caller, id: &str) -> Result<(), Problem> {
     if id == device.device.as_str() {
         return Ok(());
     }
-    let detail = "a device's certificate opens only what belongs to this device";
+    let detail = "a device certificate gives access only to the resources of that device";
     Err(Problem::new(Kind::Forbidden).with_detail(detail))
 }
 
@@ -213,7 +214,11 @@ fn own(
         (Area::Shadows, Verb::Read) => Action::GetThingShadow,
         (Area::Shadows, Verb::Write) => Action::UpdateThingShadow,
         (Area::Shadows, Verb::Delete) => Action::DeleteThingShadow,
-        _ => return refused("a device's certificate opens its record to read, and its shadows"),
+        _ => {
+            return refused(
+                "a device certificate allows only reading the device's record and using its shadows",
+            );
+        },
     };
     let shadow = shadow.filter(|name| *name != CLASSIC);
     // What is no name is refused by the handler, which says so.
@@ -224,7 +229,7 @@ fn own(
     {
         Ok(())
     } else {
-        refused("the policy of this device does not allow it")
+        refused("the policy of this device does not allow this request")
     }
 }
 
@@ -241,7 +246,7 @@ fn is_at(reach: &Reach, verb: Verb, site: Option<&str>) -> Result<(), Problem> {
     if may {
         return Ok(());
     }
-    let detail = "your rights are for some devices: they change only a site all of whose devices are among them, by its path";
+    let detail = "with a device scope, you can change a site only by its path, and only if the scope includes all devices of that site";
     Err(Problem::new(Kind::Forbidden).with_detail(detail))
 }
 

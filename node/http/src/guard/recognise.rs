@@ -214,7 +214,7 @@ impl Guard {
             return asker;
         }
         if token(headers).is_some() {
-            let why = "a token counts over HTTPS only (see [api]); this one was just sent in the clear: make another";
+            let why = "tokens are accepted over HTTPS only (see [api]); this token was sent unencrypted: replace it";
             return Asker {
                 is_far: true,
                 ..Asker::nobody(Some(Denied::Unproven(Cow::Borrowed(why))))
@@ -280,7 +280,7 @@ pub(super) async fn by_certificate(devices: &dyn Identify, peer: &Peer) -> Asker
         },
     };
     let Some(caller) = caller else {
-        let why = "the client certificate is not good any more, or its device is not admitted";
+        let why = "the client certificate is no longer valid, or its device is not admitted";
         return Asker::nobody(Some(Denied::Unproven(why.into())));
     };
     let principal = Principal {

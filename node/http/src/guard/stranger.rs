@@ -31,7 +31,7 @@ impl Default for Strangers {
 }
 
 fn unknown<T>() -> Result<T, Denied> {
-    Err(Denied::Unproven("this node knows nobody".into()))
+    Err(Denied::Unproven("this node has no users".into()))
 }
 
 impl Gatekeeper for Strangers {

@@ -55,7 +55,7 @@ impl<'a> Inquiry<'a> {
             None => Ok(Some(gathered.answer)),
             Some(Exceeded::Size) => Ok(None),
             Some(Exceeded::Time) => Err(Problem::new(Kind::Overloaded).with_detail(
-                "reading this took too long: ask for a shorter time or fewer devices, or use a step of whole hours",
+                "the query timed out: use a shorter time range, fewer devices, or a step of whole hours",
             )),
         }
     }
@@ -66,6 +66,6 @@ impl<'a> Inquiry<'a> {
 }
 
 pub(crate) fn too_large() -> Problem {
-    let detail = "the answer would be too large: ask for a shorter time";
+    let detail = "the response would be too large: use a shorter time range";
     Problem::invalid("query:from", "too-much", detail)
 }

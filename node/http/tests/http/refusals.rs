@@ -12,7 +12,7 @@ const REFUSED: [(Refused, u16, &str, bool, Option<&str>); 11] = [
         503,
         "overloaded",
         true,
-        Some("the shard of this device has too much to do"),
+        Some("the shard of this device is overloaded"),
     ),
     (
         Refused::TooManyInFlight,
@@ -26,14 +26,14 @@ const REFUSED: [(Refused, u16, &str, bool, Option<&str>); 11] = [
         503,
         "not-owner",
         true,
-        Some("the owner of the device is changing"),
+        Some("the shard owner of the device is changing"),
     ),
     (
         Refused::Unavailable,
         503,
         "no-quorum",
         true,
-        Some("nobody who owns the device can be reached: it moves, or too few nodes answer"),
+        Some("the device's shard has no reachable owner: ownership is moving, or quorum is lost"),
     ),
     (
         Refused::StorageFull,
@@ -41,8 +41,8 @@ const REFUSED: [(Refused, u16, &str, bool, Option<&str>); 11] = [
         "storage-full",
         true,
         Some(
-            "the disk of the device's owner is full, or those of most nodes that keep copies; writes are refused until there \
-             is space",
+            "the disk is full on the shard owner or on most replicas; writes \
+             are rejected until space is available",
         ),
     ),
     (
@@ -64,7 +64,7 @@ const REFUSED: [(Refused, u16, &str, bool, Option<&str>); 11] = [
         504,
         "outcome-unknown",
         true,
-        Some("whether it was done is not known: a node went, failed, or took too long"),
+        Some("the request may or may not have been applied: a node left, failed or timed out"),
     ),
     (
         Refused::NotListed,
@@ -78,7 +78,7 @@ const REFUSED: [(Refused, u16, &str, bool, Option<&str>); 11] = [
         413,
         "too-large",
         false,
-        Some("what would be stored exceeds its limit"),
+        Some("the data to store exceeds its size limit"),
     ),
     (Refused::Unreadable, 500, "internal", false, None),
 ];

@@ -98,10 +98,10 @@ pub enum PublishRefused {
     #[error("the topic is not valid: {0}")]
     Topic(TopicError),
     /// Reserved topics keep no messages.
-    #[error("the topic keeps no retained messages")]
+    #[error("the topic does not support retained messages")]
     Retain,
     /// A bound was reached: try again later.
-    #[error("a quota is used up")]
+    #[error("a quota is exceeded")]
     QuotaExceeded,
     /// Larger than can be stored.
     #[error("the message is too large")]

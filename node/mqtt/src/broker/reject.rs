@@ -58,7 +58,7 @@ impl Common {
             request: "retain",
             reason: ReasonCode::QuotaExceeded,
             topic: &message.topic,
-            detail: "delivered, and there is no room to keep it",
+            detail: "delivered, but not retained: a quota is exceeded",
         };
         metrics::rejected(rejection.request, rejection.reason);
         self.tell(message.publisher.as_ref(), rejection);

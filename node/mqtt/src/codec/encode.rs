@@ -18,7 +18,7 @@ use crate::{
 /// A packet does not fit: it is above the limit, or a string in it is longer than the 65,535 bytes the protocol has
 /// room for. Nothing was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("packet is larger than the receiver takes")]
+#[error("packet exceeds the receiver's maximum packet size")]
 pub struct TooLarge;
 
 /// Appends `packet` for a receiver of `version` that takes at most `limit` bytes.

@@ -78,7 +78,7 @@ pub(crate) async fn open<S: Stream, G: Admission>(
                 edge.refuse(
                     Refusal::Malformed,
                     address,
-                    &"takes no packet as large as a connack",
+                    &"the client's maximum packet size is too small for a CONNACK",
                 );
                 session
                     .close(Close::silent(CloseCause::ProtocolError))

@@ -48,7 +48,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Stands for clients whose address was not looked at, or is not known.
 const NOBODY: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
-const TOO_MANY: &str = "too many without a connect";
+const TOO_MANY: &str = "too many connections are waiting to send CONNECT";
 
 /// An accept loop.
 pub(super) struct Loop<G> {

@@ -447,7 +447,7 @@ const fn detail_of(error: TopicError) -> &'static str {
         TopicError::TooLong { .. } => "longer than mqtt.topic_bytes_max",
         TopicError::TooDeep { .. } => "deeper than mqtt.topic_levels_max",
         TopicError::Empty => "empty",
-        TopicError::ControlCharacter => "holds a control character",
+        TopicError::ControlCharacter => "contains a control character",
         TopicError::Wildcard => {
             "a wildcard that is not alone on its level, or where none is allowed"
         },

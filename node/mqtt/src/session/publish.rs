@@ -169,7 +169,7 @@ impl Session {
             // T8
             return Some((
                 ReasonCode::NotAuthorized,
-                "reserved topics keep no retained messages",
+                "reserved topics do not support retained messages",
             ));
         }
         let properties = publish

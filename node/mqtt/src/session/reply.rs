@@ -218,8 +218,8 @@ impl Session {
     fn reason_of(&mut self, outcome: Outcome) -> Result<ReasonCode, Close> {
         if let Some(reason) = refusal(outcome) {
             let detail = match outcome {
-                Outcome::QuotaExceeded => "a quota of retained or waiting messages is used up",
-                Outcome::TooLarge => "larger than can be stored",
+                Outcome::QuotaExceeded => "a quota of retained or queued messages is exceeded",
+                Outcome::TooLarge => "too large to store",
                 Outcome::Done | Outcome::NoMatch | Outcome::Unavailable => {
                     "it could not be stored now"
                 },

@@ -92,7 +92,7 @@ struct Session<'a> {
 async fn session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
     let Opened { sink, cluster } = queue.host.open(name.clone()).await?;
     let Target::Mqtt(target) = sink.target else {
-        return Err("the sink is no bridge any more".to_owned());
+        return Err("the sink is no longer a bridge".to_owned());
     };
     let tls = tls_config(sink.tls.as_ref()).await?;
     let mut options = options((name, &target), tls, &cluster, "in");
@@ -205,7 +205,9 @@ impl Session<'_> {
         let mut published = pin!(published.buffered(IN_FLIGHT_MAX.into()));
         while let Some(packet) = published.next().await {
             let acknowledged = self.client.try_ack(&packet?);
-            acknowledged.map_err(|_full| "the broker sends more than it was allowed".to_owned())?;
+            acknowledged.map_err(|_full| {
+                "the broker sent more unacknowledged messages than allowed".to_owned()
+            })?;
         }
         Err("the connection ended".to_owned())
     }
@@ -234,10 +236,10 @@ impl Session<'_> {
             Ok(()) => stats.received(),
             Err(NotPublished::Refused(why) | NotPublished::Busy(why)) => {
                 stats.lost(Loss::InboundRefused, 1);
-                stats.note(&format!("a message that came in is refused: {why}"));
+                stats.note(&format!("an inbound message was rejected: {why}"));
             },
             Err(NotPublished::Unavailable(why)) => {
-                let why = || format!("a message that came in has to wait: {why}");
+                let why = || format!("an inbound message is delayed: {why}");
                 return Err(self.failure.get_or_init(why).clone());
             },
         }

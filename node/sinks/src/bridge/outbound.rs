@@ -68,7 +68,7 @@ impl Outbound {
         };
         let said = answer.properties.as_ref();
         if said.is_some_and(|said| said.max_qos == Some(0)) {
-            return Err(format!("{} takes no messages with QoS 1", target.address));
+            return Err(format!("{} does not support QoS 1", target.address));
         }
         let window = said.and_then(|said| said.receive_max).unwrap_or(WINDOW_MAX);
         let bytes_max = said.and_then(|said| said.max_packet_size?.try_into().ok());
@@ -128,7 +128,8 @@ impl Outbound {
         };
         let (bytes, max) = (packet.size(), self.packet_bytes_max);
         if bytes > max {
-            let why = format!("the broker takes {max} bytes, and the message has {bytes}");
+            let why =
+                format!("the broker accepts at most {max} bytes, but the message has {bytes}");
             return Err(Outcome::Refused(why));
         }
         Ok(packet)

@@ -81,8 +81,9 @@ impl Database {
         let prepared = timeout(DONE_WITHIN, Box::pin(database.prepare())).await;
         let prepared = prepared.unwrap_or_else(|_late| Err("no answer in time".to_owned()));
         let schema = &database.target.schema;
-        prepared
-            .map_err(|why| format!("the tables in the schema `{schema}` cannot be made: {why}"))?;
+        prepared.map_err(|why| {
+            format!("the tables in the schema `{schema}` cannot be created: {why}")
+        })?;
         Box::pin(database.upkeep()).await;
         Ok(database)
     }
@@ -97,7 +98,7 @@ impl Database {
                 if let Err(why) = self.tables.set_policies(&self.client, &self.target).await {
                     self.queue
                         .stats
-                        .note(&format!("TimescaleDB did not take a policy: {why}"));
+                        .note(&format!("TimescaleDB did not accept a policy: {why}"));
                 }
             },
             schema::Storage::Foreign => {},
@@ -172,7 +173,7 @@ impl Database {
                     if let ([item], Verdict::Suspect) = (part, verdict(&error)) {
                         item.suspect(&why, ATTEMPTS);
                     }
-                    return Err(format!("Postgres did not take the rows: {why}"));
+                    return Err(format!("Postgres did not accept the rows: {why}"));
                 },
                 Err(_) => {
                     let (earlier, later) = part.split_at_mut(part.len() / 2);

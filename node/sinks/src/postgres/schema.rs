@@ -83,7 +83,7 @@ impl Tables {
             None if self.is_f2 => (steps.len(), Storage::Foreign),
             None => {
                 return Err(format!(
-                    "its table `{}` is not ours: choose another `schema`",
+                    "its table `{}` was not created by Umbel: choose another `schema`",
                     self.name
                 ));
             },

@@ -135,7 +135,7 @@ pub(super) async fn list(
         Problem::invalid(
             format!("query:{name}"),
             "invalid",
-            format!("`{name}` can be no id"),
+            format!("`{name}` is not a valid ID"),
         )
     };
     let filter = Filter {
@@ -286,7 +286,7 @@ pub(super) async fn cleanup(
         return Err(Problem::invalid(
             "#/days",
             "out-of-range",
-            "`days` is at least 1",
+            "`days` must be at least 1",
         ));
     }
     let until = context

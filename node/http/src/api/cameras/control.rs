@@ -211,7 +211,7 @@ async fn order(
         },
         (true, "reboot") => format!("{name} was told to reboot"),
         (true, _) => format!("{name} was sent its {command}"),
-        (false, "reboot") => format!("{name} is not connected, and may never hear of it"),
+        (false, "reboot") => format!("{name} is not connected, and may never receive the command"),
         (false, _) => format!("{name} gets its {command} when it connects"),
     };
     let answer = CameraCommand {

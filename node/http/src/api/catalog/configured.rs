@@ -42,6 +42,6 @@ pub(super) fn elsewhere(context: &Context, kind: Kind, name: &Name) -> Option<St
     let one = all(context, kind).find(|one| one.name == name.as_str())?;
     let (file, node) = (&one.file, one.node);
     Some(format!(
-        "there is no {kind} `{name}` in the catalog: the one of node {node} stands in {file}"
+        "there is no {kind} `{name}` in the catalog: node {node} defines it in {file}"
     ))
 }

@@ -68,7 +68,10 @@ impl Definition {
                 name,
                 spec: body::text(spec),
             }),
-            Some(_) | None => Err(wrong("#/spec", "must be there and be an object".to_owned())),
+            Some(_) | None => Err(wrong(
+                "#/spec",
+                "is required and must be an object".to_owned(),
+            )),
         }
     }
 }
@@ -80,14 +83,14 @@ fn check_members(members: &Members) -> Result<(), Problem> {
     };
     let meant = nearest(foreign, MEMBERS.into_iter());
     let meant = meant.map_or_else(
-        || "what a resource says stands in `spec`".to_owned(),
+        || "the settings of a resource belong in `spec`".to_owned(),
         |meant| format!("did you mean `{meant}`?"),
     );
     let pointer = format!("#/{}", body::escaped(foreign));
     Err(Problem::invalid(
         pointer,
         "unknown",
-        format!("there is no such member; {meant}"),
+        format!("unknown field; {meant}"),
     ))
 }
 

@@ -148,14 +148,14 @@ async fn whole(body: Body) -> Result<Bytes, Problem> {
         Err(_broken) => Err(Problem::invalid(
             "#",
             "incomplete",
-            "the body ended before its end",
+            "the request body is incomplete",
         )),
     }
 }
 
 fn too_large() -> Problem {
     let detail = format!(
-        "a request has {} rows and {} MiB at most; `umbel ctl controllers import` takes more",
+        "a request can have at most {} rows and {} MiB: use `umbel ctl controllers import` for more",
         Import::ROWS_MAX,
         BYTES_MAX >> 20
     );

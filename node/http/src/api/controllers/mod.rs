@@ -55,7 +55,7 @@ impl FromRequestParts<Context> for Tables {
 
     async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, Problem> {
         if !Scope::from_request_parts(parts, context).await?.is_whole() {
-            let detail = "your rights are for some devices, and these tables are about all; /api/v1/devices/{id}/wiring shows one";
+            let detail = "these tables cover the whole fleet, but you have a device scope: use /api/v1/devices/{id}/wiring for one device";
             return Err(Problem::new(Kind::Forbidden).with_detail(detail));
         }
         let asker = parts.extensions.get::<Asker>();
@@ -79,8 +79,7 @@ impl Tables {
 }
 
 pub(super) fn store(context: &Context) -> Result<ControllerStore, Problem> {
-    let detail =
-        "there is metadata of controllers once every node of the cluster runs release 0.2 or later";
+    let detail = "controller metadata requires release 0.2 or later on every node";
     let store = context.backend.controllers();
     store.ok_or_else(|| Problem::new(Kind::NotOwner).with_detail(detail))
 }

@@ -49,8 +49,13 @@ pub(super) struct RowPath {
 
 impl RowPath {
     fn parse(&self) -> Result<(Table, Id), Problem> {
-        let too_large =
-            |_| Problem::invalid("path:row", "out-of-range", "an id is 2147483647 at most");
+        let too_large = |_| {
+            Problem::invalid(
+                "path:row",
+                "out-of-range",
+                "an ID must be at most 2147483647",
+            )
+        };
         Ok((
             table("path:table", &self.table)?,
             self.row.try_into().map_err(too_large)?,

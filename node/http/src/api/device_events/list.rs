@@ -174,8 +174,8 @@ pub(super) async fn of_device(
     let is_by_arrival = match parameters.one("order") {
         None | Some("time") => false,
         Some("arrival") if filter == Filter::default() => true,
-        Some("arrival") => return Err(wrong("the order `arrival` takes no filters")),
-        Some(_) => return Err(wrong("an order is `time` or `arrival`")),
+        Some("arrival") => return Err(wrong("the order `arrival` does not support filters")),
+        Some(_) => return Err(wrong("the order must be `time` or `arrival`")),
     };
     let device = context.backend.device(&id).await?;
     device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;

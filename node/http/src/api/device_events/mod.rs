@@ -37,7 +37,7 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 pub(super) fn events(context: &Context) -> Result<Events, Problem> {
-    let detail = "events are kept once every node of the cluster runs release 0.2 or later";
+    let detail = "device events require release 0.2 or later on every node";
     Events::of(context.backend.as_ref())
         .map_err(|_too_old| Problem::new(Kind::NotOwner).with_detail(detail))
 }

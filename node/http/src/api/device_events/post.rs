@@ -162,7 +162,7 @@ pub(super) async fn post(
     }
     let NewEvents { events: all } = body::shaped(value)?;
     if all.len() > EVENTS_MAX {
-        let detail = format!("a request has at most {EVENTS_MAX} events");
+        let detail = format!("a request can have at most {EVENTS_MAX} events");
         return Err(Problem::invalid("#/events", "too-many", detail));
     }
     let id_of = |event: &Value| Some(event.get("id")?.as_str()?.to_owned());

@@ -134,7 +134,7 @@ fn query(text: &str, catalog: &dyn Definitions) -> Result<Query, Problem> {
 
 fn presence(text: &str) -> Result<Presence, Problem> {
     model::presence(text).ok_or_else(|| {
-        let detail = "a state is one of never, online, stale, offline";
+        let detail = "the state must be one of never, online, stale, offline";
         Problem::invalid("query:state", "unknown-state", detail)
     })
 }

@@ -100,7 +100,7 @@ fn view(parameters: &Parameters) -> Result<MapView, Problem> {
             Problem::invalid(
                 "query:level",
                 "malformed",
-                format!("a level is from 0 to {}", MapView::LEVEL_MAX),
+                format!("the level must be from 0 to {}", MapView::LEVEL_MAX),
             )
         })?;
     let (south_west, north_east): (Position, Position) =
@@ -117,7 +117,7 @@ async fn rewind(view: &mut MapView, backend: &dyn Backend, text: &str) -> Result
         Problem::invalid(
             "query:at",
             "malformed",
-            "a time is like `-3h` or `2026-12-05T08:00:00Z`",
+            "must be a time like `-3h` or `2026-12-05T08:00:00Z`",
         )
     })?;
     let past = changed_since(backend, at.min(now)).await?;

@@ -143,10 +143,10 @@ pub(super) async fn check_rights(
             continue;
         }
         let detail = if scope.is_partial() {
-            "your rights are for some devices: they reach below `umbel/devices/ID` and `$aws/things/ID` of one of these".to_owned()
+            "your device scope allows only topics below `umbel/devices/ID` and `$aws/things/ID` of the devices in it".to_owned()
         } else {
             format!(
-                "{} has no right to {} {}",
+                "{} has no permission to {} {}",
                 who.name,
                 verb.word(),
                 area.word()
@@ -176,20 +176,25 @@ pub(super) async fn publish(
     if !client_may_publish(&said.topic) || holds_credentials(&said.topic) {
         return Err(wrong(
             "topic",
-            "this topic is the server's own, or for devices that enrol",
+            "this topic is reserved for the server or for provisioning",
         ));
     }
     let payload = match (said.payload, said.payload_base64) {
-        (Some(_), Some(_)) => return Err(wrong("payload_base64", "a message has one payload")),
+        (Some(_), Some(_)) => {
+            return Err(wrong(
+                "payload_base64",
+                "a message can have only one payload",
+            ));
+        },
         (None, Some(coded)) => STANDARD
             .decode(coded.trim())
-            .map_err(|_wrong| wrong("payload_base64", "this is not Base64"))?,
+            .map_err(|_wrong| wrong("payload_base64", "is not valid Base64"))?,
         (text, None) => text.unwrap_or_default().into_bytes(),
     };
     let levels = [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce];
     let qos = *levels
         .get(usize::from(said.qos))
-        .ok_or_else(|| wrong("qos", "QoS is 0, 1 or 2"))?;
+        .ok_or_else(|| wrong("qos", "QoS must be 0, 1 or 2"))?;
     check_rights(
         context.backend.as_ref(),
         &principal,
@@ -396,7 +401,7 @@ pub(super) async fn retained(
 ) -> Result<Response, Problem> {
     // A page is cut by topics, so its cursor would name one of somebody else's.
     if !scope.is_whole() {
-        let detail = "your rights are for some devices: subscribe to `umbel/devices/ID/#` to get what is retained for one";
+        let detail = "you have a device scope: subscribe to `umbel/devices/ID/#` to get the retained messages of one device";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
     parameters.only(&["limit", "cursor"], &[])?;

@@ -128,7 +128,7 @@ pub(super) async fn start(
             Problem::invalid(
                 "#/duration",
                 "malformed",
-                "a trace runs for a time like `30s` or `5m`, an hour at most",
+                "must be a duration like `30s` or `5m`, and at most one hour",
             )
         })?;
     let client = ClientId::from(id);
@@ -151,7 +151,8 @@ pub(super) async fn start(
         .any(|answer| *answer == Answer::Full)
     {
         context.backend.diagnose(Ask::StopTrace(client)).await?;
-        let detail = format!("{TRACES_MAX} traces run already: stop one, or wait until one ends");
+        let detail =
+            format!("{TRACES_MAX} traces are already running: stop one, or wait until one ends");
         return Err(Problem::new(Kind::Conflict).with_detail(detail));
     }
     let change = Extension(Change::of("payloads", Value::Bool(said.payloads)));

@@ -83,7 +83,7 @@ async fn signed(
     let device = request.common_name().unwrap_or_default();
     let device = DeviceId::parse(device).map_err(|error| {
         bad(format!(
-            "the common name of the request has to be the device: {error}"
+            "the common name of the CSR must be the device ID: {error}"
         ))
     })?;
     visit.device = Some(device.clone());

@@ -86,7 +86,9 @@ struct Enrolled {
 
 pub(super) fn signers(backend: &dyn Backend) -> Result<&dyn Enrolment, Problem> {
     let signers = backend.enrolment();
-    signers.ok_or_else(|| Problem::new(Kind::NotFound).with_detail("this node signs nothing"))
+    signers.ok_or_else(|| {
+        Problem::new(Kind::NotFound).with_detail("this node does not sign certificates")
+    })
 }
 
 /// The key that a device proved to have in its handshake, for one that sends no request.
@@ -94,7 +96,7 @@ fn key_of(proof: &Proof) -> Result<SigningRequest, Problem> {
     if let Proof::Own(_, Some(leaf)) | Proof::Bootstrap(Some(leaf)) = proof {
         return SigningRequest::of_certificate(leaf).map_err(|error| wrong_request(&error));
     }
-    let detail = "must be there: a certificate signing request (PKCS #10, PEM)";
+    let detail = "is required: a certificate signing request (PKCS #10, PEM)";
     Err(Problem::invalid("#/csr", "required", detail))
 }
 

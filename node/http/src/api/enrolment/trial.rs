@@ -180,10 +180,10 @@ impl Hindrance {
 /// Whether devices may come by a template at all.
 fn closed(template: &Template, name: &Name, is_first_connect: bool) -> Option<Hindrance> {
     let why = if !template.is_enabled {
-        format!("the template `{name}` is not enabled: say `enabled: true`")
+        format!("the template `{name}` is not enabled: set `enabled: true`")
     } else if template.is_for_first_connect && !is_first_connect {
         format!(
-            "the template `{name}` is for devices that connect with a certificate of their maker: try it with one"
+            "the template `{name}` is for devices that connect with a manufacturer certificate: test it with such a certificate"
         )
     } else {
         return None;
@@ -194,14 +194,19 @@ fn closed(template: &Template, name: &Name, is_first_connect: bool) -> Option<Hi
 fn chain(pem: &str) -> Result<Vec<CertificateDer<'static>>, Problem> {
     let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
-    chain
-        .ok_or_else(|| Problem::invalid("#/certificate", "invalid", "must be a certificate as PEM"))
+    chain.ok_or_else(|| {
+        Problem::invalid(
+            "#/certificate",
+            "invalid",
+            "must be a certificate in PEM format",
+        )
+    })
 }
 
 /// Whether the hook of a template is somebody whom this node can ask.
 fn unasked(signers: &dyn Enrolment, template: &Template) -> Option<Hindrance> {
     let hook = template.hook.as_deref()?;
-    let why = format!("`[provisioning] hooks` of this node's configuration does not name `{hook}`");
+    let why = format!("`[provisioning] hooks` in this node's configuration does not list `{hook}`");
     (!signers.has_hook(hook)).then(|| Hindrance::new("InvocationError", why))
 }
 
@@ -214,7 +219,7 @@ async fn outlook(
     let thing = described.thing;
     let current = context.backend.device(&thing.name).await?;
     if current.as_ref().is_some_and(|device| !scope.has(device)) {
-        let detail = "your rights are for other devices than the one that this would be";
+        let detail = "the resulting device is outside your device scope";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
     let (device, said) = ((&thing.name, current.as_ref()), Said::from(&thing));

@@ -79,17 +79,17 @@ impl Visit {
             if let guard::Proof::Token(name) = &self.principal.by {
                 return Err(refused(
                     Kind::Forbidden,
-                    format!("token:{name} has no right to write devices"),
+                    format!("token:{name} has no permission to write devices"),
                 ));
             }
-            let why = "show a client certificate: that of the device, or one for bootstrap; or send a token";
+            let why = "authentication required: present the device's client certificate or a bootstrap certificate, or send a token";
             return Err(refused(Kind::Unauthorized, why.to_owned()));
         };
         self.principal = Principal::with_certificate(&bearer.common_name);
         let account = format!("{} {}", bearer.certificate_id, self.address);
         if let Some(wait) = self.context.refusals.wait(&account, Instant::now()) {
             let why = format!(
-                "the certificate {} was refused too often from this address: mend what it asks for, or revoke it",
+                "the certificate {} was refused too often from this address: fix its request, or revoke it",
                 bearer.certificate_id
             );
             return Err(refused(Kind::TooManyRequests, why).retry_after(wait));

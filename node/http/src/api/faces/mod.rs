@@ -66,7 +66,7 @@ impl<'a> Speaker<'a> {
         in_body: Option<&str>,
     ) -> Result<(DeviceId, DeviceView), Problem> {
         let mut names = [self.own.map(DeviceId::as_str), self.header, in_body].into_iter();
-        let missing = "`X-Device-ID` must say which device this is";
+        let missing = "the header `X-Device-ID` is required";
         let missing = || Problem::invalid("header:X-Device-ID", "required", missing);
         let name = names.find_map(|name| name).ok_or_else(missing)?;
         let unknown = || Problem::not_found("device", name);
@@ -76,7 +76,8 @@ impl<'a> Speaker<'a> {
             .filter(|device| self.scope.has(device))
             .ok_or_else(unknown)?;
         if names.flatten().any(|other| other != name) {
-            let detail = format!("this is the device `{name}`, and the request names another");
+            let detail =
+                format!("the caller is the device `{name}`, but the request names another device");
             return Err(Problem::new(Kind::Forbidden).with_detail(detail));
         }
         Ok((id, device))

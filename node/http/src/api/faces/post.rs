@@ -161,7 +161,7 @@ pub(super) async fn media(
             return take(&context, &speaker, (&headers, body), true).await;
         },
         _ => {
-            let detail = "the body must be called image/jpeg, video/mp4 or application/json";
+            let detail = "the Content-Type must be image/jpeg, video/mp4 or application/json";
             return Err(Problem::new(Kind::UnsupportedMediaType).with_detail(detail));
         },
     };
@@ -204,7 +204,7 @@ async fn take(
     let (id, device) = speaker.device(context, wire::sender(&body)).await?;
     let messages = wire::messages(body).map_err(|why| Problem::invalid("#", "shape", why))?;
     if messages.len() > EVENTS_MAX {
-        let detail = format!("a request has at most {EVENTS_MAX} events");
+        let detail = format!("a request can have at most {EVENTS_MAX} events");
         return Err(Problem::new(Kind::TooLarge).with_detail(detail));
     }
     let ids: Vec<_> = messages.iter().map(wire::id_of).collect();

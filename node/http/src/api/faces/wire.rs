@@ -95,7 +95,10 @@ pub(super) struct Reader<'a> {
 impl Reader<'_> {
     pub(super) fn read(&self, message: Value) -> Incoming {
         if sender(&message).is_some_and(|sender| sender != self.device.as_str()) {
-            return Err(format!("it is not of the device `{}`", self.device));
+            return Err(format!(
+                "the event is not from the device `{}`",
+                self.device
+            ));
         }
         let sent_at = in_envelope(&message, "header").and_then(|header| header.get("timestamp"));
         // When a clip was sent says nothing about when its event happened.
@@ -123,7 +126,7 @@ impl Reader<'_> {
         );
         if self.is_media && !matches!(image, Ok(Some(_))) && !matches!(clip, Ok(Some(_))) {
             clip.and(image)?;
-            return Err("it has neither `video_clip` nor `image`".to_owned());
+            return Err("the event has neither `video_clip` nor `image`".to_owned());
         }
         let files = [
             event.or_note("image", image),
@@ -208,7 +211,7 @@ impl Members {
             None => Ok(None),
             Some(Value::String(text)) => Ok(Some(text)),
             Some(Value::Number(number)) => Ok(Some(number.to_string())),
-            Some(_) => Err(format!("`{}` must be text", names.join("` or `"))),
+            Some(_) => Err(format!("`{}` must be a string", names.join("` or `"))),
         }
     }
 
@@ -313,8 +316,8 @@ mod tests {
             ("event_id", json!(""), "`event_id` is missing"),
             ("event_id", json!("x".repeat(129)), "longer than 128"),
             ("event_type", json!(null), "`event_type` is missing"),
-            ("user_id", json!({}), "`user_id` must be text"),
-            ("device_id", json!("other"), "not of the device `box`"),
+            ("user_id", json!({}), "`user_id` must be a string"),
+            ("device_id", json!("other"), "not from the device `box`"),
         ] {
             let mut event = json!({"event_id": "e", "event_type": "liveness_fail"});
             event[member] = value;

@@ -145,7 +145,7 @@ fn device(parameters: &Parameters, filter: &Filter) -> Result<Option<DeviceId>, 
     let id = parameters.one("device").map(DeviceId::parse).transpose();
     let id = id.map_err(|error| wrong(error.to_string()))?;
     if id.is_some() && *filter != Filter::default() {
-        return Err(wrong("say either `device` or a filter".to_owned()));
+        return Err(wrong("specify either `device` or a filter".to_owned()));
     }
     Ok(id)
 }
@@ -304,13 +304,13 @@ impl Export {
     /// As [`Self::next`], once the head of the answer is out.
     async fn go_on(&mut self) -> Result<Option<String>, String> {
         if *self.context.stop.borrow() {
-            return Err("the node stops".to_owned());
+            return Err("the node is stopping".to_owned());
         }
         if !matches!(self.principal.by, Proof::Local | Proof::Nothing) {
             let now = self.context.gatekeeper.again(&self.principal).ok();
             let reach = now.map(|now| now.rights.reach(Area::Devices, Verb::Read));
             if reach.as_ref() != Some(&self.scope.0) {
-                return Err("the rights of its reader have changed".to_owned());
+                return Err("the caller's permissions have changed".to_owned());
             }
         }
         let before = self.gaps.clone();

@@ -145,7 +145,8 @@ pub(super) fn step(
 /// The same where there are no single samples.
 pub(super) fn some_step(parameters: &Parameters, range: TimeRange) -> Result<u64, Problem> {
     step(parameters, range, "auto")?.ok_or_else(|| {
-        let detail = "`raw` is for the history of one device, and for /api/v1/history/export";
+        let detail =
+            "`raw` is supported only for the history of one device and for /api/v1/history/export";
         Problem::invalid("query:step", "unknown", detail)
     })
 }
@@ -172,7 +173,7 @@ pub(super) fn in_steps(
     let steps = length(range) / step;
     if steps > STEPS_MAX {
         let detail = format!(
-            "this would be {steps} steps, and at most {STEPS_MAX} are answered: take a longer step or a shorter time"
+            "the query has {steps} steps, but the limit is {STEPS_MAX}: use a longer step or a shorter time range"
         );
         return Err(Problem::invalid("query:step", "out-of-range", detail));
     }
@@ -192,7 +193,7 @@ pub(super) fn metrics(parameters: &Parameters) -> Result<Vec<String>, Problem> {
     let named = parameters.all("metric").map(|name| {
         is_metric_name(name).then(|| name.to_owned()).ok_or_else(|| {
             let detail = format!(
-                "the name of a metric has 1 to {METRIC_BYTES_MAX} bytes and no control characters"
+                "a metric name must have 1 to {METRIC_BYTES_MAX} bytes and no control characters"
             );
             Problem::invalid("query:metric", "malformed", detail)
         })
@@ -203,7 +204,7 @@ pub(super) fn metrics(parameters: &Parameters) -> Result<Vec<String>, Problem> {
 /// The one `metric`.
 pub(super) fn metric(parameters: &Parameters) -> Result<String, Problem> {
     metrics(parameters)?.pop().ok_or_else(|| {
-        let detail = "say which `metric`; this path with /metrics behind it lists them";
+        let detail = "`metric` is required: append /metrics to this path to list the metrics";
         Problem::invalid("query:metric", "missing", detail)
     })
 }

@@ -123,7 +123,7 @@ pub(super) async fn of_fleet(
         parameters.limit()?,
     );
     let was = parameters.one("was").map(|word| {
-        let detail = "a state is one of never, online, stale, offline";
+        let detail = "the state must be one of never, online, stale, offline";
         model::presence(word).ok_or_else(|| Problem::invalid("query:was", "unknown-state", detail))
     });
     let was = was.transpose()?;

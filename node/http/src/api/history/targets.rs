@@ -102,8 +102,8 @@ impl Fleet {
         let count = counted.tally.count;
         if count > DEVICES_MAX {
             let detail = format!(
-                "these are {count} devices, and at most {DEVICES_MAX} are read for one answer: choose fewer, or use \
-                 /api/v1/history/export"
+                "the query selects {count} devices, but the limit is {DEVICES_MAX}: \
+                 select fewer, or use /api/v1/history/export"
             );
             return Err(Problem::invalid("query:q", "too-many", detail));
         }

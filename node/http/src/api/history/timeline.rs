@@ -123,7 +123,7 @@ fn kinds(parameters: &Parameters) -> Result<Vec<Kind>, Problem> {
         let kind = all.find(|kind| kind.as_str().eq_ignore_ascii_case(word.trim()));
         kind.ok_or_else(|| {
             let detail = format!(
-                "a kind is one of {}",
+                "the kind must be one of {}",
                 Kind::ALL.map(Kind::as_str).join(", ")
             );
             Problem::invalid("query:kind", "unknown", detail)

@@ -165,7 +165,7 @@ pub(super) async fn change(
         Some(_) => Err(Problem::invalid(
             at,
             "repeated",
-            format!("{id} stands twice in this request"),
+            format!("{id} appears twice in this request"),
         )),
         None => Ok(()),
     };
@@ -236,7 +236,7 @@ pub(super) async fn put(
         return Err(Problem::invalid(
             "#/user_id",
             "invalid",
-            "`user_id` is another one than in the path",
+            "`user_id` differs from the ID in the path",
         ));
     }
     one.user_id.clone_from(&user_id);
@@ -283,8 +283,9 @@ async fn commit(
     entries: BTreeMap<String, Option<Entry>>,
 ) -> Result<(Extension<Change>, EnrollmentsChanged), Problem> {
     if headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH) {
-        return Err(Problem::new(Kind::PreconditionFailed)
-            .with_detail("entries of lists have no entity tags"));
+        return Err(
+            Problem::new(Kind::PreconditionFailed).with_detail("list entries have no ETags")
+        );
     }
     let changed = list.lists.change(&list.id, entries).await?;
     let Changed {

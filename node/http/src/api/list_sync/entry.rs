@@ -53,7 +53,7 @@ pub(super) struct Enrollment {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(
     untagged,
-    expecting = "an embedding is base64 of float32, or a list of numbers"
+    expecting = "an embedding must be base64 of float32 values, or a list of numbers"
 )]
 enum Embedding {
     Base64(String),
@@ -77,7 +77,10 @@ impl Embedding {
         };
         let (numbers, rest) = bytes.as_chunks::<4>();
         if !rest.is_empty() {
-            return Err(format!("has {} bytes, and each float32 has 4", bytes.len()));
+            return Err(format!(
+                "has {} bytes, but each float32 needs 4",
+                bytes.len()
+            ));
         }
         match numbers
             .iter()
@@ -116,7 +119,7 @@ impl Enrollment {
             let (least, most) = FACE_DIMENSIONS.into_inner();
             return Err(wrong(
                 "embedding",
-                &format!("has {dim} numbers, and a face has {least} to {most}"),
+                &format!("has {dim} numbers, but a face embedding must have {least} to {most}"),
             ));
         }
         if self.dim.is_some_and(|said| said != dim) {
@@ -130,7 +133,7 @@ impl Enrollment {
             None if list == FACES => {
                 return Err(wrong(
                     "model",
-                    "is missing: what made the embedding, like ArcFace",
+                    "is missing: name the model that produced the embedding, such as ArcFace",
                 ));
             },
             None => {},
@@ -142,7 +145,7 @@ impl Enrollment {
         let body = String::from_utf8_lossy(&body::bytes(&self)).into_owned();
         if body.len() > ENTRY_BYTES_MAX {
             let detail = format!(
-                "{} has {} bytes, and an entry has at most {ENTRY_BYTES_MAX}",
+                "{} has {} bytes, but the limit for an entry is {ENTRY_BYTES_MAX}",
                 self.user_id,
                 body.len()
             );

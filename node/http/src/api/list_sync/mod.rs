@@ -69,8 +69,7 @@ fn list_name(parameters: &Parameters) -> Result<String, Problem> {
 }
 
 fn lists(context: &Context) -> Result<Lists, Problem> {
-    let detail =
-        "there are enrolment lists once every node of the cluster runs release 0.2 or later";
+    let detail = "enrollment lists require release 0.2 or later on every node";
     context
         .backend
         .lists()
@@ -89,7 +88,8 @@ fn check_reach(scope: &Scope, site: &str) -> Result<(), Problem> {
     if scope.0.has_site(Verb::Write, site) {
         return Ok(());
     }
-    let detail = "your rights are for some devices: they open the lists of a site all of whose devices are among them";
+    let detail =
+        "to access the lists of a site, your device scope must include all devices of that site";
     Err(Problem::new(Kind::Forbidden).with_detail(detail))
 }
 

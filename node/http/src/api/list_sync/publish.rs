@@ -41,7 +41,7 @@ fn text_or_number<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error
         Value::String(text) => Ok(text),
         Value::Number(number) => Ok(number.to_string()),
         Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_) => {
-            Err(de::Error::custom("must be a text or a number"))
+            Err(de::Error::custom("must be a string or a number"))
         },
     }
 }

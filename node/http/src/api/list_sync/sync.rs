@@ -98,7 +98,7 @@ pub(super) async fn sync(
             Problem::invalid(
                 "query:since_version",
                 "type",
-                "`since_version` must be a whole number from 0",
+                "`since_version` must be a non-negative integer",
             )
         })?;
     let source = status::source(&device, parameters.text("model")?)?;
@@ -179,17 +179,13 @@ async fn who(
         .or_else(|| headers.get("x-device-id")?.to_str().ok());
     let named = named.or_else(|| own.map(DeviceId::as_str));
     let named = named.ok_or_else(|| {
-        Problem::invalid(
-            "query:device_id",
-            "required",
-            "`device_id` must say which device asks",
-        )
+        Problem::invalid("query:device_id", "required", "`device_id` is required")
     })?;
     let id = DeviceId::parse(named)
         .map_err(|why| Problem::invalid("query:device_id", "invalid", why.to_string()))?;
     if own.is_some_and(|own| *own != id) {
         return Err(Problem::new(Kind::Forbidden)
-            .with_detail("`device_id` is not the device of the certificate"));
+            .with_detail("`device_id` does not match the device of the certificate"));
     }
     let device = context
         .backend

@@ -147,7 +147,7 @@ pub(super) async fn list(
     parameters.only(&["device", "limit", "cursor"], &[])?;
     // As for a write: the right has to be for all devices that the site could have.
     if !scope.0.has_site(Verb::Write, &name) {
-        let detail = "your rights are for some devices: they open the conflicts of a site all of whose devices are among them";
+        let detail = "to access the conflicts of a site, your device scope must include all devices of that site";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
     let device = parameters.one("device").map(DeviceId::parse).transpose();

@@ -50,7 +50,9 @@ async fn answer(
         .get(header::AUTHORIZATION)
         .and_then(|value| value.to_str().ok());
     let secret = shown.and_then(|shown| shown.strip_prefix("Bearer "));
-    let secret = secret.ok_or(LinkError::Stranger("only a linked site calls here"))?;
+    let secret = secret.ok_or(LinkError::Stranger(
+        "only a linked site can call this endpoint",
+    ))?;
     context.gatekeeper.confirm().await?;
     let mut stop = context.stop.clone();
     tokio::select! {
@@ -65,7 +67,7 @@ fn site_links(context: &Context) -> Result<&dyn SiteLinks, Problem> {
         .backend
         .site_links()
         .filter(|links| links.store().is_ok());
-    let detail = "sites can be linked once every node of the cluster runs release 0.2 or later";
+    let detail = "linking sites requires release 0.2 or later on every node";
     links.ok_or_else(|| Problem::new(Kind::NotOwner).with_detail(detail))
 }
 

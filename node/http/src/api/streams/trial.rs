@@ -194,10 +194,12 @@ pub(in crate::api) fn payload(
     encoded: Option<String>,
 ) -> Result<Vec<u8>, String> {
     match (text, encoded) {
-        (Some(_), Some(_)) => Err("`payload` and `payload_base64` exclude each other".to_owned()),
+        (Some(_), Some(_)) => {
+            Err("`payload` and `payload_base64` are mutually exclusive".to_owned())
+        },
         (None, Some(encoded)) => {
             let decoded = STANDARD.decode(encoded);
-            decoded.map_err(|error| format!("`payload_base64` is no base64: {error}"))
+            decoded.map_err(|error| format!("`payload_base64` is not valid base64: {error}"))
         },
         (text, None) => Ok(text.unwrap_or_default().into_bytes()),
     }
@@ -215,7 +217,7 @@ pub(in crate::api) async fn decode_frame(
     let Some(topic) = SensorTopic::parse(&message.topic) else {
         let example = "tele/f2-02005e1000a1/sensor-mode/J1/sensor-1";
         return Ok(Err(format!(
-            "the stream does not take this topic; it takes such as `{example}`"
+            "the stream does not match this topic; it matches topics such as `{example}`"
         )));
     };
     let store = controllers::store(context)?;
@@ -233,7 +235,7 @@ fn decode(stream: &Stream, message: &Message) -> Result<Decoded, String> {
     };
     decoded.ok_or_else(|| {
         format!(
-            "the stream does not take this topic; it takes such as `{}`",
+            "the stream does not match this topic; it matches topics such as `{}`",
             stream
                 .example_topics(message.publisher.as_ref().map_or(CLIENT, ClientId::as_str))
                 .join("`, `")

@@ -44,7 +44,7 @@ pub(super) fn moment(text: &str) -> Result<Timestamp, AwsError> {
     let read = ["", "Z", ":00Z"]
         .iter()
         .find_map(|rest| Timestamp::parse(&format!("{text}{rest}")));
-    read.ok_or_else(|| AwsError::invalid(format!("{text} is no time like 2027-01-31T12:00")))
+    read.ok_or_else(|| AwsError::invalid(format!("{text} is not a time like 2027-01-31T12:00")))
 }
 
 /// An answer; members without a value are left out.

@@ -84,7 +84,7 @@ impl Registration {
     pub(super) fn said(self, call: &Call) -> Result<Members, AwsError> {
         let template = match (self.template_name, self.template_body) {
             (Some(_), Some(_)) => {
-                let why = "registrationConfig has either templateName or templateBody";
+                let why = "registrationConfig must have either templateName or templateBody";
                 return Err(AwsError::invalid(why));
             },
             (Some(name), None) => Some(TEMPLATES.known(call, &name)?.0.into()),
@@ -271,15 +271,16 @@ fn only_registered(one: &Known) -> Result<(), AwsError> {
     }
     let name = &one.name;
     Err(AwsError::invalid(format!(
-        "devices of the authority `{name}` need no registration, and would be locked out: change it with `umbel ctl`, where it \
-         may say `newcomers: register`"
+        "devices of the CA `{name}` need no registration, and would be locked out: change the \
+         CA with `umbel ctl`, where you can set `newcomers: register`"
     )))
 }
 
 /// What whoever brings an authority has it sign.
 pub(super) async fn registration_code(call: &Call) -> Result<String, AwsError> {
     let signers = call.backend.enrolment();
-    let signers = signers.ok_or_else(|| AwsError::invalid("this node signs nothing"))?;
+    let signers =
+        signers.ok_or_else(|| AwsError::invalid("this node does not sign certificates"))?;
     let code = signers.registration_code().await;
     code.map_err(|error| AwsError::new(Exception::ServiceUnavailable, error.to_string()))
 }
@@ -289,7 +290,7 @@ pub(super) fn whole(call: &Call, verb: Verb) -> Result<(), AwsError> {
     if call.may(verb, Area::Catalog(Kind::Authority))?.is_whole() {
         return Ok(());
     }
-    let why = "your rights are for some devices, and an authority may sign any";
+    let why = "a CA can sign for any device: use credentials without a device scope";
     Err(AwsError::new(Exception::Forbidden, why))
 }
 

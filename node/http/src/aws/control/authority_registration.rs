@@ -113,9 +113,9 @@ async fn check_proof(
     let why = match (proof, is_sni_only) {
         (Some(proof), false) => return verify(call, authority, proof).await,
         (None, true) => return Ok(()),
-        (Some(_), true) => "verificationCertificate must not be there in the mode SNI_ONLY",
+        (Some(_), true) => "verificationCertificate is not allowed in the mode SNI_ONLY",
         (None, false) => {
-            "verificationCertificate is missing: one that the CA signed, whose common name is the registration code"
+            "verificationCertificate is missing: send a certificate that the CA signed, with the registration code as its common name"
         },
     };
     Err(AwsError::invalid(why))
@@ -128,13 +128,13 @@ async fn verify(call: &Call, authority: &CertificateDer<'_>, proof: &str) -> Res
         AwsError::new(Exception::RegistrationCodeValidation, why)
     };
     let proof = CertificateDer::from_pem_slice(proof.as_bytes());
-    let proof = proof.map_err(|_foreign| wrong("it is no certificate in PEM form"))?;
+    let proof = proof.map_err(|_foreign| wrong("it is not a certificate in PEM format"))?;
     let bearer = Bearer::of(&proof).map_err(|error| wrong(&error.to_string()))?;
     if !has_signed(authority, &proof) {
         return Err(wrong("the CA did not sign it"));
     }
     if bearer.common_name != registration_code(call).await? {
-        let why = "its common name is not the registration code; `aws iot get-registration-code` tells that";
+        let why = "its common name is not the registration code: get the code with `aws iot get-registration-code`";
         return Err(wrong(why));
     }
     Ok(())

@@ -69,7 +69,7 @@ impl Call {
         match self.principal.rights.reach(area, verb) {
             Reach::Nothing => {
                 let (name, verb, area) = (&self.principal.name, verb.word(), area.word());
-                let why = format!("{name} has no right to {verb} {area}");
+                let why = format!("{name} has no permission to {verb} {area}");
                 Err(AwsError::new(Exception::Forbidden, why))
             },
             reach @ (Reach::Devices(_) | Reach::Everything) => Ok(Scope(reach)),
@@ -195,7 +195,7 @@ impl Door {
 }
 
 fn unsigned() -> AwsError {
-    let why = "the control plane answers to signed requests: a token made with `umbel token create NAME --aws` signs them";
+    let why = "the control plane requires signed requests: sign them with a token from `umbel token create NAME --aws`";
     AwsError::new(Exception::MissingAuthenticationToken, why)
 }
 

@@ -81,7 +81,8 @@ async fn make(
     request: Option<SigningRequest>,
 ) -> Result<Response, AwsError> {
     if !call.may(Verb::Write, Area::Certificates)?.is_whole() {
-        let why = "your rights are for some devices, and a new certificate is nobody's yet";
+        let why =
+            "a new certificate belongs to no device yet: use credentials without a device scope";
         return Err(AwsError::new(Exception::Forbidden, why));
     }
     let status = if parameters.flag("setAsActive")? {
@@ -90,7 +91,8 @@ async fn make(
         Status::Inactive
     };
     let signers = call.backend.enrolment();
-    let signers = signers.ok_or_else(|| AwsError::invalid("this node signs nothing"))?;
+    let signers =
+        signers.ok_or_else(|| AwsError::invalid("this node does not sign certificates"))?;
     let made = signers.make(request, status, DOOR).await;
     let Made { certificate, keys } = made.map_err(unsigned)?;
     let change = Change::created(&said(&certificate));
@@ -130,7 +132,7 @@ pub(super) async fn register(
         )
     })?;
     if read.issuer.is_none() {
-        let why = "nobody whom listeners trust signed this certificate, so no device could connect with it: add its authority with `umbel ca import`, or to `tls.ca`";
+        let why = "no CA that the listeners trust signed this certificate, so no device could connect with it: add its CA with `umbel ca import`, or to `tls.ca`";
         return Err(AwsError::new(Exception::CertificateValidation, why));
     }
     let status = match &brought.status {
@@ -140,7 +142,7 @@ pub(super) async fn register(
     };
     let id = read.id;
     if !is_reached(&call, &scope, &read).await {
-        let why = "your rights are for some devices, and this is no certificate of them";
+        let why = "this certificate does not belong to a device in your device scope";
         return Err(AwsError::new(Exception::Forbidden, why));
     }
     call.grantor().common_name(&read.common_name)?;
@@ -236,7 +238,7 @@ pub(super) async fn delete(
         && !parameters.flag("forceDelete")?
     {
         let why = format!(
-            "The certificate has the policy {policy}: detach it before you delete it, or say forceDelete"
+            "The certificate has the policy {policy}: detach it before you delete it, or set forceDelete"
         );
         return Err(AwsError::new(Exception::DeleteConflict, why));
     }
@@ -314,7 +316,7 @@ fn settable(word: &str) -> Result<Status, AwsError> {
         .filter(|status| *status != Status::PendingActivation)
         .ok_or_else(|| {
             AwsError::invalid(format!(
-                "{word} is no status that can be set: there are ACTIVE, INACTIVE and REVOKED"
+                "the status {word} cannot be set: use ACTIVE, INACTIVE or REVOKED"
             ))
         })
 }

@@ -77,7 +77,7 @@ async fn create(call: Call, Segment(id): Segment, body: Bytes) -> Result<Respons
     one_of("namespace", said.namespace.as_deref(), &[NAMESPACE])?;
     if said.payload.content.is_some() == template.is_there() {
         return Err(AwsError::invalid(
-            "a command has either payload or payloadTemplate",
+            "a command must have either payload or payloadTemplate",
         ));
     }
     template.check()?;

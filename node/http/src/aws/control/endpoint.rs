@@ -30,11 +30,13 @@ pub(super) async fn describe(
         && !KINDS.contains(&kind)
     {
         let kinds = KINDS.join(", ");
-        return Err(AwsError::invalid(format!("endpointType is one of {kinds}")));
+        return Err(AwsError::invalid(format!(
+            "endpointType must be one of {kinds}"
+        )));
     }
     let host = headers.get(header::HOST);
     let host = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
     let host = host.or_else(|| uri.authority().cloned());
-    let host = host.ok_or_else(|| AwsError::invalid("the header `host` names no host"))?;
+    let host = host.ok_or_else(|| AwsError::invalid("the header `host` contains no host name"))?;
     Ok(answer(json!({ "endpointAddress": host.host() })))
 }

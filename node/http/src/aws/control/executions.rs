@@ -64,9 +64,7 @@ pub(super) fn listing(
     statuses
         .retain(|one| *one != Status::Waiting && status.is_none_or(|status| word(*one) == status));
     if statuses.is_empty() {
-        return Err(AwsError::invalid(
-            "status is none that an execution can have",
-        ));
+        return Err(AwsError::invalid("status is not a valid execution status"));
     }
     let among = match call.may(Verb::Read, Area::Devices)?.0 {
         Reach::Devices(devices) => Some(devices),

@@ -287,7 +287,7 @@ fn shown(call: &Call, name: &Name) -> Value {
 fn is_dynamic(group: &Resource, wanted: bool) -> Result<(), AwsError> {
     match (Group::of(group).query.is_some(), wanted) {
         (true, false) => Err(AwsError::invalid(
-            "this is a dynamic thing group: its query says who is in it, and calls for dynamic groups change it",
+            "this is a dynamic thing group: its query selects its members. Use the calls for dynamic groups to change it",
         )),
         (false, true) => Err(AwsError::invalid("this is not a dynamic thing group")),
         _ => Ok(()),

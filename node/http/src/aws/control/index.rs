@@ -169,7 +169,7 @@ pub(super) async fn configure(call: Call, body: Bytes) -> Result<Response, AwsEr
     {
         let modes = MODES.join(", ");
         return Err(AwsError::invalid(format!(
-            "thingIndexingMode is one of {modes}"
+            "thingIndexingMode must be one of {modes}"
         )));
     }
     Ok(looked(json!({})))

@@ -85,14 +85,14 @@ pub(super) async fn percentiles(call: Call, body: Bytes) -> Result<Response, Aws
     let tally = tally(&call, &said).await?;
     whole(&tally)?;
     let values = numbers(&tally).ok_or_else(|| {
-        let why = "percentiles are of numbers, and not all values of this field are";
+        let why = "percentiles need numbers, but this field also has other values";
         AwsError::new(Exception::InvalidAggregation, why)
     })?;
     let all = values.iter().map(|(_, devices)| devices).sum::<f64>();
     let mut found = Vec::new();
     for percent in said.percents.as_deref().unwrap_or(&PERCENTS_DEFAULT) {
         if !(0.0..=100.0).contains(percent) {
-            return Err(AwsError::invalid("percents are numbers from 0 to 100"));
+            return Err(AwsError::invalid("percents must be numbers from 0 to 100"));
         }
         let mut below = 0.0;
         let value = values.iter().find(|(_, devices)| {
@@ -139,7 +139,7 @@ async fn tally(call: &Call, said: &Said) -> Result<Tally, AwsError> {
         return Ok(counted.tally);
     }
     // AWS has no word for a part that is missing.
-    let why = "some shards have no owner now: their things cannot be counted";
+    let why = "some shards have no leader, so their things cannot be counted: retry later";
     Err(AwsError::new(Exception::ServiceUnavailable, why))
 }
 

@@ -96,16 +96,16 @@ impl Said {
     fn document(&self) -> Result<&str, AwsError> {
         let why = match &self.document {
             _ if self.document_source.is_some() => {
-                "there is no S3 here: pass `document` instead of documentSource"
+                "S3 is not supported: pass `document` instead of documentSource"
             },
             _ if self.job_template_arn.is_some() => {
-                "there are no job templates here: pass `document`"
+                "job templates are not supported: pass `document`"
             },
             _ if !self.destination_package_versions.is_empty() => {
-                "there are no software packages here"
+                "software packages are not supported"
             },
             Some(text) if text.contains("${aws:iot:") => {
-                "placeholders ${aws:iot:…} are not filled in here: write a URL that devices can fetch"
+                "placeholders ${aws:iot:…} are not supported: use a URL that devices can fetch"
             },
             Some(text) => return Ok(text),
             None => "document is missing",
@@ -348,7 +348,7 @@ async fn associate(call: Call, Segment(id): Segment, body: Bytes) -> Result<Resp
         job.check_open()?;
         if !job.rollout.definition.targets.is_continuous {
             return Err(AwsError::invalid(
-                "Only a CONTINUOUS job gets more targets.",
+                "Targets can be added only to a CONTINUOUS job.",
             ));
         }
         let targets = job.targets().and(&call, &said.targets).await?;
@@ -367,7 +367,7 @@ async fn associate(call: Call, Segment(id): Segment, body: Bytes) -> Result<Resp
     }
     Err(AwsError::new(
         Exception::Throttling,
-        "others change this job faster than this request",
+        "concurrent requests keep changing this job: retry",
     ))
 }
 

@@ -292,7 +292,7 @@ fn of_types_and_tags() -> Router {
 
 /// Nobody pays for things here.
 async fn no_billing(_: Call) -> AwsError {
-    AwsError::invalid("there are no billing groups here: use thing groups or tags")
+    AwsError::invalid("billing groups are not supported: use thing groups or tags")
 }
 
 fn of_policies() -> Router {

@@ -25,7 +25,7 @@ pub(super) fn name_of(
         (None, None) => None,
     };
     let named = named.map(str::to_owned);
-    named.ok_or_else(|| AwsError::invalid(format!("a {kind} has to be named, or its ARN")))
+    named.ok_or_else(|| AwsError::invalid(format!("the name or the ARN of a {kind} is required")))
 }
 
 /// The id of a thing: that of a device which was deleted is not used again for the next one of its name.

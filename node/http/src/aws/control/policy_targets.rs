@@ -212,7 +212,7 @@ async fn certificate(call: &Call, verb: Verb, target: &str) -> Result<Certificat
     let scope = call.may(verb, Area::Certificates)?;
     let Some((_, id)) = target.split_once(":cert/") else {
         let why = format!(
-            "{target} is not the ARN of a certificate or thing group: policies are attached to nothing else here"
+            "{target} is not the ARN of a certificate or thing group: other policy targets are not supported"
         );
         return Err(AwsError::invalid(why));
     };

@@ -42,7 +42,7 @@ pub(super) async fn attach(
         Some(device) if *device == thing => return Ok(done(Change::Nothing)),
         Some(device) => {
             let why = format!(
-                "The certificate is that of {device}, and a certificate belongs to one thing here"
+                "The certificate belongs to {device}, and Umbel allows only one thing per certificate"
             );
             return Err(AwsError::invalid(why));
         },
@@ -63,8 +63,7 @@ pub(super) async fn detach(
         return Ok(done(Change::Nothing));
     }
     if attached(&one).is_none() {
-        let why =
-            "The certificate names this thing, so it cannot be another's: make it INACTIVE instead";
+        let why = "The certificate names this thing, so it cannot belong to another: make it INACTIVE instead";
         return Err(AwsError::invalid(why));
     }
     assign(&call, one, None).await
@@ -205,7 +204,7 @@ async fn principal(
     };
     let Some((_, id)) = named.split_once(":cert/") else {
         let why =
-            format!("{named} is not the ARN of a certificate: there are no other principals here");
+            format!("{named} is not the ARN of a certificate: other principals are not supported");
         return Err(AwsError::invalid(why));
     };
     known(call, scope, id).await

@@ -118,7 +118,8 @@ impl Said {
         }
         if self.remove_pre_provisioning_hook {
             if self.pre_provisioning_hook.is_some() {
-                let why = "preProvisioningHook and removePreProvisioningHook exclude each other";
+                let why =
+                    "preProvisioningHook and removePreProvisioningHook are mutually exclusive";
                 return Err(AwsError::invalid(why));
             }
             drop(spec.remove("hook"));
@@ -234,7 +235,7 @@ async fn edit<T>(
             Err(refused) => return Err(TEMPLATES.refused(call, refused)),
         }
     }
-    let why = "others change this template faster than this request";
+    let why = "concurrent requests keep changing this template: retry";
     Err(AwsError::new(Exception::ConflictingResourceUpdate, why))
 }
 

@@ -93,10 +93,10 @@ impl Said {
 
     fn check(&self) -> Result<(), AwsError> {
         if self.billing_group_name.is_some() {
-            return Err(AwsError::invalid("there are no billing groups here"));
+            return Err(AwsError::invalid("billing groups are not supported"));
         }
         if self.remove_thing_type && self.thing_type_name.is_some() {
-            let why = "removeThingType and thingTypeName exclude each other";
+            let why = "removeThingType and thingTypeName are mutually exclusive";
             return Err(AwsError::invalid(why));
         }
         Ok(())
@@ -213,7 +213,7 @@ pub(super) async fn edit(
             Err(error) => return Err(refused(error, thing)),
         }
     }
-    let why = "others change this thing faster than this request";
+    let why = "concurrent requests keep changing this thing: retry";
     Err(AwsError::new(Exception::VersionConflict, why))
 }
 
@@ -291,7 +291,7 @@ impl<'a> Wanted<'a> {
                 is_prefix,
             })),
             _ => Err(AwsError::invalid(
-                "attributeName and attributeValue belong together",
+                "attributeName and attributeValue must be given together",
             )),
         }
     }

@@ -43,7 +43,7 @@ struct Properties {
 impl Properties {
     fn patch(&self) -> Result<Value, AwsError> {
         if self.mqtt5_configuration.is_some() {
-            let why = "mqtt5Configuration: attributes are not added to messages here";
+            let why = "mqtt5Configuration: adding attributes to messages is not supported";
             return Err(AwsError::invalid(why));
         }
         let mut patch = serde_json::Map::new();

@@ -76,10 +76,10 @@ impl<'a> Signature<'a> {
         };
         let date = headers.get(DATE).map(HeaderValue::to_str);
         let Some(Ok(date)) = date else {
-            return fault("a signed request has the header X-Amz-Date");
+            return fault("a signed request must have the header X-Amz-Date");
         };
         if date.get(..8) != Some(day) {
-            return fault("`Credential` has another date than X-Amz-Date");
+            return fault("`Credential` has a different date than X-Amz-Date");
         }
         let names: Vec<_> = part("SignedHeaders")?.split(';').collect();
         if names.len() > HEADERS_MAX {

@@ -151,7 +151,7 @@ fn a_signature_of_another_time_or_of_too_little_counts_for_nothing() {
     let mut odd = OF_BOTOCORE.parts();
     odd.headers
         .insert("x-amz-date", "20150831T000000Z".parse().unwrap());
-    assert!(complaint(&odd, NOW).contains("another date"));
+    assert!(complaint(&odd, NOW).contains("different date"));
     odd.headers.remove("x-amz-date");
     assert!(complaint(&odd, NOW).contains("X-Amz-Date"));
     odd.headers

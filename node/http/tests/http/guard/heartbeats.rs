@@ -17,7 +17,7 @@ async fn a_device_speaks_for_itself_and_for_no_other() {
     door.memory.add_device("door", "{}");
     let refused = send("/api/v1/devices/door/heartbeat").await;
     let refused = refused.is_problem(403, "forbidden");
-    let detail = "a device's certificate opens only what belongs to this device";
+    let detail = "a device certificate gives access only to the resources of that device";
     assert_eq!(refused["detail"], detail);
     let state = |id: &str| {
         door.memory

@@ -95,7 +95,7 @@ async fn a_viewer_looks_and_changes_nothing() {
         let refused = refused.is_problem(403, "forbidden");
         let detail = refused["detail"].as_str().expect("text");
         assert!(
-            detail.starts_with("token:watch has no right to "),
+            detail.starts_with("token:watch has no permission to "),
             "{detail}"
         );
     }

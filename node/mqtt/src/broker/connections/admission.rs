@@ -29,7 +29,7 @@ impl Connections {
             return Err((ReasonCode::ClientIdentifierNotValid, "", detail));
         }
         if connect.authentication_method.is_some() {
-            let detail = "no extended authentication is offered";
+            let detail = "extended authentication is not supported";
             return Err((ReasonCode::BadAuthenticationMethod, "", detail));
         }
         if !identity.policy.may_connect(&identity.client) {
@@ -83,7 +83,7 @@ impl Connections {
         let is_allowed = is_kept && identity.policy.may_publish(&will.topic, will.retain);
         if !is_bridge && !is_allowed {
             metrics::refused("will");
-            let detail = "the will's topic is not one this client may publish to";
+            let detail = "the client may not publish to the will's topic";
             return Err((ReasonCode::NotAuthorized, detail));
         }
         if will.qos > self.common.config.maximum_qos {

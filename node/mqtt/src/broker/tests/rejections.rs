@@ -58,7 +58,7 @@ async fn a_refused_will_is_named() {
     let app = hello("app", V5).will("$SYS/broker/uptime", false);
     let refusal = world.try_connect(app).await.err().expect("refused");
     assert_eq!(refusal.reason, ReasonCode::NotAuthorized);
-    let words = "the will's topic is not one this client may publish to: $SYS/broker/uptime";
+    let words = "the client may not publish to the will's topic: $SYS/broker/uptime";
     assert_eq!(refusal.reason_string.as_deref(), Some(words));
     let failures = world.fleet.failures.lock();
     assert_eq!(failures[0].1, format!("connect refused: {words}"));

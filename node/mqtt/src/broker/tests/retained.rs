@@ -311,7 +311,7 @@ async fn what_nobody_repeats_reaches_subscribers_though_there_is_no_room_to_keep
     dies.lose().await;
     assert_eq!(reader.payloads(), ["kept", "live", "gone"]);
     assert_eq!(world.broker.totals().retained, 1);
-    let told = "retain refused: delivered, and there is no room to keep it: b";
+    let told = "retain refused: delivered, but not retained: a quota is exceeded: b";
     let failures = world.fleet.failures.lock();
     assert!(failures.contains(&("writer".to_owned(), told.to_owned())));
 }

@@ -58,7 +58,7 @@ pub enum TlsConfigError {
     #[error("client certificate authorities are not usable")]
     ClientAuthorities(#[source] rustls::server::VerifierBuilderError),
     /// No ticket keys could be made.
-    #[error("session ticket keys could not be made")]
+    #[error("cannot generate session ticket keys")]
     Tickets(#[source] rustls::Error),
 }
 
@@ -128,7 +128,7 @@ impl fmt::Debug for TlsHandle {
 pub(crate) enum HandshakeError {
     #[error("tls handshake failed: {0}")]
     Tls(std::io::Error),
-    #[error("tls handshake took too long")]
+    #[error("tls handshake timed out")]
     Timeout,
     #[error("stopping")]
     Stopping,

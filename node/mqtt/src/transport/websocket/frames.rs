@@ -34,7 +34,7 @@ pub(crate) enum Ended {
     #[error("the client closed the websocket")]
     ByClient,
     /// MQTT goes in binary messages (MQTT-6.0.0-1).
-    #[error("a text message came, and mqtt goes in binary ones")]
+    #[error("received a websocket text message, but mqtt requires binary messages")]
     Text,
     /// Bytes that are no frame a client may send now.
     #[error("not a valid websocket frame")]

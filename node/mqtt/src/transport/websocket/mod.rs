@@ -112,7 +112,7 @@ fn without_port(authority: &str) -> &str {
 pub(crate) enum UpgradeError {
     #[error("websocket handshake failed: {0}")]
     Handshake(Box<tungstenite::Error>),
-    #[error("websocket handshake took too long")]
+    #[error("websocket handshake timed out")]
     Timeout,
 }
 

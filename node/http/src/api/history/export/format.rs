@@ -34,7 +34,7 @@ impl Format {
             None | Some("csv") => Ok(Self::Csv),
             Some("ndjson") => Ok(Self::Ndjson),
             Some(_) => {
-                let detail = "a format is `csv` or `ndjson`";
+                let detail = "the format must be `csv` or `ndjson`";
                 Err(Problem::invalid("query:format", "unknown", detail))
             },
         }

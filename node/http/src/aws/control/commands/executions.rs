@@ -145,9 +145,9 @@ async fn start(call: &Call, said: Start) -> Result<Response, AwsError> {
 fn id(call: &Call, token: Option<String>) -> Result<Name, AwsError> {
     let random =
         || Some(u128::from_be_bytes(generate(&SystemRandom::new()).ok()?.expose()).to_string());
-    let token = token
-        .or_else(random)
-        .ok_or_else(|| AwsError::new(Exception::InternalFailure, "no random numbers"))?;
+    let token = token.or_else(random).ok_or_else(|| {
+        AwsError::new(Exception::InternalFailure, "cannot generate random numbers")
+    })?;
     named(&names::id(&format!("{}/{token}", call.principal.name)))
 }
 
@@ -268,7 +268,7 @@ async fn target(
         (_, Ok(thing)) => (thing, Delivery::OnceToThing),
         _ => {
             return Err(AwsError::invalid(
-                "targetArn must be that of a thing or of a client",
+                "targetArn must be the ARN of a thing or of a client",
             ));
         },
     };

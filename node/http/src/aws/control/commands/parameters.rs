@@ -110,7 +110,7 @@ impl Parameter {
         let fitting = typed
             .plain()
             .filter(|(is, _)| self.r#type.is_none_or(|must| must == *is));
-        let (_, value) = fitting.ok_or_else(|| wrong("has another type"))?;
+        let (_, value) = fitting.ok_or_else(|| wrong("has the wrong type"))?;
         let mut conditions = self.value_conditions.iter().flatten();
         match conditions.find(|condition| condition.holds(&value) != Some(true)) {
             Some(broken) => Err(wrong(&format!(

@@ -147,7 +147,7 @@ impl Filler {
         let mut pieces = text.split(OPENING);
         let mut filled = pieces.next().unwrap_or_default().to_owned();
         for piece in pieces {
-            let (name, rest) = piece.split_once('}').ok_or("a placeholder has no end")?;
+            let (name, rest) = piece.split_once('}').ok_or("a placeholder is not closed")?;
             let value = self.values.get(name);
             let value = value.ok_or_else(|| format!("{name} is not among mandatoryParameters"))?;
             let written = value

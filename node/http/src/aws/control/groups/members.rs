@@ -172,8 +172,9 @@ pub(in super::super) async fn things_of(
 /// What the owners of devices are asked for, who then leave out those that are in none of these groups.
 fn query(call: &Call, groups: &[Name]) -> Result<Option<Query>, AwsError> {
     if groups.len() > AT_ONCE_MAX {
-        let why =
-            format!("there are more than {AT_ONCE_MAX} groups below it: ask for each by itself");
+        let why = format!(
+            "the group has more than {AT_ONCE_MAX} groups below it: request each one separately"
+        );
         return Err(AwsError::invalid(why));
     }
     let wrong = |error: &QueryError| AwsError::invalid(error.to_string());

@@ -41,7 +41,7 @@ pub(in super::super) async fn set(
 ) -> Result<Response, AwsError> {
     GROUPS.need(call, Verb::Write)?;
     if !call.may(Verb::Write, Area::Certificates)?.is_whole() {
-        let why = "your rights are for some devices, and any may be in this group";
+        let why = "this group can contain any device: use credentials without a device scope";
         return Err(AwsError::new(Exception::Forbidden, why));
     }
     let mut attempts = 0;

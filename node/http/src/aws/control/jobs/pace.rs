@@ -207,7 +207,7 @@ impl Retry {
             [("FAILED", failed), ("TIMED_OUT", timed_out)] => (failed, timed_out),
             _ => {
                 return Err(AwsError::invalid(
-                    "retries are for ALL, or once each for FAILED and TIMED_OUT",
+                    "retry criteria must be ALL, or at most one each for FAILED and TIMED_OUT",
                 ));
             },
         };

@@ -23,7 +23,7 @@ use super::{
 /// `CreateProvisioningClaim`. The private key is told once and kept nowhere, and no list has the certificate.
 pub(super) async fn create(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
     if !call.may(Verb::Write, Area::Devices)?.is_whole() {
-        let why = "your rights are for some devices, and a claim can become any new one";
+        let why = "a claim can provision any new device: use credentials without a device scope";
         return Err(AwsError::new(Exception::Forbidden, why));
     }
     let name = named(&name)?;
@@ -35,7 +35,8 @@ pub(super) async fn create(call: Call, Segment(name): Segment) -> Result<Respons
         call.grantor().check(Grant::Claim(&template))?;
     }
     let signers = call.backend.enrolment();
-    let signers = signers.ok_or_else(|| AwsError::invalid("this node signs nothing"))?;
+    let signers =
+        signers.ok_or_else(|| AwsError::invalid("this node does not sign certificates"))?;
     let claim = signers.claim(&name).map_err(unsigned)?;
     Ok(answer(json!({
         "certificateId": claim.id.to_string(),

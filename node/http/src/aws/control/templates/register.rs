@@ -113,8 +113,8 @@ pub(super) async fn register(call: Call, body: Bytes) -> Result<Response, AwsErr
 /// The family of `StartThingRegistrationTask`.
 pub(super) async fn no_tasks() -> AwsError {
     AwsError::invalid(
-        "there are no registration tasks here, because their lists lie in S3: call RegisterThing for each thing, or \
-         `umbel ca issue --from LIST` for all",
+        "registration tasks are not supported, because they need S3: call RegisterThing for \
+         each thing, or run `umbel ca issue --from LIST` for all",
     )
 }
 
@@ -205,7 +205,9 @@ fn check<'a>(
     };
     grantor.common_name(&certificate.common_name)?;
     if let Some(other) = certificate.device.as_ref().filter(|other| *other != thing) {
-        let why = format!("The certificate is that of {other}, and belongs to one thing here");
+        let why = format!(
+            "The certificate belongs to {other}, and Umbel allows only one thing per certificate"
+        );
         return Err(failed(why));
     }
     Ok(&certificate.policies)
@@ -217,7 +219,8 @@ async fn certificate(call: &Call, origin: Origin) -> Result<(Certificate, bool),
         Origin::Recorded(certificate) => Ok((certificate, false)),
         Origin::Request(request) => {
             let signers = call.backend.enrolment();
-            let signers = signers.ok_or_else(|| AwsError::invalid("this node signs nothing"))?;
+            let signers =
+                signers.ok_or_else(|| AwsError::invalid("this node does not sign certificates"))?;
             let made = signers.make(Some(request), Status::PendingActivation, DOOR);
             Ok((made.await.map_err(unsigned)?.certificate, true))
         },

@@ -35,7 +35,7 @@ impl Routing {
             Ok(Reply::Picked(match given {
                 Given::Taken(pending) => match pending.outcome().await {
                     // said as an outcome, it would mean that the member's queue is full
-                    Outcome::QuotaExceeded => return Err("the shard has no room now".to_owned()),
+                    Outcome::QuotaExceeded => return Err("the shard is at capacity".to_owned()),
                     outcome @ (Outcome::Done
                     | Outcome::NoMatch
                     | Outcome::TooLarge
@@ -60,7 +60,7 @@ impl Routing {
         if let Dest::Shard(shard) = pick.dest
             && !self.is_served(&self.routes.homes(), shard)
         {
-            return Err("the shard is not here".to_owned());
+            return Err("the shard is not on this node".to_owned());
         }
         let is_named = letter.message.qos > Qos::AtMostOnce;
         let name = (from, pick.id, false);
