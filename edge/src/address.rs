@@ -18,7 +18,7 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) fn parse(text: &str) -> Result<Self> {
-        let form = "it has to be like https://HOST:8444";
+        let form = "expected https://HOST:8444";
         let (scheme, rest) = split_scheme(text, "https");
         let url = format!("{scheme}://{rest}");
         let (uri, host) = authority(&url).ok_or_else(|| Error::invalid("the server", form))?;
@@ -45,7 +45,7 @@ pub(crate) struct Broker {
 
 impl Broker {
     pub(crate) fn parse(text: &str) -> Result<Self> {
-        let form = "it has to be like HOST:8883 or mqtts://HOST:8883; only TLS is spoken";
+        let form = "expected HOST:8883 or mqtts://HOST:8883; only TLS is supported";
         let wrong = || Error::invalid("the MQTT address", form);
         let (scheme, rest) = split_scheme(text, "mqtts");
         let (uri, host) = authority(&format!("{scheme}://{rest}")).ok_or_else(wrong)?;
@@ -97,7 +97,7 @@ pub(crate) fn check_name(what: &str, name: &str) -> Result<()> {
     if (1..=128).contains(&name.len()) && name.bytes().all(is_allowed) {
         return Ok(());
     }
-    let rule = "it has to have 1 to 128 characters of a-z A-Z 0-9 : _ -";
+    let rule = "it must have 1 to 128 characters of a-z A-Z 0-9 : _ -";
     Err(Error::invalid(format_args!("{what} {name:?}"), rule))
 }
 

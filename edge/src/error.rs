@@ -94,7 +94,7 @@ pub enum Error {
         reason: String,
     },
     /// The server rejected the device's connection.
-    #[error("{server} does not let this device in: {reason}")]
+    #[error("{server} refuses this device: {reason}")]
     #[non_exhaustive]
     Denied {
         /// The server's address.

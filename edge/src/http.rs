@@ -144,7 +144,7 @@ impl Http {
         body: Option<(&str, &[u8])>,
     ) -> Result<Response> {
         if !path.starts_with('/') {
-            return Err(Error::invalid("the path", "it has to begin with a slash"));
+            return Err(Error::invalid("the path", "it must begin with a slash"));
         }
         let url = format!("{}{path}", self.server.url);
         let mut request = Request::builder().method(method).uri(url);

@@ -46,8 +46,7 @@ impl Key {
         } else if let Some(der) = block(PLAIN) {
             Self::of(&der, false)
         } else if text.contains("Proc-Type:") {
-            let help =
-                "it is encrypted in OpenSSL's old way; convert it with `openssl pkcs8 -topk8`";
+            let help = "it is encrypted in OpenSSL's legacy format; convert it with `openssl pkcs8 -topk8`";
             return Err(wrong(help));
         } else if let Some(der) = block("EC PRIVATE KEY") {
             let on = |curve| Self::of(&wrap(EC, Some(curve), &der), false);
@@ -83,7 +82,7 @@ impl Key {
         }
         let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).ok();
         let key = pair.and_then(|pair| Self::of(pair.serialized_der(), false));
-        let key = key.ok_or_else(|| Error::invalid(path.display(), "no key can be made"))?;
+        let key = key.ok_or_else(|| Error::invalid(path.display(), "cannot generate a key"))?;
         key.write(path, secret)?;
         Ok(key)
     }
@@ -114,7 +113,7 @@ impl Key {
             .push(DnType::CommonName, common_name);
         let pair = KeyPair::try_from(&PrivatePkcs8KeyDer::from(self.pkcs8.as_slice()));
         let request = pair.and_then(|pair| params.serialize_request(&pair));
-        request.map_err(|error| Error::invalid("the request for a certificate", error))
+        request.map_err(|error| Error::invalid("the CSR", error))
     }
 
     /// Creates a CSR in PEM format.
@@ -167,6 +166,7 @@ fn decrypt(path: &Path, der: &[u8], secret: Option<&Secret>) -> Result<Zeroizing
     let sealed = EncryptedPrivateKeyInfoRef::try_from(der);
     let sealed = sealed.map_err(|error| Error::invalid(&path, error))?;
     let key = sealed.decrypt(&*passphrase);
-    let key = key.map_err(|_wrong| Error::passphrase(format_args!("it does not open {path}")))?;
+    let key =
+        key.map_err(|_wrong| Error::passphrase(format_args!("it does not decrypt {path}")))?;
     Ok(Zeroizing::new(key.as_bytes().to_vec()))
 }

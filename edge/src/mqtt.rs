@@ -157,7 +157,8 @@ impl Link {
         let most = self.line.state.with(|state| state.packet_bytes_max);
         let size = topic.len() + payload.len() + HEADER_BYTES;
         if let Some(most) = most.filter(|most| size > *most) {
-            let reason = format!("the message has {size} bytes, and the server takes {most}");
+            let reason =
+                format!("the message has {size} bytes, and the server accepts at most {most}");
             return Err(Error::refused(413, &reason));
         }
         let qos = QoS::AtLeastOnce;
@@ -404,11 +405,11 @@ fn failure(error: &ConnectionError, was_open: bool) -> Failure {
             code @ (NotAuthorized | Banned | BadClientId | ClientIdentifierNotValid),
         ) => {
             return Failure::Denied(format!(
-                "{code:?}; its certificate may be revoked or inactive, or be that of another name"
+                "{code:?}; its certificate may be revoked or inactive, or belong to another device ID"
             ));
         },
         ConnectionError::ConnectionRefused(code) => {
-            return unreachable(&format!("it refuses for now: {code:?}"));
+            return unreachable(&format!("temporarily refused: {code:?}"));
         },
         ConnectionError::Timeout(_) | ConnectionError::MqttState(StateError::AwaitPingResp) => {
             return unreachable("no answer in time");

@@ -208,7 +208,7 @@ impl Status {
             (!self.is_connected).then(|| self.connection()),
             self.delivery_error
                 .as_ref()
-                .map(|why| format!("the queue waits: {why}")),
+                .map(|why| format!("the queue is blocked: {why}")),
             self.queue
                 .is_disk_full
                 .then(|| "the disk is full: nothing more is queued".to_owned()),
@@ -216,7 +216,7 @@ impl Status {
             self.renewal_error
                 .as_ref()
                 .map(|why| format!("the certificate is not renewed: {why}")),
-            ended.map(|_| "the certificate has ended, or the clock is wrong".to_owned()),
+            ended.map(|_| "the certificate has expired, or the clock is wrong".to_owned()),
             failed
                 .as_ref()
                 .zip(failure.as_ref())
@@ -254,7 +254,7 @@ impl Status {
         } = &self.configuration;
         let confirmed = confirmed.as_deref().unwrap_or("none confirmed");
         match (on_trial, failed) {
-            (_, Some(version)) => format!("{confirmed}; went back from {version}"),
+            (_, Some(version)) => format!("{confirmed}; rolled back from {version}"),
             (Some(version), None) => format!("{confirmed}; {version} is on trial"),
             (None, None) => confirmed.to_owned(),
         }
@@ -282,7 +282,7 @@ impl fmt::Display for Status {
         let losses = [
             (queue.dropped_full, "dropped for newer ones"),
             (queue.dropped_old, "dropped for their age"),
-            (queue.refused, "not taken for want of room"),
+            (queue.refused, "rejected by a full queue"),
             (queue.rejected, "refused by the server"),
             (queue.dropped_damaged, "lost with a damaged file"),
             (queue.repairs, "repair(s) of the file"),
@@ -295,7 +295,7 @@ impl fmt::Display for Status {
             let days = self.left(certificate).max(0) / DAY;
             row(
                 "certificate",
-                &format!("ends {end} (in {days} days), renewed from {renewal}"),
+                &format!("expires {end} (in {days} days), renewed from {renewal}"),
             )?;
         }
         row("configuration", &self.configuration_line())?;

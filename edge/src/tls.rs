@@ -205,10 +205,10 @@ impl Failure {
         if let rustls::Error::AlertReceived(alert) = error {
             return Self::Denied(match alert {
                 AlertDescription::CertificateExpired => {
-                    "its certificate has ended; provision it again".to_owned()
+                    "its certificate has expired; provision it again".to_owned()
                 },
                 AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-                    "its certificate is not of an authority that the server knows".to_owned()
+                    "its certificate is not signed by a CA that the server trusts".to_owned()
                 },
                 other => format!("the TLS handshake ended with the alert {other:?}"),
             });
@@ -218,12 +218,12 @@ impl Failure {
         };
         Self::Untrusted(match wrong {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "its certificate is not of an authority that this device knows; name the right one (--ca, with `provision --again` if it is provisioned)".to_owned()
+                "its certificate is not signed by a CA that this device trusts; specify the right CA (--ca, with `provision --again` if it is provisioned)".to_owned()
             },
             CertificateError::ExpiredContext { not_after, .. } => {
                 let end = i64::try_from(not_after.as_secs()).unwrap_or_default() * 1000;
                 let now = clock::shown(clock::moment(clock::system()));
-                format!("its certificate ends {}, and this device's clock shows {now}", clock::rfc3339(end))
+                format!("its certificate expires {}, and this device's clock shows {now}", clock::rfc3339(end))
             },
             other => line(&other.to_string()),
         })

@@ -71,7 +71,7 @@ pub(crate) fn of_certificates(now: Timestamp) -> Vec<String> {
     let late = NOT_RENEWED.lock();
     let late = late
         .iter()
-        .map(|(place, why)| format!("{place}: it is due, and not renewed yet: {why}"));
+        .map(|(place, why)| format!("{place}: renewal is due, but it is not renewed yet: {why}"));
     cautions.chain(late).collect()
 }
 
@@ -142,7 +142,7 @@ fn doors(config: &Config) -> Vec<String> {
     let mut found = Vec::new();
     if let Some(http) = config.http.filter(|http| !http.bind.ip().is_loopback()) {
         found.push(format!(
-            "http.open_to_network: whoever reaches {} may do everything but change the catalog: nobody has to say who they are; [api] lets in those who do",
+            "http.open_to_network: any client that reaches {} can do everything except change the catalog, without authentication; use [api] for authenticated access",
             http.bind
         ));
     }
@@ -151,7 +151,7 @@ fn doors(config: &Config) -> Vec<String> {
         .filter(|service| !service.bind.ip().is_loopback())
     {
         found.push(format!(
-            "f2_certificates.open_to_network: whoever reaches {} gets the private key of any controller, and it travels in clear",
+            "f2_certificates.open_to_network: any client that reaches {} gets the private key of any controller, and it travels in clear",
             service.bind
         ));
     }
@@ -161,16 +161,17 @@ fn doors(config: &Config) -> Vec<String> {
         if listener.identity == Identity::Password && is_clear && !listener.bind.ip().is_loopback()
         {
             found.push(format!(
-                "listener `{name}`: passwords travel in clear to {}: everybody on the way can read them; use kind = \
-                 \"tls\" or \"wss\"",
+                "listener `{name}`: passwords travel in clear to {}: anyone on the network path \
+                 can read them; use kind = \"tls\" or \"wss\"",
                 listener.bind
             ));
         }
         let is_unproven = matches!(listener.identity, Identity::ClientId | Identity::Anonymous);
         if is_unproven && listener.proxy_protocol {
             found.push(format!(
-                "listener `{name}`: clients prove nothing here, so only those of this machine are let in, whomever the \
-                 balancer brings; use identity = \"password\" or \"certificate\" for others"
+                "listener `{name}`: it has no authentication, so it accepts only clients on this \
+                 machine, even behind a load balancer; use identity = \"password\" or \
+                 \"certificate\" for others"
             ));
         }
     }
@@ -217,11 +218,7 @@ fn certificates(config: &Config) -> Vec<Watched> {
                 "this node's certificate in the cluster",
                 member.certificate,
             ),
-            (
-                "link_authority",
-                "the cluster's authority",
-                member.authority,
-            ),
+            ("link_authority", "the cluster's CA", member.authority),
         ] {
             watch(&mut found, role, place, &[CertificateDer::from(der)]);
         }
@@ -265,9 +262,9 @@ impl Watched {
         let seconds = i64::try_from(now.seconds()).unwrap_or(i64::MAX);
         let days = self.period.not_after.saturating_sub(seconds) / DAY;
         let cure = match self.role {
-            "server" => "clients refuse this server then; renew it and reload",
-            "authority" => "every client that it signed is refused then; renew it and reload",
-            _ => "the nodes refuse each other then",
+            "server" => "clients will then refuse this server; renew it and reload",
+            "authority" => "every client that it signed will then be refused; renew it and reload",
+            _ => "the nodes will then refuse each other",
         };
         match self.period.at(now) {
             Moment::Early => {
@@ -276,9 +273,9 @@ impl Watched {
                     "{place}: {subject:?} is not valid before {start}: is the clock right?"
                 ))
             },
-            Moment::Late => Some(format!("{place}: {subject:?} ended at {end}: {cure}")),
+            Moment::Late => Some(format!("{place}: {subject:?} expired at {end}: {cure}")),
             Moment::Within if days < DAYS_BEFORE => Some(format!(
-                "{place}: {subject:?} ends at {end}, in {days} d: {cure}"
+                "{place}: {subject:?} expires at {end}, in {days} d: {cure}"
             )),
             Moment::Within => None,
         }
@@ -331,11 +328,11 @@ mod tests {
             (listener("tls", "0.0.0.0:8883", password), None),
             (
                 listener("tcp", "127.0.0.1:1883", proxied),
-                Some("only those of this machine"),
+                Some("only clients on this machine"),
             ),
             (
                 "[http]\nbind = \"0.0.0.0:8080\"\nopen_to_network = true".to_owned(),
-                Some("nobody has to say who they are"),
+                Some("without authentication"),
             ),
         ] {
             let found = cautions(&text, NOW);
@@ -352,7 +349,7 @@ mod tests {
         let text = listener("tls", "0.0.0.0:8883", "identity = \"certificate\"");
         let after = |days: u64| NOW + std::time::Duration::from_hours(24 * days);
         assert!(cautions(&text, after(366)).is_empty());
-        for (days, told) in [(368, "ends at"), (398, "ended at")] {
+        for (days, told) in [(368, "expires at"), (398, "expired at")] {
             let found = cautions(&text, after(days));
             assert_eq!(found.len(), 1, "{found:?}");
             assert!(
@@ -373,7 +370,7 @@ mod tests {
         let later = NOW + std::time::Duration::from_hours(24 * 398);
         let found = of_certificates(later);
         assert!(
-            found.len() == 1 && found[0].contains("ended at") && found[0].contains("server.pem"),
+            found.len() == 1 && found[0].contains("expired at") && found[0].contains("server.pem"),
             "{found:?}"
         );
     }

@@ -64,8 +64,9 @@ impl CertificateDesk {
             .iter()
             .any(|one| certificate_id(one) == id)
         {
-            let why = "this is the certificate of an authority: what it signed goes on being good until it is taken out of \
-                       `tls.ca`, or of the catalog (`umbel ctl delete authority NAME`)";
+            let why = "this is a CA certificate: the certificates that it signed stay valid until \
+                       you remove it from `tls.ca` or from the catalog (`umbel ctl delete \
+                       authority NAME`)";
             return Err(Refused::Nothing(why.to_owned()));
         }
         let known = self.router.certificate(&id).await?;
@@ -297,9 +298,8 @@ impl CertificateDesk {
 
     fn seen(&self, pem: &str) -> Result<Certificate, Refused> {
         let der = CertificateDer::from_pem_slice(pem.as_bytes());
-        let der = der.map_err(|_foreign| {
-            Refused::Malformed("it is no certificate in PEM form".to_owned())
-        })?;
+        let der =
+            der.map_err(|_foreign| Refused::Malformed("it is not a PEM certificate".to_owned()))?;
         let read = read(&der, &self.authorities()).map_err(Refused::Malformed)?;
         Ok(Certificate {
             pem: pem.to_owned(),
@@ -332,7 +332,7 @@ fn unseen(id: CertificateId, bearers: &BTreeSet<ClientId>) -> Certificate {
 }
 
 fn unknown(id: CertificateId) -> Refused {
-    Refused::Nothing(format!("nothing is known of the certificate {id}"))
+    Refused::Nothing(format!("there is no record of the certificate {id}"))
 }
 
 fn refused(error: RevocationError) -> catalog::Refused {
@@ -349,7 +349,7 @@ fn refused(error: RevocationError) -> catalog::Refused {
         },
         RevocationError::Full => catalog::Refused::Busy("the list of refused certificates is full"),
         RevocationError::TooOld(_) => catalog::Refused::Busy(
-            "a node of the cluster runs a release that refuses no certificates: update it first",
+            "a node of the cluster runs a release that cannot revoke certificates: update it first",
         ),
         RevocationError::Meta(MetaError::Failed(why)) => {
             tracing::warn!(%why, "cannot commit a change to the certificate revocation list");

@@ -29,7 +29,7 @@ pub enum DataError {
     },
     /// A backup was being restored into it when the process ended: part of the data is there.
     #[error(
-        "{path} holds a part of a backup only, because `umbel restore` did not come to its end: empty it and restore again"
+        "{path} holds a partial backup, because `umbel restore` did not finish: empty it and restore again"
     )]
     Unfinished {
         /// The folder.
@@ -57,7 +57,7 @@ pub enum DataError {
     },
     /// `umbel cluster recover` did not come to its end.
     #[error(
-        "{path} is of no cluster yet, because `umbel cluster recover` did not come to its end: run it again"
+        "{path} belongs to no cluster yet, because `umbel cluster recover` did not finish: run it again"
     )]
     Unrecovered {
         /// The folder.

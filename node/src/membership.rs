@@ -47,7 +47,7 @@ pub(crate) async fn init(config: &Config) -> Result<String> {
     withdraw_unused(data, stored)?;
     let identity = ClusterIdentity::init(data, node, config.cluster.shards, now)?;
     Ok(format!(
-        "cluster {} with {} shards; this is node {}. Start it, then let others in with `umbel ctl token create`",
+        "cluster {} with {} shards; this is node {}. Start it, then add other nodes with `umbel ctl token create`",
         identity.cluster, identity.shards, identity.node
     ))
 }
@@ -74,8 +74,8 @@ fn node_of(config: &Config, stored: Option<Identity>) -> Result<NodeId> {
     let (folder, shards) = (config.node.data_dir.display(), config.cluster.shards);
     ensure!(
         stored.shards == shards,
-        "nothing was changed: the data in {folder} has {0} shards, for good, and the configuration says {shards}: set \
-         `cluster.shards = {0}`",
+        "nothing was changed: the data in {folder} has {0} shards, which cannot be changed, and \
+         the configuration says {shards}: set `cluster.shards = {0}`",
         stored.shards
     );
     ensure!(
@@ -106,14 +106,14 @@ pub(crate) async fn join(config: &Config, seeds: &[String], token: &str) -> Resu
     let token: JoinToken = token.parse()?;
     let seeds = if seeds.is_empty() { &link.seeds } else { seeds };
     if seeds.is_empty() {
-        bail!("whom to ask? Name a node with --seed HOST:PORT, or set `cluster.seeds`");
+        bail!("no seed node: specify one with --seed HOST:PORT, or set `cluster.seeds`");
     }
     let profile = profile(config, link).await?;
     let data = &config.node.data_dir;
     let _locked = DataDir::open(data)?;
     if data.join("log").exists() && ClusterIdentity::load(data)?.is_none() {
         bail!(
-            "{} holds data of a node that was alone, which a cluster cannot take in; join with an empty folder",
+            "{} holds data of a standalone node, which a cluster cannot import; join with an empty folder",
             data.display()
         );
     }
@@ -123,7 +123,7 @@ pub(crate) async fn join(config: &Config, seeds: &[String], token: &str) -> Resu
     };
     let identity = join_with(data, &token, seeds, profile, ask).await?;
     Ok(format!(
-        "this is node {} of cluster {}. Start it: it gets its shards by itself",
+        "this is node {} of cluster {}. Start it: it gets its shards automatically",
         identity.node, identity.cluster
     ))
 }
@@ -141,8 +141,8 @@ pub(crate) fn identity(config: &Config) -> Result<Option<ClusterIdentity>, Strin
     match (found, &config.cluster.link) {
         (None, None) => Ok(None),
         (None, Some(_)) => Err(
-            "cluster.bind is set and this node belongs to no cluster yet: `umbel cluster init` makes one, `umbel \
-             cluster join` makes it part of one"
+            "cluster.bind is set and this node belongs to no cluster yet: `umbel cluster init` \
+             creates one, `umbel cluster join` joins one"
                 .to_owned(),
         ),
         (Some(identity), None) => Err(format!(

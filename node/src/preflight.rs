@@ -33,7 +33,7 @@ pub(crate) enum Unfit {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// Clients are to connect, and nowhere can.
-    #[error("no [[listener]]: nobody could connect; see node/deploy/umbel.toml")]
+    #[error("no [[listener]]: no client could connect; see node/deploy/umbel.toml")]
     Deaf,
     /// The data folder.
     #[error("data folder: {0}")]

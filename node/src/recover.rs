@@ -35,8 +35,9 @@ pub(crate) async fn recover(config: &Config, are_lost: bool) -> Result<String> {
     for (node, address) in &lost.peers {
         if answers(*address).await {
             bail!(
-                "node {node} answers at {address}: a cluster whose majority runs needs no recovery (`umbel ctl remove \
-                 --force` takes out who is lost), and of a minority only one node may go on; stop the others first"
+                "node {node} answers at {address}: a cluster with a quorum needs no recovery \
+                 (`umbel ctl remove --force` removes lost nodes), and of a minority only one node \
+                 may be recovered; stop the others first"
             );
         }
     }
@@ -61,11 +62,11 @@ pub(crate) async fn recover(config: &Config, are_lost: bool) -> Result<String> {
         lost.cluster
     )];
     told.push(format!(
-        "versions of shadows and revisions of the catalog go on {skipped} later: the others may have given those in between"
+        "shadow versions and catalog revisions are raised by {skipped}: the other nodes may have used those in between"
     ));
     for (shards, what) in [
-        (&claimed.missing, "without a copy here: empty now"),
-        (&claimed.behind, "with a copy here that was not complete"),
+        (&claimed.missing, "without a replica here: empty now"),
+        (&claimed.behind, "with a replica here that was not complete"),
         (&damaged, "damaged here: not served"),
     ] {
         if !shards.is_empty() {
@@ -75,7 +76,7 @@ pub(crate) async fn recover(config: &Config, are_lost: bool) -> Result<String> {
     }
     let reasons = claimed.damaged.iter();
     told.extend(reasons.map(|(shard, why)| format!("shard {shard}: {why}")));
-    told.push("start it, then let others in with `umbel ctl token create`".to_owned());
+    told.push("start it, then add other nodes with `umbel ctl token create`".to_owned());
     Ok(told.join("\n"))
 }
 
@@ -102,12 +103,11 @@ fn warning(lost: &ClusterIdentity) -> String {
     let others = list("node", peers.map(|(node, _): &(NodeId, SocketAddr)| node.0));
     format!(
         "nothing was changed. This makes a new cluster out of what node {} holds:\n\
-         \x20 * What the others acknowledged and this node had not received yet is lost: nobody can say how much that is.\n\
-         \x20 * Shards that have no copy here begin empty.\n\
+         \x20 * What the others acknowledged and this node had not received yet is lost: the amount is unknown.\n\
+         \x20 * Shards that have no replica here begin empty.\n\
          \x20 * For {others} of cluster {} there is no way back. If one of them still runs, clients see two clusters.\n\
-         While a majority of the nodes runs, or can be started, do that instead. With a backup that is newer than this node's \
-         data, use `umbel restore`.\n\
-         To go on, keep a copy of the data folder and add --other-nodes-are-lost",
+         While a quorum of the nodes runs, or can be started, do that instead. With a backup that is newer than this node's data, use `umbel restore`.\n\
+         To continue, keep a copy of the data folder and add --other-nodes-are-lost",
         lost.node, lost.cluster
     )
 }

@@ -127,7 +127,7 @@ fn renew(
     if next.not_after <= period.not_after {
         let end = shown(next.not_after);
         return Err(format!(
-            "its authority ends at {end}, too: `umbel ca server` makes one with another authority"
+            "its CA also expires at {end}: use `umbel ca server` to issue one from another CA"
         ));
     }
     write_certificate(&next_of(data, named), &signed.pem).map_err(told)?;

@@ -17,7 +17,7 @@ use crate::{
 /// A secret does not open with the key of this cluster.
 #[derive(Clone, Copy, Debug, Error)]
 #[error(
-    "`{0}` was sealed by another cluster or for another address, as after a restore from a backup without a passphrase: apply it again"
+    "`{0}` was encrypted by another cluster or for another address, as after a restore from a backup without a passphrase: apply it again"
 )]
 pub(crate) struct Unopened(&'static str);
 

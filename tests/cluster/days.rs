@@ -272,11 +272,7 @@ fn a_restore_is_killed(node: &mut Member, file: &str) {
     eventually("the restore has begun", || log.exists().then_some(()));
     drop(half);
     let again = node.umbel(&["restore", "--config", &config, "--in", file]);
-    assert!(
-        again.error.contains("did not come to its end"),
-        "{}",
-        again.error
-    );
+    assert!(again.error.contains("did not finish"), "{}", again.error);
     node.try_start();
     assert!(!node.is_running(), "it starts with half the data");
     node.wipe();

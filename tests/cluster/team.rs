@@ -316,7 +316,7 @@ impl Team {
             let asked = self.admin.ctl(&list);
             (asked.code != Some(0)).then_some(asked)
         });
-        refused(&ended, "it ended at 20");
+        refused(&ended, "it expired at 20");
     }
 
     /// Who is kept out is out at once, wherever they are.

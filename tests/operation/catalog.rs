@@ -146,7 +146,7 @@ fn what_is_wrong_in_a_file_is_named_and_the_rest_is_applied() {
         ),
         (
             "kind: site\nname: a\nspec: {}\n---\nkind: site\nname: a\nspec: {}",
-            "`a` stands in",
+            "`a` is defined in",
         ),
         ("# nothing", "no resource in these files"),
     ] {
@@ -202,7 +202,8 @@ fn a_list_says_what_the_file_of_a_node_defines_and_what_it_hides() {
     assert!(again.contains("user till unchanged\n"), "{again}");
     let one = ctl(&node, &["get", "user", "till"]);
     assert!(
-        one.error.contains("defines the same name and wins there"),
+        one.error
+            .contains("defines the same name and takes precedence there"),
         "{one:?}"
     );
     let missing = ctl(&node, &["get", "policy", "app"]);

@@ -70,7 +70,7 @@ fn what_cannot_be_used_is_refused_by_file_line_and_key() {
     refused("[mqtt]\nkeep_alive_max = \"soon\"\n", &["soon", "30s"]);
     refused(
         "[log]\nlevel = \"loud\"\n",
-        &["log.level", "`loud` is no level"],
+        &["log.level", "`loud` is not a log level"],
     );
     refused("[http]\nbind = \"0.0.0.0:0\"\n", &["http.bind", "loopback"]);
     refused(
@@ -140,7 +140,7 @@ fn the_environment_overrides_and_every_value_says_where_it_is_from() {
 
     for (name, value, part) in [
         ("UMBEL__NODE__DRIAN", "5s", "did you mean `drain`?"),
-        ("UMBEL__NODE__DRAIN", "soon", "no span of time"),
+        ("UMBEL__NODE__DRAIN", "soon", "not a duration"),
         (
             "UMBEL__CLUSTER__SHARDS",
             "0",

@@ -189,7 +189,7 @@ fn whoever_stands_beside_a_device_hears_what_to_do() {
         (
             "--server $API --ca ca/ca.pem".to_owned(),
             2,
-            "what lets the device in?",
+            "no provisioning credentials",
         ),
         (
             "--server $API --ca ca/ca.pem --token umbel_pat_x".to_owned(),

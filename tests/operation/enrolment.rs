@@ -310,7 +310,7 @@ fn a_key_that_does_not_fit_its_certificate_is_refused() {
         "printf 'kind: authority\\nname: a\\nspec:\\n  certificate: |\\n' > a.yaml
          sed 's/^/    /' b/ca.pem >> a.yaml; umbel ctl apply -f a.yaml",
     );
-    assert!(refused.error.contains("bring the key"), "{refused:?}");
+    assert!(refused.error.contains("provide the key"), "{refused:?}");
 }
 
 #[test]
@@ -473,7 +473,10 @@ fn a_refused_certificate_stays_refused_whatever_is_done_with_its_row() {
     assert_ne!(publish(&node, "cam-1", "cam-1").code, Some(0));
 
     let authority = shell(&node, "umbel ctl certificate revoke ca/ca.pem");
-    assert!(authority.error.contains("of an authority"), "{authority:?}");
+    assert!(
+        authority.error.contains("a CA certificate"),
+        "{authority:?}"
+    );
 
     // Whoever writes down where devices are does not open their enrolment.
     let put = node.http(

@@ -253,7 +253,7 @@ fn a_variable_is_text_where_text_is_wanted() {
     command.args(["config", "check", "--config"]).arg(site_file);
     let wrong = outcome(command.env("UMBEL__NODE__DRAIN", "5"), "");
     assert!(
-        wrong.error.contains("`5` is no span of time"),
+        wrong.error.contains("`5` is not a duration"),
         "{}",
         wrong.error
     );

@@ -260,10 +260,7 @@ fn a_template_is_tried_without_making_anything() {
     refused(line, "`SerialNumber` is missing");
     done(&node, "umbel ca --dir ca issue lamp-1 --out ca");
     let line = "umbel ctl provisioning test lamps -p SerialNumber=1 --certificate";
-    refused(
-        &format!("{line} ca/lamp-1.pem"),
-        "authorities for bootstrap",
-    );
+    refused(&format!("{line} ca/lamp-1.pem"), "no bootstrap CA");
     refused(&format!("{line} factory/ca.pem"), "handshake would fail");
     let entered = publish(&node, "lamp-1", "ca/lamp-1");
     assert_eq!(entered.code, Some(0), "{entered:?}");

@@ -76,6 +76,6 @@ pub(crate) fn duration(name: &str, seconds: f64) -> PyResult<Duration> {
         return Ok(Duration::from_secs_f64(seconds.min(SECONDS_MAX)));
     }
     Err(invalid(format_args!(
-        "{name}: {seconds} is no number of seconds"
+        "{name}: {seconds} is not a number of seconds"
     )))
 }

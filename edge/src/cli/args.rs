@@ -276,7 +276,7 @@ pub(super) struct DeadLetterArgs {
 }
 
 fn pair(text: &str) -> Result<(String, String), &'static str> {
-    let (name, value) = text.split_once('=').ok_or("it has to be NAME=VALUE")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
@@ -290,7 +290,7 @@ fn duration(text: &str) -> Result<Duration, &'static str> {
         ("d", 86_400_000),
     ];
     let millis = quantity(text, &units).map(Duration::from_millis);
-    millis.ok_or("it has to be a whole number with ms, s, m, h or d, like 90s")
+    millis.ok_or("expected a whole number with ms, s, m, h or d, like 90s")
 }
 
 fn size(text: &str) -> Result<u64, &'static str> {
@@ -310,7 +310,7 @@ fn size(text: &str) -> Result<u64, &'static str> {
         ("g", 1 << 30),
     ];
     let bytes = quantity(text, &decimal).or_else(|| quantity(text, &binary));
-    bytes.ok_or("it has to be a whole number of bytes, or with KiB, MiB or GiB, like 64MiB")
+    bytes.ok_or("expected a whole number of bytes, or with KiB, MiB or GiB, like 64MiB")
 }
 
 fn quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {

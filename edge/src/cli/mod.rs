@@ -113,8 +113,8 @@ fn provision(dir: &Path, asked: &ProvisionArgs) -> Result<()> {
     let (device, end) = (identity.device_id, clock::shown(identity.not_after));
     if !is_new {
         return say(format_args!(
-            "{device} was provisioned already in {}, with a certificate until {end}; nothing changed of its certificate, server \
-             or authorities: `--again` takes those that are given",
+            "{device} was provisioned already in {}, with a certificate until {end}; nothing \
+             changed: use `--again` to replace its certificate, server or CAs",
             dir.display()
         ));
     }
@@ -132,7 +132,7 @@ fn door(asked: &ProvisionArgs) -> Result<Door> {
             .filter(|token| !token.trim().is_empty());
         let nothing = || {
             Error::invalid(
-                "what lets the device in",
+                "the provisioning credentials",
                 "give --cert and --key, or --token",
             )
         };

@@ -80,7 +80,7 @@ impl Access {
         let broker = broker.or_else(|| server.as_ref().map(Broker::beside));
         let broker = broker.filter(|_| shown.is_some() && !wishes.is_without_mqtt);
         if server.is_none() && broker.is_none() {
-            return Err(folder.not_provisioned("it names no server"));
+            return Err(folder.not_provisioned("it has no server address"));
         }
         let has_system = home.broker_ca.as_deref() == Some(folder::SYSTEM);
         let access = Self {

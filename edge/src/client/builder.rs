@@ -48,7 +48,7 @@ const YEAR: Duration = Duration::from_hours(365 * 24);
 ///     .start()?;
 /// # Ok::<(), umbel_edge::Error>(())
 /// ```
-#[must_use = "nothing happens before `start`"]
+#[must_use = "the client is not started: call `start` first"]
 pub struct ClientBuilder {
     folder: Folder,
     limits: Option<Limits>,

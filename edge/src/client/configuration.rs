@@ -304,7 +304,7 @@ impl Keeper<'_> {
                 Ok(()) => match reach(shared, left()) {
                     Ok(()) => return Ok(()),
                     Err(error) => {
-                        trouble = Some(format!("the server is not reached with it: {error}"));
+                        trouble = Some(format!("the server is unreachable with it: {error}"));
                     },
                 },
             }
@@ -312,7 +312,7 @@ impl Keeper<'_> {
                 return Err(Setback::Interrupted);
             }
         }
-        let slow = || "it was not healthy for long enough in time".to_owned();
+        let slow = || "it did not stay healthy for long enough before the timeout".to_owned();
         Err(Setback::Failed(trouble.unwrap_or_else(slow)))
     }
 
@@ -329,7 +329,7 @@ impl Keeper<'_> {
             let reason = candidate
                 .failure
                 .as_deref()
-                .unwrap_or("its trial was cut off");
+                .unwrap_or("its trial was interrupted");
             tracing::warn!(
                 version = version(&candidate.desired),
                 reason,
@@ -400,7 +400,7 @@ fn reach(shared: &Shared, within: Duration) -> Result<()> {
         let is_open = found.any(|address| TcpStream::connect_timeout(&address, timeout).is_ok());
         is_open
             .then_some(())
-            .ok_or_else(|| "no new connection comes about".to_owned())
+            .ok_or_else(|| "cannot open a new connection".to_owned())
     });
     reached.map_err(|reason| Error::Unreachable { server, reason })
 }

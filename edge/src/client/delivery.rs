@@ -125,7 +125,7 @@ impl Delivery<'_> {
         self.lingering = None;
         if self.refusals >= REFUSALS_BRAKE {
             return Err(Error::protocol(
-                "it refuses one item after the other; the dead letters say why",
+                "it rejects item after item; see the dead letters for the reasons",
             ));
         }
         Ok(true)
@@ -176,7 +176,7 @@ impl Delivery<'_> {
         for refusal in receipt.errors {
             let entry = entries.get(refusal.index);
             let entry =
-                entry.ok_or_else(|| Error::protocol("it refuses an event that was not sent"))?;
+                entry.ok_or_else(|| Error::protocol("it rejects an event that was not sent"))?;
             self.reject(entry, &refusal.error)?;
         }
         if receipt.accepted > 0 {

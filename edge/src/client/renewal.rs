@@ -85,7 +85,7 @@ pub(super) fn renew(shared: &Shared) -> Result<Identity> {
     let foreign = || {
         Error::invalid(
             "the certificate",
-            "only that in the device's folder is renewed",
+            "only the certificate in the device's folder can be renewed",
         )
     };
     let key = shared.access.own_key().ok_or_else(foreign)?;

@@ -84,7 +84,7 @@ impl Grant {
 /// # Ok::<(), umbel_edge::Error>(())
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "nothing happens before `run`"]
+#[must_use = "provisioning is not started: call `run` first"]
 pub struct Provisioning {
     folder: Folder,
     door: Door,
@@ -220,10 +220,7 @@ impl Provisioning {
     fn route(&self) -> Result<Route> {
         let server = self.server.as_deref().map(Server::parse).transpose()?;
         if server.as_ref().is_some_and(|server| !server.is_tls) {
-            return Err(Error::invalid(
-                "the server",
-                "it has to begin with https://",
-            ));
+            return Err(Error::invalid("the server", "it must begin with https://"));
         }
         let broker = self.mqtt.as_deref().map(Broker::parse).transpose()?;
         let broker = broker.or_else(|| server.as_ref().map(Broker::beside));
@@ -364,7 +361,7 @@ impl Provisioning {
 }
 
 fn missing(what: &str) -> Error {
-    Error::invalid(what, "it is needed, and not given")
+    Error::invalid(what, "it is required")
 }
 
 /// Retries while the server reports that it is busy.

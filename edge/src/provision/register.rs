@@ -14,8 +14,7 @@ use crate::{
 pub(crate) fn ask(http: &Http, device: &str, key: &Key, facts: &Value) -> Result<Grant> {
     let none = facts.is_null().then(Object::new);
     let body = facts.as_object().cloned().or(none);
-    let mut body =
-        body.ok_or_else(|| Error::invalid("the facts", "they have to be a JSON object"))?;
+    let mut body = body.ok_or_else(|| Error::invalid("the facts", "they must be a JSON object"))?;
     body.insert("device_id".to_owned(), device.into());
     body.insert("csr".to_owned(), key.request_pem(device)?.into());
     let body = Value::Object(body).to_string();

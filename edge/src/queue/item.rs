@@ -105,7 +105,7 @@ impl Item {
                 data.insert(name, value);
             } else if !value.is_null() {
                 if let Some(rule) = broken_rule(&name, &value) {
-                    return Err(wrong(&format!("`{name}` has to be {rule}")));
+                    return Err(wrong(&format!("`{name}` must be {rule}")));
                 }
                 event.insert(name, value);
             }
@@ -114,12 +114,12 @@ impl Item {
             None => None,
             Some(Value::String(id)) if is_id(&id) => Some(id),
             Some(Value::Number(id)) => Some(id.to_string()),
-            Some(_) => return Err(wrong("`id` has to be one line of 1 to 128 bytes")),
+            Some(_) => return Err(wrong("`id` must be one line of 1 to 128 bytes")),
         };
         let data = Value::Object(data);
         if data.to_string().len() > DATA_BYTES_MAX {
             return Err(wrong(
-                "its data has more than 8 KiB; large things are `attachments`",
+                "its data has more than 8 KiB; send large data as `attachments`",
             ));
         }
         event.insert("data".to_owned(), data);
@@ -147,7 +147,7 @@ impl Item {
     pub fn message(topic: &str, payload: impl Into<Vec<u8>>) -> Result<Self> {
         let is_odd = |c: char| c.is_control() || matches!(c, '+' | '#');
         if !(1..=1024).contains(&topic.len()) || topic.contains(is_odd) {
-            let rule = "it has to have 1 to 1,024 bytes, and no +, # or control character";
+            let rule = "it must have 1 to 1,024 bytes, and no +, # or control character";
             return Err(Error::invalid("the topic", rule));
         }
         Self::new(Kind::Message, Some(topic), payload.into())
@@ -213,7 +213,7 @@ impl Kind {
 
 fn object(what: &str, value: Value) -> Result<Object> {
     let Value::Object(members) = value else {
-        return Err(Error::invalid(what, "it has to be a JSON object"));
+        return Err(Error::invalid(what, "it must be a JSON object"));
     };
     Ok(members)
 }
@@ -221,7 +221,7 @@ fn object(what: &str, value: Value) -> Result<Object> {
 /// Returns the rule that an event field clearly violates, if any. The server validates the rest.
 fn broken_rule(name: &str, value: &Value) -> Option<&'static str> {
     let (fits, rule) = match name {
-        "kind" | "person" => (value.is_string(), "a text, in quotes"),
+        "kind" | "person" => (value.is_string(), "a string, in quotes"),
         "confidence" => {
             // As the server has it: one less a distance may be a little outside.
             let is_near = |number: f64| (-0.01..=1.01).contains(&number);

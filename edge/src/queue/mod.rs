@@ -232,7 +232,7 @@ impl Queue {
         {
             return Err(Error::invalid(
                 "the limits of the queue",
-                "0 leaves room for nothing",
+                "they must be greater than 0",
             ));
         }
         self.deliver(|_, ledger| {

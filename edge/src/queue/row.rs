@@ -214,7 +214,7 @@ impl Row {
             position: columns.get(0)?,
             reason: columns.get(2)?,
             id: columns.get(3)?,
-            kind: Kind::of(columns.get(4)?).ok_or_else(|| damage("an item is of no kind"))?,
+            kind: Kind::of(columns.get(4)?).ok_or_else(|| damage("an item has an unknown kind"))?,
             topic: columns.get(5)?,
             queued: Moment {
                 at: columns.get(6)?,
@@ -224,7 +224,7 @@ impl Row {
             payload: columns.get(10)?,
         };
         if row.crc() != columns.get::<_, u32>(9)? {
-            return Err(damage("an item does not fit its checksum"));
+            return Err(damage("an item does not match its checksum"));
         }
         Ok(row)
     }

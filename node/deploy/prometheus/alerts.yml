@@ -20,14 +20,14 @@ groups:
         labels: { severity: page }
         annotations:
           summary: '{{ $value | humanizePercentage }} of the devices are offline'
-          action: 'see where they are (site, region, network) with `umbel ctl devices --state offline`'
+          action: 'look for a common site, region or network with `umbel ctl devices --state offline`'
       - alert: UmbelReconnectStorm
         expr: sum(rate(umbel_mqtt_opened_total[1m])) > 200 and sum(rate(umbel_mqtt_closed_total[1m])) > 100
         for: 2m
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $value | humanize }} connections a second are opened, and as many end'
-          action: 'look for one cause (`umbel_mqtt_closed_total` by cause); the limits of the listeners hold meanwhile'
+          summary: '{{ $value | humanize }} connections per second are opened, and many are closed'
+          action: 'look for a common cause (`umbel_mqtt_closed_total` by cause); the listeners keep enforcing their limits'
       - alert: UmbelConnectionsRefused
         expr: >-
           sum(rate(umbel_mqtt_refused_total{cause!~"abandoned|half_open_evicted"}[5m]))
@@ -43,7 +43,7 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $value | humanize }} clients a second cannot prove who they are'
+          summary: '{{ $value | humanize }} clients per second fail to authenticate'
           action: 'see the log for names and addresses; look for expired certificates and changed passwords'
       - alert: UmbelCertificateEnds
         # Same period as a node's start-up warnings. Device certificates have their own alert.
@@ -51,20 +51,20 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $labels.instance }}: the {{ $labels.certificate }} certificate {{ $labels.subject }} ends in {{ $value | humanizeDuration }}'
+          summary: '{{ $labels.instance }}: the {{ $labels.certificate }} certificate {{ $labels.subject }} expires in {{ $value | humanizeDuration }}'
           action: >-
-            {{ if eq $labels.certificate "server" }}renew it before everybody is refused: `umbel ca server`, then `systemctl reload umbel`
-            {{- else if eq $labels.certificate "authority" }}add a new one to `tls.ca`, `systemctl reload umbel`, and issue the certificates of the devices anew before the old one ends
-            {{- else if eq $labels.certificate "link" }}one node after the other: `umbel ctl drain`, `umbel ctl remove`, then join with an empty data folder, which brings a new one
-            {{- else }}make a new cluster from a backup before it ends: `umbel backup`, `umbel restore`{{ end }}
+            {{ if eq $labels.certificate "server" }}renew it before clients fail to connect: `umbel ca server`, then `systemctl reload umbel`
+            {{- else if eq $labels.certificate "authority" }}add a new CA to `tls.ca`, `systemctl reload umbel`, and reissue the device certificates before the old CA expires
+            {{- else if eq $labels.certificate "link" }}one node at a time: `umbel ctl drain`, `umbel ctl remove`, then join with an empty data folder, which issues a new certificate
+            {{- else }}create a new cluster from a backup before it expires: `umbel backup`, `umbel restore`{{ end }}
       - alert: UmbelCertificateEnded
         expr: umbel_certificate_expiry_timestamp_seconds - time() < 0
         labels: { severity: page }
         annotations:
-          summary: '{{ $labels.instance }}: the {{ $labels.certificate }} certificate {{ $labels.subject }} has ended'
+          summary: '{{ $labels.instance }}: the {{ $labels.certificate }} certificate {{ $labels.subject }} has expired'
           action: >-
             {{ if eq $labels.certificate "server" }}clients are refused: `umbel ca server`, then `systemctl reload umbel`
-            {{- else if eq $labels.certificate "authority" }}the clients that it signed are refused: add a new one to `tls.ca`, `systemctl reload umbel`, and issue their certificates anew
+            {{- else if eq $labels.certificate "authority" }}the clients that it signed are refused: add a new CA to `tls.ca`, `systemctl reload umbel`, and reissue their certificates
             {{- else if eq $labels.certificate "link" }}the other nodes refuse this one: `umbel ctl remove --force`, then join with an empty data folder
             {{- else }}the nodes refuse each other: restore the newest backup into a new cluster{{ end }}
       - alert: UmbelDeviceCertificatesExpire
@@ -74,20 +74,20 @@ groups:
         for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $value }} devices are locked out within {{ $labels.within }}: their certificates end'
-          action: 'see which with `umbel ctl certificates --status active --ends-within {{ $labels.within }}`, and why they do not renew; give them new ones'
+          summary: '{{ $value }} devices will be locked out within {{ $labels.within }}: their certificates expire'
+          action: 'list them with `umbel ctl certificates --status active --ends-within {{ $labels.within }}`, find out why they do not renew, and issue new certificates'
       - alert: UmbelMessagesDropped
         expr: sum by (reason) (rate(umbel_mqtt_messages_dropped_total[5m])) > 1
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $value | humanize }} messages a second are dropped ({{ $labels.reason }})'
-          action: 'find the reader that is too slow with `umbel ctl clients`, or raise its queue'
+          summary: '{{ $value | humanize }} messages per second are dropped ({{ $labels.reason }})'
+          action: 'find the slow subscriber with `umbel ctl clients`, or raise its queue limit'
       - alert: UmbelDevicesQuarantined
         expr: sum(umbel_actors_quarantined) > 0
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $value }} devices are in quarantine: `GET /api/v1/quarantine` names them and why'
+          summary: '{{ $value }} devices are in quarantine: `GET /api/v1/quarantine` lists them with the reason'
           action: 'read the reason, report it, then release them with `DELETE /api/v1/quarantine/{id}`'
 
   - name: umbel-alerts
@@ -114,29 +114,29 @@ groups:
         for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $value }} alerts of Umbel fire, and nobody has acknowledged them'
+          summary: '{{ $value }} Umbel alerts are firing and not acknowledged'
           action: 'see `umbel ctl alerts`'
       - alert: UmbelAlertsNotEvaluated
         expr: sum(umbel_alerts_evaluator) == 0
         for: 2m
         labels: { severity: page }
         annotations:
-          summary: 'no node evaluates alert rules, so Umbel notifies nobody'
+          summary: 'no node evaluates alert rules, so Umbel sends no notifications'
           action: 'shard 0 needs an owner that can write: see `umbel ctl shards`'
       - alert: UmbelAlertRulesIncomplete
         expr: sum(umbel_alert_rules_incomplete) > 0
         for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $value }} alert rules cannot see everything'
-          action: '`umbel ctl alerts` says which, and why'
+          summary: '{{ $value }} alert rules have incomplete data'
+          action: '`umbel ctl alerts` shows the rules and the reasons'
       - alert: UmbelChannelFails
         expr: sum(umbel_channels_failing) > 0
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: 'notifications do not arrive through {{ $value }} channels'
-          action: 'see why with `umbel ctl channel deliveries`; a `umbel ctl channel test NAME` that arrives ends this'
+          summary: 'notification delivery fails on {{ $value }} channels'
+          action: 'see why with `umbel ctl channel deliveries`; a successful `umbel ctl channel test NAME` resolves this alert'
 
   - name: umbel-cluster
     rules:
@@ -146,7 +146,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: 'node {{ $labels.instance }} does not answer'
-          action: 'start it again: nobody is served if it is alone; in a cluster the others serve meanwhile, and a second loss would stop shards'
+          action: 'restart it: a standalone node serves no clients while it is down; in a cluster the other nodes take over, but a second failure would stop shards'
       - alert: UmbelNodesSeparated
         # The nodes are up but cannot reach each other, which indicates a network problem.
         expr: >-
@@ -155,8 +155,8 @@ groups:
         for: 2m
         labels: { severity: page }
         annotations:
-          summary: 'node {{ $labels.instance }} cannot speak to {{ $value }} others, though all are there'
-          action: 'check TCP and UDP of the cluster port between them, each way'
+          summary: 'node {{ $labels.instance }} cannot reach {{ $value }} other nodes, although all nodes are up'
+          action: 'check TCP and UDP on the cluster port between the nodes, in both directions'
       - alert: UmbelShardsWithoutOwner
         # Too few replicas are available, or the network is partitioned. Clients get HTTP 503 and MQTT 0x88.
         expr: max(umbel_cluster_shards_without_owner) > 0
@@ -164,53 +164,53 @@ groups:
         labels: { severity: page }
         annotations:
           summary: '{{ $value }} shards have no owner'
-          action: 'see `umbel ctl shards --trouble`: bring back the nodes that keep their copies'
+          action: 'see `umbel ctl shards --trouble`: bring back the nodes that hold their replicas'
       - alert: UmbelLinkSaturated
         expr: sum by (instance, service) (rate(umbel_link_busy_total[5m])) > 1
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $labels.instance }} cannot send {{ $value | humanize }} messages a second to other nodes ({{ $labels.service }})'
-          action: 'see the network between the nodes, and whether one of them is slow'
+          summary: '{{ $labels.instance }} cannot send {{ $value | humanize }} messages per second to other nodes ({{ $labels.service }})'
+          action: 'check the network between the nodes, and whether one of them is slow'
       - alert: UmbelShardQuarantined
         expr: umbel_shard_groups{state="quarantined"} > 0
         labels: { severity: page }
         annotations:
-          summary: '{{ $value }} shards of {{ $labels.instance }} serve nothing: their storage is in doubt'
-          action: 'read the log for file and reason; with other copies it is rebuilt, alone it needs a restore'
+          summary: '{{ $value }} shards of {{ $labels.instance }} are quarantined: their storage may be damaged'
+          action: 'see the log for the file and the reason; a shard with other replicas is rebuilt, otherwise restore a backup'
       - alert: UmbelShardsMoving
         expr: max(umbel_cluster_moving_shards) > 0
         for: 30m
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $value }} shards do not get to where they are to be'
+          summary: '{{ $value }} shards have not finished moving'
           action: 'see `umbel ctl shards --trouble`; is a node full, slow, or half removed?'
       - alert: UmbelClocksDiffer
         expr: max(abs(umbel_cluster_clock_offset_seconds)) > 1
         for: 1m
         labels: { severity: ticket }
         annotations:
-          summary: 'the clocks of two nodes are {{ $value | humanizeDuration }} apart: times in shadows and logs are wrong, and certificates and logins are taken too early or too long'
-          action: 'see `umbel ctl nodes` for the one that is wrong, and set it with chrony or NTP'
+          summary: 'the clocks of two nodes are {{ $value | humanizeDuration }} apart: times in shadows and logs are wrong, and certificates and logins are accepted too early or too long'
+          action: 'see `umbel ctl nodes` for the node with the wrong clock, and set the clock with chrony or NTP'
       - alert: UmbelGossipForged
         expr: sum by (instance) (increase(umbel_gossip_refused_total{reason=~"forged|replayed|key|cluster"}[10m])) > 100
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $labels.instance }} gets gossip that is forged, replayed or of another cluster'
+          summary: '{{ $labels.instance }} receives gossip that is forged, replayed or from another cluster'
           action: 'find the sender in the log at level debug; check who may reach the cluster port'
       - alert: UmbelJoinsRefused
         expr: increase(umbel_cluster_joins_total{outcome="refused"}[10m]) > 3
         labels: { severity: ticket }
         annotations:
-          summary: 'somebody tries to join with tokens that are not good'
-          action: 'see the log for the address; make tokens only for nodes of yours'
+          summary: 'join attempts with invalid tokens are being refused'
+          action: 'see the log for the address; create join tokens only for your own nodes'
       - alert: UmbelVersionsMixed
         expr: count(count by (version) (umbel_build_info)) > 1
         for: 1d
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $value }} releases run side by side for a day: was an upgrade left half done?'
-          action: 'finish the upgrade: `umbel ctl nodes` shows who runs what'
+          summary: '{{ $value }} releases have run side by side for a day: an upgrade may be unfinished'
+          action: 'finish the upgrade: `umbel ctl nodes` shows the release of each node'
 
   - name: umbel-storage
     rules:
@@ -219,54 +219,54 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: 'the disk of {{ $labels.instance }} is full: it refuses to write'
-          action: 'make room: it goes on by itself, without a restart'
+          summary: 'the disk of {{ $labels.instance }} is full: the node rejects writes'
+          action: 'free disk space: the node resumes without a restart'
       - alert: UmbelDiskFillsUp
         expr: umbel_disk_free_bytes < 2 * umbel_disk_reserve_bytes
         for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $value | humanize1024 }}B are free on the disk of {{ $labels.instance }}: soon it refuses to write'
-          action: 'make room; `storage.reserve` says where it stops'
+          summary: '{{ $value | humanize1024 }}B are free on the disk of {{ $labels.instance }}: the node will soon reject writes'
+          action: 'free disk space; the node rejects writes when only `storage.reserve` is left'
       - alert: UmbelStateDamaged
         expr: umbel_state_damaged_shards > 0
         labels: { severity: page }
         annotations:
           summary: '{{ $value }} shards on {{ $labels.instance }} were found damaged; they are rebuilt'
-          action: 'look at the disk (SMART, kernel log): it returned what was not written'
+          action: 'check the disk (SMART, kernel log): it returned corrupt data'
       - alert: UmbelFlushSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(umbel_log_flush_seconds_bucket[5m]))) > 0.25
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: 'one flush in a hundred takes more than {{ $value | humanizeDuration }} on {{ $labels.instance }}'
-          action: 'look for other work on this disk; every acknowledgement waits for it'
+          summary: 'the p99 flush latency is {{ $value | humanizeDuration }} on {{ $labels.instance }}'
+          action: 'look for other load on this disk; every acknowledgement waits for it'
       - alert: UmbelDiskSlow
         expr: umbel_log_disk_slow > 0
         for: 1m
         labels: { severity: ticket }
         annotations:
-          summary: 'the disk of {{ $labels.instance }} is slow: others own its shards'
-          action: 'look for other work on this disk, or replace it: shards come back when it has been well for a while'
+          summary: 'the disk of {{ $labels.instance }} is slow: other nodes own its shards'
+          action: 'look for other load on this disk, or replace it: shards come back after the disk has been healthy for a while'
       - alert: UmbelCertificatesNotReloaded
         expr: umbel_tls_reload_failed > 0
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $labels.instance }} offers older certificates: those in its files cannot be used'
-          action: 'its log says which file and why; mend it and send SIGHUP again'
+          summary: '{{ $labels.instance }} still uses its previous certificates: the certificate files cannot be loaded'
+          action: 'its log names the file and the reason; fix the file and send SIGHUP again'
       - alert: UmbelCommitSlow
         expr: histogram_quantile(0.99, sum by (le) (rate(umbel_shard_commit_seconds_bucket[5m]))) > 0.5
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: 'one commit in a hundred takes {{ $value | humanizeDuration }}'
-          action: 'compare the flushes of the nodes and the network between them'
+          summary: 'the p99 commit latency is {{ $value | humanizeDuration }}'
+          action: 'check the flush latency of the nodes and the network between them'
       - alert: UmbelSnapshotsFail
         expr: sum by (instance) (increase(umbel_shard_snapshots_total{result="failed"}[30m])) > 2
         labels: { severity: ticket }
         annotations:
           summary: '{{ $labels.instance }} cannot take snapshots: its log grows'
-          action: 'read the log for the reason; it is mostly room on the disk'
+          action: 'read the log for the reason; the usual cause is a lack of disk space'
 
   - name: umbel-sinks
     rules:
@@ -313,7 +313,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: 'the site {{ $labels.site }} and the cloud have missed three exchanges'
-          action: '`umbel ctl sites` at the site shows the last error; it goes on by itself meanwhile'
+          action: '`umbel ctl sites` at the site shows the last error; the site keeps working on its own'
       - alert: UmbelSiteBehind
         expr: >-
           max by (site) (umbel_site_lag_seconds) > 3600 + max by (site) (umbel_site_interval_seconds)
@@ -330,16 +330,16 @@ groups:
         expr: sum by (instance, reason) (increase(umbel_history_dropped_total[15m])) > 0
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $labels.instance }} does not keep all history: {{ $labels.reason }}'
-          action: 'read its log; see the free space of its disk, and `history.max_size`'
+          summary: '{{ $labels.instance }} drops history: {{ $labels.reason }}'
+          action: 'check its log, its free disk space, and `history.max_size`'
       - alert: UmbelHistoryLosesFiles
         expr: >-
           sum by (instance) (increase(umbel_history_evicted_files_total[1h])
           + increase(umbel_history_damaged_files_total[1h])) > 0
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $labels.instance }} deleted history before its time, or found it damaged'
-          action: 'its log names the files and why'
+          summary: '{{ $labels.instance }} deleted history before the end of its retention period, or found it damaged'
+          action: 'its log names the files and the reason'
 
   - name: umbel-process
     rules:
@@ -348,15 +348,15 @@ groups:
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the files it may open'
+          summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its open file limit'
           action: 'raise LimitNOFILE or add a node'
       - alert: UmbelNodeStalls
         expr: umbel_cluster_local_health_multiplier >= 3
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $labels.instance }} is late for its timers, and waits {{ $value }} times as long for silent nodes'
-          action: 'see what takes its processors, whether its container is throttled, and whether it swaps'
+          summary: '{{ $labels.instance }} runs its timers late, and waits {{ $value }} times as long for silent nodes'
+          action: 'check what uses its CPU, whether its container is throttled, and whether it swaps'
       - alert: UmbelBusy
         expr: >-
           sum by (instance) (rate(umbel_shard_proposals_total{outcome="busy"}[5m]))
@@ -364,7 +364,7 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $labels.instance }} refuses {{ $value | humanize }} commands a second for want of room'
+          summary: '{{ $labels.instance }} refuses {{ $value | humanize }} commands per second because it is overloaded'
           action: 'see which commands (`umbel_actors_command_seconds`), and whether CPU or disk is at its limit'
       - alert: UmbelReportsDropped
         expr: sum by (instance, reason) (increase(umbel_stream_reports_dropped_total[15m])) > 0
@@ -378,11 +378,11 @@ groups:
           + sum by (instance) (increase(umbel_media_full_total[15m]) + increase(umbel_media_s3_failures_total[15m])) > 0
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $labels.instance }} refuses events of devices, or their files'
-          action: 'raise the bounds of [events] or [media], shorten their `keep`, or see to the disk or the S3 store'
+          summary: '{{ $labels.instance }} rejects device events or their attachments'
+          action: 'raise the limits of [events] or [media], shorten their `keep`, or check the disk or the S3 store'
       - alert: UmbelPanics
         expr: sum by (instance) (increase(umbel_actors_panics_total[15m]) + increase(umbel_http_panics_total[15m])) > 0
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $labels.instance }} met a bug of ours: its log says where'
-          action: 'report it with the lines of the log around it'
+          summary: '{{ $labels.instance }} hit a bug in Umbel (a panic): its log shows where'
+          action: 'report it with the surrounding log lines'

@@ -16,16 +16,16 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, instance: a, reason: no_room }
             exp_annotations:
-              summary: 'a does not keep all history: no_room'
-              action: 'read its log; see the free space of its disk, and `history.max_size`'
+              summary: 'a drops history: no_room'
+              action: 'check its log, its free disk space, and `history.max_size`'
       - { alertname: UmbelHistoryLosesFiles, eval_time: 4m, exp_alerts: [] }
       - alertname: UmbelHistoryLosesFiles
         eval_time: 10m
         exp_alerts:
           - exp_labels: { severity: ticket, instance: a }
             exp_annotations:
-              summary: 'a deleted history before its time, or found it damaged'
-              action: 'its log names the files and why'
+              summary: 'a deleted history before the end of its retention period, or found it damaged'
+              action: 'its log names the files and the reason'
 
   - name: a node that stalls for minutes is told of, one that did for a moment is not
     interval: 1m
@@ -38,8 +38,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, instance: a }
             exp_annotations:
-              summary: 'a is late for its timers, and waits 6 times as long for silent nodes'
-              action: 'see what takes its processors, whether its container is throttled, and whether it swaps'
+              summary: 'a runs its timers late, and waits 6 times as long for silent nodes'
+              action: 'check what uses its CPU, whether its container is throttled, and whether it swaps'
 
   - name: a fifth of the fleet is gone, all nodes are there
     interval: 15s
@@ -63,7 +63,7 @@ tests:
           - exp_labels: { severity: page }
             exp_annotations:
               summary: 20% of the devices are offline
-              action: 'see where they are (site, region, network) with `umbel ctl devices --state offline`'
+              action: 'look for a common site, region or network with `umbel ctl devices --state offline`'
 
   - name: one of three devices is no fleet, and a dead node is no dead fleet
     interval: 15s
@@ -90,7 +90,7 @@ tests:
           - exp_labels: { severity: page, job: umbel, instance: b }
             exp_annotations:
               summary: node b does not answer
-              action: 'start it again: nobody is served if it is alone; in a cluster the others serve meanwhile, and a second loss would stop shards'
+              action: 'restart it: a standalone node serves no clients while it is down; in a cluster the other nodes take over, but a second failure would stop shards'
       # This case has its own alert, so the other alerts do not fire.
       - { alertname: UmbelFleetOffline, eval_time: 9m, exp_alerts: [] }
       - { alertname: UmbelNodesSeparated, eval_time: 9m, exp_alerts: [] }
@@ -109,8 +109,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, instance: a }
             exp_annotations:
-              summary: node a cannot speak to 1 others, though all are there
-              action: 'check TCP and UDP of the cluster port between them, each way'
+              summary: node a cannot reach 1 other nodes, although all nodes are up
+              action: 'check TCP and UDP on the cluster port between the nodes, in both directions'
 
   - name: shards without an owner
     interval: 15s
@@ -126,7 +126,7 @@ tests:
           - exp_labels: { severity: page }
             exp_annotations:
               summary: 3 shards have no owner
-              action: 'see `umbel ctl shards --trouble`: bring back the nodes that keep their copies'
+              action: 'see `umbel ctl shards --trouble`: bring back the nodes that hold their replicas'
 
   - name: the clock of one node is behind
     interval: 15s
@@ -140,8 +140,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket }
             exp_annotations:
-              summary: 'the clocks of two nodes are 30s apart: times in shadows and logs are wrong, and certificates and logins are taken too early or too long'
-              action: 'see `umbel ctl nodes` for the one that is wrong, and set it with chrony or NTP'
+              summary: 'the clocks of two nodes are 30s apart: times in shadows and logs are wrong, and certificates and logins are accepted too early or too long'
+              action: 'see `umbel ctl nodes` for the node with the wrong clock, and set the clock with chrony or NTP'
 
   - name: storage in doubt, and full
     interval: 15s
@@ -156,15 +156,15 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, instance: a, state: quarantined }
             exp_annotations:
-              summary: '2 shards of a serve nothing: their storage is in doubt'
-              action: 'read the log for file and reason; with other copies it is rebuilt, alone it needs a restore'
+              summary: '2 shards of a are quarantined: their storage may be damaged'
+              action: 'see the log for the file and the reason; a shard with other replicas is rebuilt, otherwise restore a backup'
       - alertname: UmbelDiskFull
         eval_time: 6m
         exp_alerts:
           - exp_labels: { severity: page, instance: a }
             exp_annotations:
-              summary: 'the disk of a is full: it refuses to write'
-              action: 'make room: it goes on by itself, without a restart'
+              summary: 'the disk of a is full: the node rejects writes'
+              action: 'free disk space: the node resumes without a restart'
 
   - name: a disk that fills up
     interval: 15s
@@ -179,8 +179,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, instance: a }
             exp_annotations:
-              summary: '64MiB are free on the disk of a: soon it refuses to write'
-              action: 'make room; `storage.reserve` says where it stops'
+              summary: '64MiB are free on the disk of a: the node will soon reject writes'
+              action: 'free disk space; the node rejects writes when only `storage.reserve` is left'
 
   - name: a slow disk
     interval: 15s
@@ -200,22 +200,22 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, instance: a }
             exp_annotations:
-              summary: one flush in a hundred takes more than 460ms on a
-              action: 'look for other work on this disk; every acknowledgement waits for it'
+              summary: the p99 flush latency is 460ms on a
+              action: 'look for other load on this disk; every acknowledgement waits for it'
       - alertname: UmbelDiskSlow
         eval_time: 12m
         exp_alerts:
           - exp_labels: { severity: ticket, instance: a }
             exp_annotations:
-              summary: 'the disk of a is slow: others own its shards'
-              action: 'look for other work on this disk, or replace it: shards come back when it has been well for a while'
+              summary: 'the disk of a is slow: other nodes own its shards'
+              action: 'look for other load on this disk, or replace it: shards come back after the disk has been healthy for a while'
       - alertname: UmbelCertificatesNotReloaded
         eval_time: 12m
         exp_alerts:
           - exp_labels: { severity: ticket, instance: b }
             exp_annotations:
-              summary: 'b offers older certificates: those in its files cannot be used'
-              action: 'its log says which file and why; mend it and send SIGHUP again'
+              summary: 'b still uses its previous certificates: the certificate files cannot be loaded'
+              action: 'its log names the file and the reason; fix the file and send SIGHUP again'
 
   - name: forged gossip, files, panics
     interval: 15s
@@ -232,22 +232,22 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, instance: a }
             exp_annotations:
-              summary: a gets gossip that is forged, replayed or of another cluster
+              summary: a receives gossip that is forged, replayed or from another cluster
               action: 'find the sender in the log at level debug; check who may reach the cluster port'
       - alertname: UmbelFilesNearlyOut
         eval_time: 6m
         exp_alerts:
           - exp_labels: { severity: page, instance: a }
             exp_annotations:
-              summary: a uses 85% of the files it may open
+              summary: a uses 85% of its open file limit
               action: 'raise LimitNOFILE or add a node'
       - alertname: UmbelPanics
         eval_time: 6m
         exp_alerts:
           - exp_labels: { severity: ticket, instance: a }
             exp_annotations:
-              summary: 'a met a bug of ours: its log says where'
-              action: 'report it with the lines of the log around it'
+              summary: 'a hit a bug in Umbel (a panic): its log shows where'
+              action: 'report it with the surrounding log lines'
 
   - name: devices whose certificates end soon are counted over all nodes
     interval: 1m
@@ -263,8 +263,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, within: 30d }
             exp_annotations:
-              summary: '5 devices are locked out within 30d: their certificates end'
-              action: 'see which with `umbel ctl certificates --status active --ends-within 30d`, and why they do not renew; give them new ones'
+              summary: '5 devices will be locked out within 30d: their certificates expire'
+              action: 'list them with `umbel ctl certificates --status active --ends-within 30d`, find out why they do not renew, and issue new certificates'
 
   - name: a sink whose server is away is told of once for all nodes, and one that is paused does not lag
     interval: 1m
@@ -360,25 +360,25 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page }
             exp_annotations:
-              summary: 'no node evaluates alert rules, so Umbel notifies nobody'
+              summary: 'no node evaluates alert rules, so Umbel sends no notifications'
               action: 'shard 0 needs an owner that can write: see `umbel ctl shards`'
       - alertname: UmbelChannelFails
         eval_time: 11m
         exp_alerts:
           - exp_labels: { severity: page }
             exp_annotations:
-              summary: 'notifications do not arrive through 1 channels'
-              action: 'see why with `umbel ctl channel deliveries`; a `umbel ctl channel test NAME` that arrives ends this'
+              summary: 'notification delivery fails on 1 channels'
+              action: 'see why with `umbel ctl channel deliveries`; a successful `umbel ctl channel test NAME` resolves this alert'
       - alertname: UmbelAlertFiring
         eval_time: 16m
         exp_alerts:
           - exp_labels: { severity: ticket }
-            exp_annotations: { summary: '2 alerts of Umbel fire, and nobody has acknowledged them', action: 'see `umbel ctl alerts`' }
+            exp_annotations: { summary: '2 Umbel alerts are firing and not acknowledged', action: 'see `umbel ctl alerts`' }
       - alertname: UmbelAlertRulesIncomplete
         eval_time: 16m
         exp_alerts:
           - exp_labels: { severity: ticket }
-            exp_annotations: { summary: '2 alert rules cannot see everything', action: '`umbel ctl alerts` says which, and why' }
+            exp_annotations: { summary: '2 alert rules have incomplete data', action: '`umbel ctl alerts` shows the rules and the reasons' }
 
   - name: a certificate is told of a month before it ends, and again when it did
     interval: 1m
@@ -393,22 +393,22 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, job: umbel, instance: b, certificate: link, subject: two }
             exp_annotations:
-              summary: 'b: the link certificate two ends in 1m 0s'
-              action: 'one node after the other: `umbel ctl drain`, `umbel ctl remove`, then join with an empty data folder, which brings a new one'
+              summary: 'b: the link certificate two expires in 1m 0s'
+              action: 'one node at a time: `umbel ctl drain`, `umbel ctl remove`, then join with an empty data folder, which issues a new certificate'
       - alertname: UmbelCertificateEnds
         eval_time: 20m
         exp_alerts:
           - exp_labels: { severity: ticket, job: umbel, instance: a, certificate: server, subject: one }
             exp_annotations:
-              summary: 'a: the server certificate one ends in 29d 23h 50m 0s'
-              action: 'renew it before everybody is refused: `umbel ca server`, then `systemctl reload umbel`'
+              summary: 'a: the server certificate one expires in 29d 23h 50m 0s'
+              action: 'renew it before clients fail to connect: `umbel ca server`, then `systemctl reload umbel`'
       - { alertname: UmbelCertificateEnded, eval_time: 9m, exp_alerts: [] }
       - alertname: UmbelCertificateEnded
         eval_time: 20m
         exp_alerts:
           - exp_labels: { severity: page, job: umbel, instance: b, certificate: link, subject: two }
             exp_annotations:
-              summary: 'b: the link certificate two has ended'
+              summary: 'b: the link certificate two has expired'
               action: 'the other nodes refuse this one: `umbel ctl remove --force`, then join with an empty data folder'
 
   - name: files for which there is no room are told of
@@ -424,8 +424,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, instance: a }
             exp_annotations:
-              summary: 'a refuses events of devices, or their files'
-              action: 'raise the bounds of [events] or [media], shorten their `keep`, or see to the disk or the S3 store'
+              summary: 'a rejects device events or their attachments'
+              action: 'raise the limits of [events] or [media], shorten their `keep`, or check the disk or the S3 store'
 
   - name: reports that are dropped are told of with their reason
     interval: 1m
@@ -457,7 +457,7 @@ tests:
           - exp_labels: { severity: ticket, site: away }
             exp_annotations:
               summary: 'the site away and the cloud have missed three exchanges'
-              action: '`umbel ctl sites` at the site shows the last error; it goes on by itself meanwhile'
+              action: '`umbel ctl sites` at the site shows the last error; the site keeps working on its own'
       - alertname: UmbelSiteBehind
         eval_time: 8m
         exp_alerts:

@@ -277,7 +277,7 @@ impl Desk {
         if !self.router.has_certificates() {
             // Nobody could say whose it is.
             let why =
-                "a node of the cluster runs a release that knows no certificates: update it first";
+                "a node of the cluster runs a release without certificate records: update it first";
             return Err(Unsigned::Nobody(why.to_owned()));
         }
         let key = match request {

@@ -57,7 +57,7 @@ impl Signers {
         if let Err(why) = pair {
             let why = match brought {
                 Some(_) => why.to_string(),
-                None => format!("{why}: bring the key of this certificate too, or `null`"),
+                None => format!("{why}: provide the key of this certificate too, or `null`"),
             };
             return Err(invalid("key", why));
         }

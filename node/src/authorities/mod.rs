@@ -86,21 +86,21 @@ pub(crate) struct Issued {
 pub(crate) enum SignError {
     /// Nobody can sign this.
     #[error(
-        "no authority of the catalog can sign for {0}: `umbel ca create NAME` makes one, `umbel ca import NAME` takes one over"
+        "no CA in the catalog can sign for {0}: create one with `umbel ca create NAME`, or import one with `umbel ca import NAME`"
     )]
     Nobody(String),
     /// The named one cannot.
-    #[error("the authority `{0}` is not in the catalog, has no key there, or has ended")]
+    #[error("the CA `{0}` is not in the catalog, has no key there, or has expired")]
     Cannot(Name),
     /// Nobody can sign certificates for bootstrap.
     #[error(
-        "no authority for bootstrap has its key in the catalog: `umbel ca create NAME --bootstrap` makes one"
+        "no bootstrap CA has its key in the catalog: `umbel ca create NAME --bootstrap` creates one"
     )]
     NoBootstrap,
     /// Its key was sealed in another cluster.
     #[error(
-        "the key of the authority `{0}` was sealed by another cluster, as after a restore from a backup without a passphrase: \
-         bring it again with `umbel ca import {0}`"
+        "the key of the CA `{0}` was encrypted by another cluster, as after a restore from a \
+         backup without a passphrase: import it again with `umbel ca import {0}`"
     )]
     Sealed(Name),
     /// The authority did not.
@@ -257,7 +257,7 @@ impl Signers {
             .sealing_key()
             .await
             .map_err(|why| why.to_string())?;
-        Sealer::new(&key).ok_or_else(|| "the cluster's sealing key is none".to_owned())
+        Sealer::new(&key).ok_or_else(|| "the cluster's sealing key is invalid".to_owned())
     }
 
     fn open(&self, name: &Name, sealed: &str) -> Option<String> {

@@ -85,7 +85,7 @@ pub(crate) enum FormatError {
     Format(u8),
     #[error("damaged at byte {at}: {detail}")]
     Damaged { at: u64, detail: String },
-    #[error("it ends before its end, at byte {0}: the backup was not finished")]
+    #[error("it is truncated at byte {0}: the backup was not finished")]
     CutOff(u64),
     /// The last thing that the cluster said of a backup which did not come to its end.
     #[error("no backup was made: {0}")]

@@ -29,7 +29,7 @@ impl Wrapped {
     /// Seals a key. Takes tens of milliseconds and 19 MiB.
     pub(crate) fn new(key: &Secret, passphrase: &str) -> Result<Self> {
         if passphrase.chars().count() < CHARACTERS_MIN {
-            bail!("a passphrase has at least {CHARACTERS_MIN} characters");
+            bail!("a passphrase must have at least {CHARACTERS_MIN} characters");
         }
         let salt: [u8; 16] = rand::rng().random();
         let text = BASE64.encode(key.expose());
@@ -38,7 +38,7 @@ impl Wrapped {
                 salt: BASE64.encode(salt),
                 key,
             }),
-            None => bail!("the sealing key cannot be sealed"),
+            None => bail!("the sealing key cannot be encrypted"),
         }
     }
 
@@ -66,7 +66,7 @@ fn sealer(passphrase: &str, salt: &[u8]) -> Result<Sealer> {
     stretched.map_err(|error| anyhow::anyhow!("{error}"))?;
     match Sealer::new(&Secret::new(key)) {
         Some(sealer) => Ok(sealer),
-        None => bail!("the passphrase makes no key"),
+        None => bail!("cannot derive a key from the passphrase"),
     }
 }
 

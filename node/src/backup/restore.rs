@@ -79,24 +79,25 @@ pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<Strin
     let (rows, shards) = (restored.rows, restored.shards);
     let versions = if skips {
         format!(
-            "Versions of shadows and revisions of the catalog go on {} later, so that devices take no new one for an old one",
+            "Shadow versions and catalog revisions are raised by {}, so that devices do not mistake new ones for old ones",
             restored.skipped
         )
     } else {
         format!(
-            "Versions of shadows go on where this backup of release {} ends: if devices were served after it, they may ignore \
-             new ones, so empty the folder and restore again with --raise-versions",
+            "Shadow versions continue where this backup of release {} ends: if devices were \
+             served after it, they may ignore new ones, so empty the folder and restore again \
+             with --raise-versions",
             manifest.release
         )
     };
     let keys = if restored.has_keys {
         ""
     } else {
-        " Keys of authorities, if the catalog has any, have to be imported again (`umbel ca import`): the backup has none, or \
-         --passphrase-file is missing."
+        " CA keys, if the catalog has any, have to be imported again (`umbel ca import`): the \
+         backup has none, or --passphrase-file is missing."
     };
     Ok(format!(
-        "{rows} rows of {shards} shards are in {}. {versions}.{keys} Start the node, then let others in with `umbel ctl token create`",
+        "{rows} rows of {shards} shards are in {}. {versions}.{keys} Start the node, then add other nodes with `umbel ctl token create`",
         folder.display()
     ))
 }
@@ -194,7 +195,7 @@ fn spool(reader: &mut Reader<BufReader<File>>, folder: &Path) -> Result<Option<F
                 return Ok(Some(spool));
             },
             Frame::Manifest(_) | Frame::Key(_) | Frame::Shard(_) | Frame::End(_) => {
-                bail!("a shard ends before its end")
+                bail!("a shard is truncated")
             },
         }
     }

@@ -36,7 +36,7 @@ pub(crate) fn stream(operations: Operations, key: Option<Wrapped>, now: Timestam
             Err(Stop::Failed(why)) => {
                 tracing::warn!(%why, "backup failed");
                 let told = format!(
-                    "{why}. See `umbel ctl shards --trouble` and `umbel ctl nodes`, and begin again when nothing is wrong there"
+                    "{why}. See `umbel ctl shards --trouble` and `umbel ctl nodes`, and retry when they show no problems"
                 );
                 drop(writer.put(given_up(&told)).await);
                 // Nobody is to take for whole what ends without an error.
@@ -105,7 +105,7 @@ impl Writer {
     async fn attempt(&self, shard: ShardId) -> Result<(), Stop> {
         let failed = |why: &str| Stop::Failed(why.to_owned());
         let owner = self.operations.owner(shard);
-        let node = owner.ok_or_else(|| failed("nobody owns it"))?;
+        let node = owner.ok_or_else(|| failed("it has no owner"))?;
         // Of the meta group a new cluster needs only what people defined, and whom they refuse.
         let ask = if shard == ShardId::META {
             Ask::CutCatalog
@@ -114,7 +114,7 @@ impl Writer {
         };
         let cut = match self.operations.ask_one(node, ask, CUT_WITHIN).await {
             Ok(Answer::Cut(cut)) => cut,
-            Ok(_) => return Err(failed("an answer to another question")),
+            Ok(_) => return Err(failed("unexpected response type")),
             Err(why) => return Err(Stop::Failed(why)),
         };
         self.frame(Frame::Shard(ShardHead {
@@ -131,7 +131,7 @@ impl Writer {
             };
             let part = match self.operations.ask_one(node, ask, PART_WITHIN).await {
                 Ok(Answer::Part(part)) => part,
-                Ok(_) => return self.abandon("an answer to another question").await,
+                Ok(_) => return self.abandon("unexpected response type").await,
                 Err(why) => return self.abandon(&why).await,
             };
             bytes += part.bytes.len() as u64;

@@ -89,11 +89,11 @@ impl CameraSecrets {
         let (pair, ends_at) = self.make().await?;
         let text = serde_json::to_string(&pair).map_err(unavailable)?;
         let sealed = cipher.seal(PLACE, &text);
-        let sealed = sealed.ok_or_else(|| unavailable("the key cannot be sealed"))?;
+        let sealed = sealed.ok_or_else(|| unavailable("the key cannot be encrypted"))?;
         // Another node may have been faster: then its certificate is the one.
         let kept = values.swap(PLACE, stored, sealed, ends_at).await;
         let kept = good(kept.map_err(unavailable)?.as_deref());
-        kept.ok_or_else(|| unavailable("this node does not trust the authority that signed it"))
+        kept.ok_or_else(|| unavailable("this node does not trust the CA that signed it"))
     }
 
     fn is_good(&self, pair: &Pair) -> bool {

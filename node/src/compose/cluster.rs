@@ -386,7 +386,7 @@ impl Subject {
                     ..
                 }),
             ) => Denied::Conflict(format!(
-                "{error}: `umbel ctl drain {node} --wait` comes first; a node that is lost is removed with --force"
+                "{error}: run `umbel ctl drain {node} --wait` first; remove a lost node with --force"
             )),
             (Self::Remove(node), MetaError::Rejected(Rejected::Needed { .. })) => {
                 Denied::Conflict(format!(
@@ -396,11 +396,11 @@ impl Subject {
             },
             (Self::Prefer(shard, node), MetaError::Rejected(Rejected::Invalid { .. })) => {
                 Denied::Conflict(format!(
-                    "node {node} keeps no copy of shard {shard}; `umbel ctl shards` shows who does"
+                    "node {node} has no replica of shard {shard}; `umbel ctl shards` shows which nodes do"
                 ))
             },
             (Self::RotateGossipKey, MetaError::Rejected(Rejected::TooMany { .. })) => Denied::Conflict(
-                "the gossip key is being rotated already: that takes 20 seconds, and goes on by itself"
+                "the gossip key is being rotated already: that takes 20 seconds, and continues in the background"
                     .to_owned(),
             ),
             _ => denied(error),
@@ -417,11 +417,10 @@ fn denied(error: MetaError) -> Denied {
         },
         MetaError::Rejected(_) => Denied::Conflict(why),
         MetaError::NoQuorum => Denied::NoQuorum(
-            "no majority of the cluster answers, so nothing can be decided; `umbel ctl nodes` shows who is down"
-                .to_owned(),
+            "the cluster has no quorum; `umbel ctl nodes` shows which nodes are down".to_owned(),
         ),
         MetaError::Unknown => Denied::NoQuorum(
-            "nobody said in time whether it is done; look before you ask again".to_owned(),
+            "the request timed out and may have been applied; check before you retry".to_owned(),
         ),
         MetaError::Failed(_) => {
             tracing::warn!(%why, "cannot commit a cluster change");

@@ -22,7 +22,7 @@ pub enum StartError {
     #[error("opening log and state: {0}")]
     Open(String),
     /// A command does not wait until there is room.
-    #[error("{0}: make room and run this again")]
+    #[error("{0}: free disk space and run this again")]
     NoRoom(String),
     /// Whether and how this node belongs to a cluster.
     #[error("cluster: {0}")]

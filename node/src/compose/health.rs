@@ -151,10 +151,10 @@ impl Health {
         let (owned, refusing) = self.shards.refusing();
         let space = match &admitted {
             Ok(()) if refusing > 0 => format!(
-                "writes are refused for {refusing} of the {owned} shards owned here: most of their copies store nothing; \
-                 `umbel ctl nodes` shows whose disk is full"
+                "writes are refused for {refusing} of the {owned} shards owned here: most of \
+                 their replicas cannot write; `umbel ctl nodes` shows whose disk is full"
             ),
-            Ok(()) => "writes are taken".to_owned(),
+            Ok(()) => "writes are accepted".to_owned(),
             Err(LogError::Full) => format!("writes are refused: {}", self.log.space().told()),
             Err(refusal) => format!("writes are refused: {refusal}"),
         };
@@ -189,7 +189,7 @@ impl Health {
             // A caution: the node serves all the same.
             ok: true,
             detail: format!(
-                "whoever reaches {address} may read and change devices without saying who they are; use [api]"
+                "any client that reaches {address} can read and change devices without authentication; use [api]"
             ),
         }));
         checks
@@ -203,9 +203,9 @@ impl Health {
             name: "routes",
             ok: knows || self.started.elapsed() > ROUTES_WITHIN,
             detail: if knows {
-                "it is known what the sessions of other nodes want".to_owned()
+                "the subscriptions on other nodes are known".to_owned()
             } else {
-                "not every node and shard has told what its sessions want".to_owned()
+                "not every node and shard has reported its subscriptions".to_owned()
             },
         }
     }

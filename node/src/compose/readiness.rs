@@ -79,7 +79,7 @@ impl Readiness {
                 // A node that reaches fewer than most is of less use to clients than any other.
                 ok: served * 2 > shards,
                 detail: format!(
-                    "{} of {shards} shards are owned here, {} by nodes that answer, {} by nobody who does",
+                    "{} of {shards} shards are owned here, {} by reachable nodes, {} have no reachable owner",
                     owners.here, owners.reachable, owners.elsewhere
                 ),
             },
@@ -98,7 +98,7 @@ impl Readiness {
             ok: reached.is_some(),
             detail: match reached {
                 Some(leader) => format!("node {leader} leads the cluster"),
-                None => "this node does not belong to a majority of the cluster".to_owned(),
+                None => "this node does not belong to a quorum of the cluster".to_owned(),
             },
         }
     }
@@ -130,7 +130,7 @@ impl Readiness {
             name: "clocks",
             ok: true,
             detail: furthest.map_or_else(
-                || "no node that answers has a clock more than a second from this one's".to_owned(),
+                || "the clocks of all reachable nodes are within a second of this node's".to_owned(),
                 |furthest| {
                     format!(
                         "the clock of node {} is {} this one's: one of them writes wrong times into shadows and logs",

@@ -42,7 +42,7 @@ pub(super) async fn wait(
                 "the node does not start yet: it waits for free disk space"
             );
         }
-        notify(NotifyState::Status("waits for room on the disk"));
+        notify(NotifyState::Status("waits for free disk space"));
         tokio::time::sleep(LOOK_EVERY).await;
     }
     for probes in probes {

@@ -45,7 +45,7 @@ pub(super) fn check(raw: &Raw) -> Result<(), ConfigError> {
         if let Some((first, there)) = seen.iter().find(|(_, there)| clash(*there, address)) {
             return Err(wrong(
                 key,
-                format!("{address} cannot be had: {first} listens at {there}"),
+                format!("{address} is not available: {first} listens at {there}"),
             ));
         }
         seen.push((key, address));

@@ -80,8 +80,8 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<CameraPort>, ConfigError> {
             && raw.cluster.roles.contains(&NodeRole::Gateway)
     });
     if broker.is_none() && listener.is_none() {
-        let detail = "cameras have to be told where MQTT is: say it here, or give this node a listener with kind = \"tls\" and \
-                      identity = \"certificate\"";
+        let detail = "cameras need the MQTT address: set it here, or give this node a listener \
+                      with kind = \"tls\" and identity = \"certificate\"";
         return Err(wrong("cameras.broker", detail));
     }
     Ok(Some(CameraPort {
@@ -133,7 +133,7 @@ fn reach(raw: &Raw, key: &str, said: &str) -> Result<(String, u16), ConfigError>
     if key != "cameras.broker" && leaf.is_some_and(|leaf| verify_server_name(&leaf, &name).is_err())
     {
         let detail = format!(
-            "`tls.certificate` is not for {host}, so no camera would believe it: `umbel ca server {host}` makes one"
+            "`tls.certificate` is not valid for {host}, so no camera would trust it: `umbel ca server {host}` creates one"
         );
         return Err(wrong(key, detail));
     }

@@ -67,7 +67,7 @@ pub(super) fn resolve(raw: &raw::Cluster) -> Result<Cluster, ConfigError> {
     if link.is_none() && roles.len() < 3 {
         return Err(wrong(
             "cluster.roles",
-            "a node without `bind` is alone and has every role",
+            "a node without `bind` is standalone and has every role",
         ));
     }
     if raw.zone.len() > ZONE_BYTES_MAX || raw.zone.chars().any(char::is_control) {
@@ -111,14 +111,14 @@ fn link(raw: &raw::Cluster) -> Result<Option<Link>, ConfigError> {
             ("cluster.seeds", !raw.seeds.is_empty()),
         ];
         return match lonely.into_iter().find(|(_, is_set)| *is_set) {
-            Some((key, _)) => Err(wrong(key, "is of no use without `cluster.bind`")),
+            Some((key, _)) => Err(wrong(key, "has no effect without `cluster.bind`")),
             None => Ok(None),
         };
     };
     if raw.advertise.is_none() && bind.ip().is_unspecified() {
         return Err(wrong(
             "cluster.advertise",
-            "must say under which address other nodes reach this one, because `bind` is every address",
+            "must be set to the address at which other nodes reach this one, because `bind` is a wildcard address",
         ));
     }
     if let Some(advertise) = &raw.advertise

@@ -40,8 +40,8 @@ pub struct CertificateService {
 /// `None` if it is off.
 pub(super) fn resolve(raw: &F2Certificates) -> Result<Option<CertificateService>, ConfigError> {
     if raw.bind.0.is_some_and(|bind| !bind.ip().is_loopback()) && !raw.open_to_network {
-        let detail = "it gives private keys to whoever asks, so it may be reached from loopback only; in a network that you \
-                      trust, say `open_to_network = true`";
+        let detail = "it gives private keys to any client, so it must bind to loopback; in a \
+                      trusted network, set `open_to_network = true`";
         return Err(wrong("f2_certificates.bind", detail));
     }
     if !(Duration::from_secs(1)..=YEAR * 30).contains(&raw.valid_for.0) {

@@ -19,19 +19,22 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<Oidc>, ConfigError> {
     let Raw { oidc, api, .. } = raw;
     let Some(issuer) = &oidc.issuer else {
         if oidc.client_id.is_some() || !oidc.groups.is_empty() {
-            return Err(wrong("oidc.issuer", "names the provider, and is missing"));
+            return Err(wrong(
+                "oidc.issuer",
+                "is required: the URL of the identity provider",
+            ));
         }
         return Ok(None);
     };
     if api.bind.0.is_none() {
-        let detail = "people come back from the provider to [api], which is off";
+        let detail = "the provider redirects users to [api], which is off";
         return Err(wrong("oidc.issuer", detail));
     }
     let client_id = oidc.client_id.clone().filter(|id| !id.is_empty());
     let client_id = client_id.ok_or_else(|| {
         wrong(
             "oidc.client_id",
-            "is what the provider calls Umbel, and missing",
+            "is required: Umbel's client ID at the provider",
         )
     })?;
     let scopes = ["openid"]
@@ -76,7 +79,10 @@ fn secret(raw: &raw::Oidc) -> Result<Option<Secret>, ConfigError> {
     let key = "oidc.client_secret_file";
     let text = match (&raw.client_secret, &raw.client_secret_file) {
         (Some(_), Some(_)) => {
-            return Err(wrong(key, "stands beside `client_secret`: which is it?"));
+            return Err(wrong(
+                key,
+                "conflicts with `client_secret`: set only one of them",
+            ));
         },
         (Some(secret), None) => secret.clone(),
         (None, Some(path)) => {
@@ -97,7 +103,7 @@ fn secret(raw: &raw::Oidc) -> Result<Option<Secret>, ConfigError> {
 
 fn groups(raw: &raw::Oidc) -> Result<BTreeMap<String, Vec<Name>>, ConfigError> {
     if raw.groups.is_empty() {
-        let detail = "says which roles the provider's groups have; without any, nobody could log in: { fleet-admins = \"admin\" }";
+        let detail = "must map the provider's groups to roles, or no user can log in: { fleet-admins = \"admin\" }";
         return Err(wrong("oidc.groups", detail));
     }
     let named = raw.groups.iter().map(|(group, roles)| {
@@ -170,7 +176,7 @@ mod tests {
             assert!(refused.starts_with(key), "{said}: {refused}");
         }
         let odd = judged(&format!("{GOOD}groups = {{ a = 5 }}")).expect_err("no text");
-        assert!(odd.contains("a text or a list of texts"), "{odd}");
+        assert!(odd.contains("a string or a list of strings"), "{odd}");
     }
 
     #[test]

@@ -10,22 +10,21 @@ use super::{
     schema::{Described, Key},
 };
 
-const HEAD: &str = "\
-# Configuration
+const HEAD: &str = "# Configuration
 
-Every key of the file that `umbel node --config FILE` reads. This page is what `umbel config reference` prints.
+This page lists every key of the file that `umbel node --config FILE` reads. It is the output of `umbel config reference`.
 
-* The file is TOML. A key that is absent has its default, a key that is not known is an error. Start from
+* The file is TOML. An omitted key has its default value. An unknown key is an error. Start from
   [`node/deploy/umbel.toml`](../node/deploy/umbel.toml), which the Debian package installs as `/etc/umbel/umbel.toml`.
-* A variable in the environment wins over the file: `UMBEL__MQTT__MAX_CONNECTIONS=50000`. Lists of tables (`[[listener]]`,
+* An environment variable overrides the file: `UMBEL__MQTT__MAX_CONNECTIONS=50000`. Lists of tables (`[[listener]]`,
   `[[user]]`) can only be written in the file.
-* Without a file, the node has one listener: plain MQTT on 127.0.0.1:1883, open to everybody on the machine.
-* A *time* is text such as `\"250ms\"`, `\"30s\"`, `\"10m\"`, `\"1h\"`, `\"7d\"`; a *size* is a number of bytes or text such as `\"8KiB\"`, `\"64MiB\"`,
+* Without a file, the node has one listener: plain MQTT on 127.0.0.1:1883, open to every client on the machine.
+* A *time* is a string such as `\"250ms\"`, `\"30s\"`, `\"10m\"`, `\"1h\"`, `\"7d\"`; a *size* is a number of bytes or a string such as `\"8KiB\"`, `\"64MiB\"`,
   `\"1GiB\"`; an *address:port* is `\"0.0.0.0:8883\"` or `\"[::]:8883\"`, and port 0 lets the system choose.
-* `umbel config check --config FILE` judges a file as a start would, and ends with the same exit code. As root it also finds files
+* `umbel config check --config FILE` validates a file as the node does at start-up, and returns the same exit code. As root it also finds files
   that the owner of the data folder cannot read.
-* `umbel config show --config FILE --origin` prints what is in force, and where each value comes from.
-* SIGHUP (`systemctl reload umbel`) reads the files of `[tls]` again. Everything else waits for the next start.
+* `umbel config show --config FILE --origin` prints the effective configuration, and where each value comes from.
+* SIGHUP (`systemctl reload umbel`) reloads the files of `[tls]`. All other changes need a restart.
 ";
 
 /// The whole page.
@@ -49,7 +48,7 @@ fn section_to(page: &mut String, section: &Described, defaults: Option<&Table>) 
     };
     line(&format!("\n## `{head}`\n\n{}\n", prose(section.doc)));
     if section.is_list {
-        line("| key | type | if absent | meaning |\n| --- | --- | --- | --- |");
+        line("| key | type | default | meaning |\n| --- | --- | --- | --- |");
     } else {
         line("| key | type | default | variable | meaning |\n| --- | --- | --- | --- | --- |");
     }
@@ -78,7 +77,7 @@ fn default_of(key: &Key, section: &Described, defaults: Option<&Table>) -> Strin
     let default = defaults.and_then(|defaults| defaults.get(key.name));
     match (default, key.absent) {
         (Some(value), _) => format!("`{value}`"),
-        (None, None) if section.is_list => "must be there".to_owned(),
+        (None, None) if section.is_list => "required".to_owned(),
         (None, None | Some("")) => "not set".to_owned(),
         (None, Some(absent)) => format!("`{absent}`"),
     }

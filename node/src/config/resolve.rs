@@ -100,7 +100,7 @@ fn log(raw: &raw::Log) -> Result<Log, ConfigError> {
     let mut words = raw.level.split(',').map(str::trim);
     if let Some(word) = words.find(|word| !word.contains(['=', ':', '[', '_']) && !is_level(word)) {
         return Err(bad(format!(
-            "`{word}` is no level; write off, error, warn, info, debug or trace, or module=level"
+            "`{word}` is not a log level; write off, error, warn, info, debug or trace, or module=level"
         )));
     }
     Ok(Log {
@@ -221,9 +221,9 @@ fn check_names<'a>(what: &str, names: impl Iterator<Item = &'a String>) -> Resul
         let why = if name.is_empty() {
             "has no name"
         } else if shown != *name {
-            "has characters in its name that cannot be seen"
+            "has invisible characters in its name"
         } else if !seen.insert(name) {
-            "is there twice"
+            "is defined twice"
         } else {
             continue;
         };
@@ -243,7 +243,7 @@ fn user(raw: &raw::User) -> Result<User, ConfigError> {
     if !hash.is_ok_and(|hash| argon2::Algorithm::try_from(hash.algorithm).is_ok()) {
         return Err(wrong(
             key,
-            "password_hash is no PHC string of Argon2; `umbel user hash` makes one",
+            "password_hash is not an Argon2 PHC string; `umbel user hash` creates one",
         ));
     }
     Ok(User {
@@ -266,13 +266,13 @@ fn listener(raw: &raw::Listener) -> Result<Listener, ConfigError> {
     }
     if is_shared == raw.certificates.is_empty() {
         return refused(
-            "`certificates` names the shared certificates, for identity `shared-certificate` and no other: \
-             a device's own certificate must not speak for every device",
+            "`certificates` names the shared certificates, for identity `shared-certificate` and \
+             no other: a device's own certificate must not authenticate every device",
         );
     }
     let is_unproven = matches!(raw.identity, Identity::ClientId | Identity::Anonymous);
     if is_unproven && !raw.bind.ip().is_loopback() {
-        return refused("clients without proof of identity may come from loopback only");
+        return refused("anonymous clients may connect from loopback only");
     }
     Ok(Listener {
         name: raw.name.clone(),
@@ -370,7 +370,7 @@ mod tests {
             // What a list of users begins with that Notepad saved.
             (
                 "\u{feff}ada",
-                "user `\\u{feff}ada`: has characters in its name that cannot be seen",
+                "user `\\u{feff}ada`: has invisible characters in its name",
             ),
         ] {
             assert_eq!(user(name).as_deref(), Some(told));

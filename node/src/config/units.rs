@@ -21,7 +21,7 @@ pub(super) struct Size(pub(super) u64);
 
 /// One word, or a list of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged, expecting = "expected a text or a list of texts")]
+#[serde(untagged, expecting = "expected a string or a list of strings")]
 pub(super) enum Words {
     One(String),
     Many(Vec<String>),
@@ -109,7 +109,7 @@ impl<'de> Deserialize<'de> for Bind {
         }
         let address = text.parse().map_err(|_no_address| {
             D::Error::custom(format!(
-                "`{text}` is no address; write 127.0.0.1:8080 or off"
+                "`{text}` is not an address; write 127.0.0.1:8080 or off"
             ))
         })?;
         Ok(Self(Some(address)))
@@ -128,7 +128,7 @@ impl Visitor<'_> for SpanVisitor {
     fn visit_str<E: Error>(self, text: &str) -> Result<Span, E> {
         Span::parse(text).ok_or_else(|| {
             E::custom(format!(
-                "`{text}` is no span of time; write 250ms, 30s, 10m, 1h or 7d"
+                "`{text}` is not a duration; write 250ms, 30s, 10m, 1h or 7d"
             ))
         })
     }
@@ -158,7 +158,7 @@ impl Visitor<'_> for SizeVisitor {
     fn visit_str<E: Error>(self, text: &str) -> Result<Size, E> {
         Size::parse(text).ok_or_else(|| {
             E::custom(format!(
-                "`{text}` is no size; write 4096, 8KiB, 64MiB or 1GiB"
+                "`{text}` is not a size; write 4096, 8KiB, 64MiB or 1GiB"
             ))
         })
     }

@@ -357,7 +357,7 @@ async fn belonging(serving: impl Iterator<Item = &Member>) -> Result<BTreeSet<u6
             }
         }
         if began.elapsed() > START_WITHIN {
-            bail!("no majority of the cluster's nodes has come together");
+            bail!("the cluster has not reached a quorum");
         }
         sleep(LOOK_EVERY).await;
     }

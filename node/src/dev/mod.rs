@@ -180,7 +180,7 @@ pub fn with_hint(error: anyhow::Error) -> anyhow::Error {
         .chain()
         .filter_map(|cause| cause.downcast_ref::<io::Error>());
     if causes.any(|cause| cause.kind() == io::ErrorKind::AddrInUse) {
-        error.context("another program has the port; --any-port lets the system choose")
+        error.context("another program uses the port; --any-port lets the system choose")
     } else {
         error
     }
@@ -220,11 +220,10 @@ pub fn welcome(files: &Files, at: &Endpoints, devices: usize) -> String {
          \x20 AWS data plane    {aws}   (also the control plane; keys: {credentials})\n\n\
          Watch a device's shadow change:\n\
          \x20 mosquitto_sub -h 127.0.0.1 -p {mqtt_port} -t '$aws/things/{thing}/shadow/update/#' -v\n\n\
-         Tell it what to be:\n\
+         Set its desired state:\n\
          \x20 mosquitto_pub -h 127.0.0.1 -p {mqtt_port} -t '$aws/things/{thing}/shadow/update' -m '{{\"state\":{{\"desired\":{{\"interval\":5}}}}}}'\n\n\
-         Be a device, with a certificate:\n\
-         \x20 mosquitto_pub -h localhost -p {mqtts_port} --cafile {ca} --cert {certificate} --key {key} -i {SAMPLE_DEVICE} \
-         -t '$aws/things/{SAMPLE_DEVICE}/shadow/update' -m '{{\"state\":{{\"reported\":{{\"on\":true}}}}}}'\n",
+         Connect as a device, with a certificate:\n\
+         \x20 mosquitto_pub -h localhost -p {mqtts_port} --cafile {ca} --cert {certificate} --key {key} -i {SAMPLE_DEVICE} -t '$aws/things/{SAMPLE_DEVICE}/shadow/update' -m '{{\"state\":{{\"reported\":{{\"on\":true}}}}}}'\n",
         mqtt = address("mqtt"),
         api = secure(at.api),
         aws = secure(at.aws),
@@ -298,7 +297,9 @@ fn many_welcome(members: &[many::Member], devices: usize) -> String {
         "kettle".to_owned()
     };
     format!(
-        "\nUmbel is ready: {count} nodes take clients. A line below says when every shard has its copies.\n\n{lines}\n\n\
+        "\n\
+         Umbel is ready: {count} nodes accept clients. A line below says when every shard has its replicas.\n\n\
+         {lines}\n\n\
          See it:\n\
          \x20 umbel ctl --server http://{http} nodes --watch\n\
          \x20 mosquitto_sub -h 127.0.0.1 -p {one} -t '$aws/things/{thing}/shadow/update/#' -v\n\

@@ -33,16 +33,16 @@ fn welcome(profile: &str, ports: &Value) -> String {
     let at = |listener: &str| ports.get(listener).and_then(Value::as_str).unwrap_or("off");
     match profile {
         "hive-cam" => format!(
-            "Profile hive-cam is applied: cameras come to https://{}, `umbel-loadtest cameras` plays four, and http://{}/cameras shows them.",
+            "Profile hive-cam is applied: cameras connect to https://{}, `umbel-loadtest cameras` simulates four, and http://{}/cameras shows them.",
             at("camera"),
             at("http")
         ),
         "f2" => format!(
-            "Profile f2 is applied: controllers get certificates at http://{}/issue, and `umbel-loadtest controllers` plays four.",
+            "Profile f2 is applied: controllers get certificates at http://{}/issue, and `umbel-loadtest controllers` simulates four.",
             at("f2_certificates")
         ),
         _ => format!(
-            "Profile {profile} is applied: `umbel ctl profile status` tells what it makes of messages."
+            "Profile {profile} is applied: `umbel ctl profile status` shows how it handles messages."
         ),
     }
 }

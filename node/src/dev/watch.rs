@@ -98,13 +98,13 @@ fn complete(members: &[Member], nodes: &Value) -> String {
     let last = members.last();
     let kill = last.map(|last| {
         format!(
-            "\n\nSee it survive: kill node {}, and look here.\n  kill -9 {}\n",
+            "\n\nTo test failover, kill node {} and watch this output.\n  kill -9 {}\n",
             last.id,
             last.pid()
         )
     });
     format!(
-        "Every shard has its copies: {} nodes are one broker. {}{}",
+        "Every shard has its replicas: {} nodes are one broker. {}{}",
         members.len(),
         owners(nodes),
         kill.unwrap_or_default()

@@ -49,14 +49,14 @@ impl fmt::Display for Invalid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nameless => f.write_str("no certificate that names a client"),
-            Self::Untrusted => f.write_str("the certificate's authority is not trusted any more"),
+            Self::Untrusted => f.write_str("the certificate's CA is not trusted any more"),
             Self::Early(period) => {
                 let from = shown(period.not_before);
                 write!(f, "the certificate is not valid before {from}")
             },
             Self::Late(period) => {
                 let end = shown(period.not_after);
-                write!(f, "the certificate, or its authority's, ended at {end}")
+                write!(f, "the certificate or its CA expired at {end}")
             },
         }
     }

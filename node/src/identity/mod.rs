@@ -170,7 +170,7 @@ impl AccessControl {
         }
         if is_unproven(rule.identity) && !shown.address.to_canonical().is_loopback() {
             // The listener is reached from this machine only, but a balancer on it speaks for others.
-            let why = "clients without proof of identity may come from this machine only";
+            let why = "anonymous clients may connect from this machine only";
             return Err(denied(client, Kind::App, "anonymous", why));
         }
         match rule.identity {
@@ -237,7 +237,7 @@ impl AccessControl {
         let is_left_to_us = shown.is_assigned || is_made_up(client.as_str());
         if !is_left_to_us && client.as_str() != device.as_str() {
             let why = format!(
-                "the certificate is that of {device}: connect with this client id or with none"
+                "the certificate belongs to {device}: connect with this client id or with none"
             );
             return Err(denied(client, Kind::App, &bearer.certificate_id, &why));
         }

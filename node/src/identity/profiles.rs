@@ -110,7 +110,7 @@ impl AccessControl {
         if is_foreign.map_err(|_unreachable| AuthError::Busy)? {
             let name = &profile.name;
             let why = format!(
-                "{device} is known as a device of another kind; if it is none, give it the attribute `profile: {name}`"
+                "{device} is known as a device of another kind; if that is wrong, give it the attribute `profile: {name}`"
             );
             return Err(refused(&why));
         }
@@ -148,7 +148,7 @@ impl AccessControl {
             Role::Further(name) => Some(name),
             Role::Refused(forms) => {
                 return Err(refused(&format!(
-                    "the certificate is that of {device}: connect as {forms}"
+                    "the certificate belongs to {device}: connect as {forms}"
                 )));
             },
         };

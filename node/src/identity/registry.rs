@@ -149,8 +149,8 @@ impl AccessControl {
             return Ok(Ok((device.clone(), None)));
         }
         let nobodys = || match &device {
-            Ok(_) => "nobody has said whose the certificate is".to_owned(),
-            Err(_) => format!("the certificate's common name {name:?} is no device id"),
+            Ok(_) => "the certificate is not attached to a device".to_owned(),
+            Err(_) => format!("the certificate's common name {name:?} is not a valid device ID"),
         };
         let Ok(id) = bearer.certificate_id.parse() else {
             return Ok(Err(nobodys()));

@@ -35,7 +35,9 @@ impl AccessControl {
             .iter()
             .find(|site| Some(site.as_str()) != at.as_deref());
         Ok(other.map(|site| {
-            format!("the certificate's authority signs only devices that are known to be at the site {site}")
+            format!(
+                "the certificate's CA signs only devices that are known to be at the site {site}"
+            )
         }))
     }
 

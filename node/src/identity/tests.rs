@@ -215,7 +215,7 @@ async fn a_certificate_lets_in_while_it_is_good_and_not_a_second_longer_at_any_d
                 },
                 Err(error) => {
                     assert!(
-                        !is_good && error.to_string().contains("ended at"),
+                        !is_good && error.to_string().contains("expired at"),
                         "{error}"
                     );
                 },

@@ -46,7 +46,7 @@ impl Alone {
     }
 
     fn refuse<T: Send + 'static>() -> BoxFuture<'static, Result<T, Denied>> {
-        let why = "this node is alone: there is no `bind` in [cluster] of its configuration";
+        let why = "this node is standalone: there is no `bind` in [cluster] of its configuration";
         Box::pin(std::future::ready(Err(Denied::Conflict(why.to_owned()))))
     }
 }

@@ -93,7 +93,7 @@ impl Cuts {
         let open = self.open.lock().remove(&ticket);
         let mut open = open.ok_or("this snapshot is not there any more")?;
         if open.offset != offset {
-            return Err(format!("{offset} is not where the reading goes on"));
+            return Err(format!("{offset} is not the next read offset"));
         }
         let read = tokio::task::spawn_blocking(move || {
             let mut bytes = Vec::with_capacity(PART_BYTES);

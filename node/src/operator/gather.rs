@@ -149,7 +149,9 @@ impl Operations {
             },
             Ask::History(query) => {
                 let answer = self.0.history.answer(*query).await;
-                Answer::History(Box::new(answer.ok_or("its history starts or stops")?))
+                Answer::History(Box::new(
+                    answer.ok_or("its history is starting or stopping")?,
+                ))
             },
             Ask::Cut(shard) => Answer::Cut(self.0.cuts.take(&self.0.shards, shard).await?),
             Ask::CutCatalog => Answer::Cut(self.0.cuts.take_catalog(&self.0.shards).await?),
@@ -312,8 +314,9 @@ impl Operations {
                 drop(tokio::time::timeout(TRANSFER_LOOK, changes.changed()).await);
             }
         };
-        let why =
-            format!("shard {shard} is not there yet; it goes on by itself when node {to} is well");
+        let why = format!(
+            "shard {shard} has not moved yet; the move continues when node {to} is healthy"
+        );
         tokio::time::timeout(TRANSFER_WITHIN, arrived)
             .await
             .map_err(|_elapsed| Denied::NoQuorum(why))

@@ -26,8 +26,9 @@ pub(crate) struct Report {
 }
 
 /// What a node says whose disk takes no writes. Others know it by these words, so they stay as they are.
-const FULL: &str = "its disk is full, or takes no writes for the reason that its `/readyz` gives: make room, and it goes on by itself; \
-                    meanwhile other nodes own its shards if they have room";
+const FULL: &str = "its disk is full, or rejects writes for the reason that its `/readyz` gives: \
+                    free disk space, and it resumes automatically; meanwhile other nodes own its \
+                    shards if they have room";
 
 impl Report {
     /// Whether its disk takes no writes.
@@ -40,7 +41,7 @@ impl Report {
 pub(super) fn ailments(disk: Health) -> Vec<String> {
     let sync_ms = disk.pace.usual.as_millis();
     let slow = format!(
-        "its disk is slow (a sync takes {sync_ms} ms): it owns nothing while others are faster"
+        "its disk is slow (a sync takes {sync_ms} ms): it owns no shards while others are faster"
     );
     let found = [(disk.full, FULL.to_owned()), (disk.pace.is_slow, slow)];
     let found = found.into_iter().filter(|(is_so, _)| *is_so);
@@ -50,8 +51,8 @@ pub(super) fn ailments(disk: Health) -> Vec<String> {
 /// What is wrong with a clock, in words: the one it is furthest from.
 pub(super) fn clock_ailment(furthest: ClockOffset) -> String {
     format!(
-        "its clock is {} that of node {}: times in shadows and logs are wrong, and certificates and logins are taken too early or \
-         too long; set it with chrony or NTP",
+        "its clock is {} that of node {}: times in shadows and logs are wrong, and certificates \
+         and logins are accepted too early or too long; set it with chrony or NTP",
         distance(-furthest.ahead_ms),
         furthest.node
     )

@@ -18,7 +18,7 @@ use super::report::{CopyReport, Report};
 /// Entries from which on a copy counts as far behind. A batch or two is usual under load.
 const LAG_MAX: u64 = 1000;
 /// What becomes of a node that is being removed.
-const LEAVES: &str = "its copies go to other nodes, then it is removed";
+const LEAVES: &str = "its replicas move to other nodes, then it is removed";
 
 /// Everything that is known at one moment.
 pub(crate) struct World {
@@ -147,16 +147,16 @@ impl World {
         let far = |copy: &&CopyReport| self.lag(copy).is_some_and(|lag| lag > LAG_MAX);
         let late = report.copies.iter().filter(far).count();
         if late > 0 {
-            why.push(format!("{late} copies are far behind"));
+            why.push(format!("{late} replicas are far behind"));
         }
         let is_sound = why.is_empty();
         let is_led =
             !self.map.shards.contains_key(&ShardId::META) || self.owner(ShardId::META).is_some();
         if !is_led {
-            why.push("it belongs to no majority of the cluster".to_owned());
+            why.push("it is not part of a quorum".to_owned());
         }
         let stage = match node.state {
-            Stage::Draining => Some("its shards and clients go to other nodes".to_owned()),
+            Stage::Draining => Some("its shards and clients are moving to other nodes".to_owned()),
             Stage::Drained => Some("it owns nothing and may be stopped or removed".to_owned()),
             Stage::Leaving => Some(LEAVES.to_owned()),
             Stage::Joining | Stage::Active | Stage::Removed => None,
@@ -177,7 +177,7 @@ impl World {
     /// A node that said nothing.
     fn absent(&self, id: NodeId, node: &cluster::Node) -> (NodeState, Vec<String>) {
         if node.state == Stage::Joining {
-            let why = "it was let in and has not been started yet";
+            let why = "it has joined but has not been started yet";
             return (NodeState::Down, vec![why.to_owned()]);
         }
         let peer = self.peers.iter().find(|peer| peer.node == id);
@@ -338,33 +338,33 @@ impl World {
         let full = voters.iter().filter(is_full).count();
         if full * 2 >= voters.len() && full > 0 {
             why.push(format!(
-                "it takes no writes: the disks of {full} of its {} copies are full",
+                "it rejects writes: the disks of {full} of its {} replicas are full",
                 voters.len()
             ));
         } else if full > 0 {
             why.push(format!(
-                "{full} of its {} copies is on a full disk: without another one it takes no writes",
+                "{full} of its {} replicas is on a full disk: if it loses another one, it rejects writes",
                 voters.len()
             ));
         }
         let late = copies.iter().filter(|(node, copy)| {
             holders.contains(node) && self.lag(copy).is_some_and(|lag| lag > LAG_MAX)
         });
-        let late = late.map(|(node, _)| format!("the copy of node {node} is far behind"));
+        let late = late.map(|(node, _)| format!("the replica on node {node} is far behind"));
         why.extend(silent.into_iter().chain(late));
         if !why.is_empty() {
             return (ShardState::Degraded, why);
         }
         let wanted = self.copies_wanted();
         if voters.len() < wanted {
-            let why = format!("it has {} of {wanted} copies so far", voters.len());
+            let why = format!("it has {} of {wanted} replicas so far", voters.len());
             return (ShardState::Moving, vec![why]);
         }
         if holders != plan {
             let plan: Vec<_> = plan.iter().map(ToString::to_string).collect();
             return (
                 ShardState::Moving,
-                vec![format!("its copies go to nodes {}", plan.join(", "))],
+                vec![format!("replicas move to nodes {}", plan.join(", "))],
             );
         }
         (ShardState::Ok, why)

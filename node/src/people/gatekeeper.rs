@@ -54,11 +54,11 @@ impl Gatekeeper for People {
         match secret::read(secret) {
             Some(Purpose::Machine) if hashed(secret) == self.key => return Ok(self.owner.clone()),
             Some(Purpose::Machine) => {
-                let why = "this key is that of another node, or of an earlier start of this one";
+                let why = "this key belongs to another node, or to an earlier start of this one";
                 return Err(unproven(why));
             },
             Some(Purpose::Token) => {},
-            Some(Purpose::Session) | None => return Err(unproven("this is no token")),
+            Some(Purpose::Session) | None => return Err(unproven("this is not a valid token")),
         }
         match self.directory.known().proven(secret) {
             Some(Proven::Pass(pass)) => self.uses(pass),
@@ -77,7 +77,7 @@ impl Gatekeeper for People {
         };
         let age = self.clock.wall().since(visit.since);
         if *is_old && age > OLD_GOOD_FOR {
-            return Err(unproven("the session has another secret by now"));
+            return Err(unproven("the session's secret has changed"));
         }
         self.in_time(&visit.principal, Some(visit.session.ends_at))?;
         Ok(shown(visit, !is_old && age > ROTATE_AFTER))
@@ -89,7 +89,7 @@ impl Gatekeeper for People {
             Proof::Local | Proof::Certificate(_) | Proof::Nothing => Ok(principal.clone()),
             Proof::Token(name) => match known.passes.get(name) {
                 Some(pass) => self.uses(pass),
-                None => Err(unproven("the token was taken away")),
+                None => Err(unproven("the token was revoked")),
             },
             Proof::Session(name) => match known.visits.get(name) {
                 Some(visit) => self.in_time(&visit.principal, Some(visit.session.ends_at)),
@@ -166,7 +166,7 @@ impl Gatekeeper for People {
                 is_old: false,
             }) = known.proven(secret)
             else {
-                return Err(unproven("the session has another secret by now"));
+                return Err(unproven("the session's secret has changed"));
             };
             let Proof::Session(name) = &visit.principal.by else {
                 return Err(unproven("there is no such session"));
@@ -211,7 +211,7 @@ impl Gatekeeper for People {
             let known = self.directory.known();
             let Proof::Session(id) = &asked.principal.by else {
                 return Err(unproven(
-                    "only somebody who logged in has a password of their own",
+                    "only a logged-in user can change their own password",
                 ));
             };
             let visit = known.visits.get(id);
@@ -255,7 +255,7 @@ impl People {
     ) -> Result<Principal, Denied> {
         match end {
             Some(end) if end <= self.clock.wall() => Err(Denied::Unproven(
-                format!("it ended at {}", end.rfc3339()).into(),
+                format!("it expired at {}", end.rfc3339()).into(),
             )),
             Some(_) | None => Ok(principal.clone()),
         }

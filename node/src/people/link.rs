@@ -54,7 +54,7 @@ impl UsedLinks {
     /// Whose the code is, this once.
     fn redeem(&self, key: &Digest, code: &str, now: Timestamp) -> Result<Name, &'static str> {
         let (user, end) = verify(key, code).ok_or(
-            "this link is cut short, or of another node, or of an earlier start of this one",
+            "this link is truncated, or comes from another node or from an earlier start of this one",
         )?;
         if end <= now {
             return Err("this link is more than an hour old");

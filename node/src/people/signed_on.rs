@@ -53,14 +53,14 @@ impl People {
         if person.roles.is_empty() {
             return refused(
                 &person.name,
-                "the roles of your groups do not exist yet: an administrator makes them",
+                "the roles of your groups do not exist yet: an administrator must create them",
             );
         }
         let known = self.directory.known();
         let identity = (person.issuer.clone(), person.subject.clone());
         let (name, verb) = match known.identities.get(&identity) {
             Some((name, true)) => {
-                return refused(name, "an administrator keeps you out");
+                return refused(name, "an administrator has disabled your account");
             },
             // Somebody who has another name by now stays the same user.
             Some((name, false)) => (name.clone(), Verb::Merge(person.spec())),

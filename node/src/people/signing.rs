@@ -50,7 +50,7 @@ pub(crate) async fn with_signing_key(
         },
         None if is_wanted && has_key => return Ok(prepared),
         None if is_wanted => {
-            let detail = "only a new secret can sign requests of AWS clients, because the present one is known as a hash: add `\"secret\": null` to get another one";
+            let detail = "only a new secret can sign requests of AWS clients, because the current one is stored only as a hash: add `\"secret\": null` to get another one";
             return Err(Refused::Rejected(Rejected::Invalid(Fault {
                 pointer: "/spec/aws".to_owned(),
                 detail: detail.to_owned(),
@@ -81,7 +81,7 @@ impl People {
             return Err(unproven("there is no token of this name"));
         };
         let Some(sealed) = pass.signing_key.as_deref() else {
-            let why = "this token signs no requests of AWS clients: make one that does, with `umbel token create NAME --aws`";
+            let why = "this token cannot sign requests of AWS clients: create one with `umbel token create NAME --aws`";
             return Err(unproven(why));
         };
         let principal = self.in_time(&pass.principal, pass.expires_at)?;
@@ -90,7 +90,9 @@ impl People {
             .and_then(|key| Sealer::new(&key))
             .and_then(|sealer| sealer.open(&place(&name), sealed));
         let secret = secret.ok_or_else(|| {
-            unproven("the secret of this token was sealed by another cluster: give it another one")
+            unproven(
+                "the secret of this token was encrypted by another cluster: give it a new secret",
+            )
         })?;
         Ok((principal, Secret::new(secret)))
     }

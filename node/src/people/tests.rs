@@ -317,7 +317,7 @@ async fn a_token_acts_for_its_user_with_no_more_than_both_may_and_not_a_second_t
         .token(another.reveal())
         .unwrap_err()
         .to_string();
-    assert!(late.contains("ended at"), "{late}");
+    assert!(late.contains("expired at"), "{late}");
     assert!(house.people.again(&token).is_err());
 }
 

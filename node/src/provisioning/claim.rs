@@ -54,8 +54,8 @@ impl Office {
         payload: &Bytes,
     ) -> Result<Value, Refusal> {
         if !self.desk.access.takes_own_certificates(&asker.listener) {
-            let why = "only a certificate for bootstrap gets a device its identity here: `umbel ca import NAME --bootstrap` \
-                       says whose those are";
+            let why = "only a bootstrap certificate can provision a device here: add its CA with \
+                       `umbel ca import NAME --bootstrap`";
             return Err(Refusal::new(403, "AccessDenied", why));
         }
         self.keep_pace(asker, &topic.step)?;
@@ -163,7 +163,9 @@ impl Office {
         let sealer = self.desk.signers.sealer();
         let id = sealer.and_then(|sealer| token::open(&sealer, token, now));
         let id = id.ok_or_else(|| {
-            Refusal::bad_token("the ownership token is none of this cluster, or older than an hour")
+            Refusal::bad_token(
+                "the ownership token was not issued by this cluster, or is older than an hour",
+            )
         })?;
         let known = self.desk.router.certificate(&id).await?;
         let known = known.ok_or_else(|| forgotten(id))?;
@@ -193,9 +195,9 @@ impl Office {
             })
         });
         let most = most.ok_or_else(|| {
-let why = "no template is enabled by which a device could get its identity: apply one with `enabled: true`";
-Refusal::new(404, "ResourceNotFound", why)
-})?;
+            let why = "no provisioning template is enabled: apply one with `enabled: true`";
+            Refusal::new(404, "ResourceNotFound", why)
+        })?;
         if self.allows(pace, &asker.principal, most) {
             return Ok(());
         }
@@ -225,7 +227,9 @@ fn parameters(said: &Map<String, Value>) -> Result<BTreeMap<String, String>, Ref
         None | Some(Value::Null) => return Ok(BTreeMap::new()),
         Some(Value::Object(parameters)) if parameters.len() <= PARAMETERS_MAX => parameters,
         Some(Value::Object(_)) => {
-            return Err(invalid(format!("there may be {PARAMETERS_MAX} parameters")));
+            return Err(invalid(format!(
+                "at most {PARAMETERS_MAX} parameters are allowed"
+            )));
         },
         Some(_) => return Err(invalid("`parameters` must be an object")),
     };
@@ -234,7 +238,7 @@ fn parameters(said: &Map<String, Value>) -> Result<BTreeMap<String, String>, Ref
         let value = value.filter(|value| value.len() <= PARAMETER_BYTES_MAX);
         let value = value.ok_or_else(|| {
             invalid(format!(
-                "the parameter `{name}` must be a text of at most {PARAMETER_BYTES_MAX} bytes"
+                "the parameter `{name}` must be a string of at most {PARAMETER_BYTES_MAX} bytes"
             ))
         })?;
         Ok((name.clone(), value.to_owned()))
@@ -254,7 +258,7 @@ impl Provisioning for Counter {
             if let Some(office) = office {
                 return office.answer(&asker, &topic, &payload).await;
             }
-            let refusal = Refusal::new(500, "InternalError", "this node stops; try again");
+            let refusal = Refusal::new(500, "InternalError", "this node is stopping; try again");
             Provisioned {
                 is_accepted: false,
                 payload: payload::write(topic.format, &refusal.body()),

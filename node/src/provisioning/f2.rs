@@ -90,7 +90,7 @@ impl F2Issuer {
         }
         Err(declined(
             500,
-            "a certificate that was just made is not good: has its authority ended?",
+            "a newly issued certificate is not valid: check whether its CA has expired",
         ))
     }
 
@@ -100,7 +100,7 @@ impl F2Issuer {
         if self.desk.access.has_revoked_device(&device) {
             return Err(declined(
                 403,
-                "all certificates of this controller are revoked, until somebody readmits it",
+                "all certificates of this controller are revoked, until an operator readmits it",
             ));
         }
         let known = self.desk.router.device(&device).await.map_err(busy)?;
@@ -240,7 +240,7 @@ impl F2Issuer {
         let sealed_key = sealer.seal(&place(mac), &key.pem());
         let issued = IssuedCertificate {
             certificate: signed.certificate.pem,
-            sealed_key: sealed_key.ok_or_else(|| declined(500, "the key cannot be sealed"))?,
+            sealed_key: sealed_key.ok_or_else(|| declined(500, "the key cannot be encrypted"))?,
             issuer: signed.issuer.to_vec(),
         };
         let (key, after) = (Key::Certificate(mac), Some(Record::Certificate(issued)));

@@ -34,7 +34,7 @@ impl Office {
     async fn receive(&self, newcomer: Newcomer<'_>) -> Received {
         let registrar = self.desk.signers.registrar(newcomer.chain);
         let (Some(registrar), Some(leaf)) = (registrar, newcomer.chain.first()) else {
-            return Received::Later("its authority changed in this moment".to_owned());
+            return Received::Later("its CA has just changed".to_owned());
         };
         let asker = asker(newcomer, leaf);
         let received = self.take_in(&registrar, &asker, leaf).await;
@@ -88,14 +88,15 @@ impl Office {
         let (name, rules) = (&registrar.name, &registrar.first_connect);
         if !rules.registers() {
             let why = format!(
-                "nobody has this certificate on record, and the authority `{name}` takes in nobody new: add it with \
-                 `umbel ctl certificate add FILE`, or let the authority say `newcomers: register`"
+                "this certificate is not registered, and the CA `{name}` does not accept new \
+                 devices: add it with `umbel ctl certificate add FILE`, or set `newcomers: \
+                 register` on the CA"
             );
             return Err(Refusal::new(403, "NotAuthorized", why));
         }
         if !self.desk.router.has_certificates() {
             let why =
-                "a node of the cluster runs a release that knows no certificates: update it first";
+                "a node of the cluster runs a release without certificate records: update it first";
             return Err(Refusal::new(500, "InternalError", why));
         }
         if !self.allows(
@@ -105,8 +106,9 @@ impl Office {
         ) {
             let most = rules.per_minute;
             let why = format!(
-                "more than {most} certificates of the authority `{name}` that nobody knows came to this node in a minute: \
-                 their devices come again; if they are good, raise `per_minute` of the authority"
+                "more than {most} unknown certificates of the CA `{name}` reached this node in a \
+                 minute: their devices must retry; if they are legitimate, raise `per_minute` of \
+                 the CA"
             );
             return Err(Refusal::new(429, "Throttled", why));
         }
@@ -145,7 +147,8 @@ impl Office {
             .template_of(recipe)?
             .claimed(&id.to_string(), template_parameters(leaf));
         let described = described.map_err(|why| {
-            let why = format!("{why}; what there is comes from the subject of the certificate");
+            let why =
+                format!("{why}; the available parameters come from the subject of the certificate");
             Refusal::new(400, "InvalidParameters", why)
         })?;
         let device = &described.thing.name;
@@ -162,7 +165,7 @@ impl Office {
             return Ok(standing(&now));
         }
         done?;
-        let why = "the template leaves the certificate as it is: its `Status` has to be ACTIVE";
+        let why = "the template does not activate the certificate: its `Status` must be ACTIVE";
         Err(Refusal::new(400, "InvalidParameters", why))
     }
 
@@ -175,7 +178,7 @@ impl Office {
                     Refusal::new(
                         500,
                         "InternalError",
-                        format!("the template of the authority: {mistake}"),
+                        format!("the template of the CA: {mistake}"),
                     )
                 }),
         }
@@ -213,7 +216,7 @@ fn standing(known: &Certificate) -> Received {
     match (known.status, &known.device) {
         (Status::Active, Some(device)) => Received::Device(device.clone()),
         (Status::Active, None) => Received::Never(format!(
-            "the certificate {} is active and no device's: attach it to one",
+            "the certificate {} is active but not attached to a device: attach it to one",
             known.id
         )),
         (status, _) => Received::Never(format!("the certificate is {status}")),
@@ -222,7 +225,7 @@ fn standing(known: &Certificate) -> Received {
 
 fn waits(known: &Certificate) -> Received {
     Received::Later(format!(
-        "the certificate waits for somebody to activate it: `umbel ctl certificate activate {}`",
+        "the certificate is pending activation: `umbel ctl certificate activate {}`",
         known.id
     ))
 }
@@ -256,7 +259,7 @@ impl Reception for Counter {
         &self,
         chain: &[CertificateDer<'_>],
     ) -> Result<Vec<umbel_core::catalog::Name>, String> {
-        let office = self.0.upgrade().ok_or("this node stops")?;
+        let office = self.0.upgrade().ok_or("this node is stopping")?;
         office.desk.signers.sites_of(chain)
     }
 
@@ -271,7 +274,7 @@ impl Reception for Counter {
         Box::pin(async move {
             match office {
                 Some(office) => office.receive(newcomer).await,
-                None => Received::Later("this node stops".to_owned()),
+                None => Received::Later("this node is stopping".to_owned()),
             }
         })
     }

@@ -101,19 +101,19 @@ impl Hooks {
                 },
                 Err(NotAllowed::Denied) => {
                     let why = format!(
-                        "the hook `{name}` does not allow the device: whoever keeps it knows why"
+                        "the hook `{name}` does not allow the device: ask the hook's operator for the reason"
                     );
                     ("denied", Refusal::new(403, "AccessDenied", why))
                 },
                 Err(why @ NotAllowed::Odd(_)) => {
                     let why = format!(
-                        "the hook `{name}` has to answer {{\"allowProvisioning\": true}} or false: {why}"
+                        "the hook `{name}` must answer {{\"allowProvisioning\": true}} or false: {why}"
                     );
                     ("invalid", Refusal::new(500, "InvalidResult", why))
                 },
             },
             Err(why) => {
-                let why = format!("the hook `{name}` cannot be asked: {why}");
+                let why = format!("the hook `{name}` cannot be called: {why}");
                 ("failed", Refusal::new(500, "InvocationError", why))
             },
         };

@@ -92,10 +92,9 @@ impl Sites {
 
     /// In the cloud: trusts the key of a certificate for a site, and gives back the certificate for it.
     pub(super) async fn certify(&self, site: &str, shown: &str) -> Result<String, LinkError> {
-        let wrong =
-            |why: &str| LinkError::Invalid("#", format!("the authority of the site: {why}"));
+        let wrong = |why: &str| LinkError::Invalid("#", format!("the CA of the site: {why}"));
         let shown = CertificateDer::from_pem_slice(shown.as_bytes())
-            .map_err(|_foreign| wrong("it is no certificate"))?;
+            .map_err(|_foreign| wrong("it is not a certificate"))?;
         let request =
             SigningRequest::of_certificate(&shown).map_err(|why| wrong(&why.to_string()))?;
         if subject(&shown) != site_authority_name(site) {

@@ -25,7 +25,7 @@ const UNKNOWN: LinkError = LinkError::Stranger(
     "the cloud does not know this site: it was unlinked, or another joined under its name; join with a new token",
 );
 const SPENT: LinkError = LinkError::Stranger(
-    "the token is used, has expired, or a newer one was made: `umbel ctl sites token` in the cloud makes another",
+    "the token is used, has expired, or was replaced by a newer one: `umbel ctl sites token` in the cloud creates another",
 );
 
 impl Sites {

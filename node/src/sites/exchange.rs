@@ -153,7 +153,7 @@ impl Exchanges {
                 in_step += 1;
             }
             if stuck >= ROUNDS_STUCK {
-                let why = "some changes cannot be taken in now: see whether either end lacks an owner or disk space, or has devices in quarantine";
+                let why = "some changes cannot be applied now: check whether either end lacks an owner or disk space, or has devices in quarantine";
                 return Err(LinkError::Conflict(why.to_owned()));
             }
             sleep(LOOK_EVERY * stuck).await;
@@ -252,7 +252,7 @@ impl Exchanges {
         let mut trouble = self.mirror(dialer, answer.edition).await?;
         if let Err(why) = Box::pin(sites.keep_authority(dialer, answer.authority)).await {
             trouble = Some(format!(
-                "the cloud has not signed the authority of the site: {why}"
+                "the cloud has not signed the CA of the site: {why}"
             ));
         }
         let changes = std::mem::take(&mut answer.changes);

@@ -86,7 +86,7 @@ impl Sites {
     fn pinned(&self) -> Result<Option<String>, LinkError> {
         let Some(file) = &self.api_certificate else {
             return conflict(
-                "sites dial the API with TLS, which this node does not offer: give it an `[api]` section",
+                "sites connect to the API with TLS, which this node does not offer: give it an `[api]` section",
             );
         };
         let chain = load_certificates(file).map_err(|why| LinkError::Conflict(why.to_string()))?;
@@ -165,7 +165,7 @@ impl Sites {
         );
         let Some(sealed) = Sealer::new(&key).and_then(|sealer| sealer.seal(&place(&site), &secret))
         else {
-            return conflict("the key that seals secrets cannot be used");
+            return conflict("the sealing key cannot be used");
         };
         let dialer = Dialer::new(&site, &urls, ca.as_deref(), once)?;
         let Reply::Joined(generation) = dialer.call(&Call::Join(digest(&secret))).await? else {
@@ -199,9 +199,7 @@ impl Sites {
             let link = link.as_mut().filter(|link| link.left_at.is_none());
             let link = link.ok_or_else(|| LinkError::NotLinked(site.to_owned()))?;
             if link.end() == End::Cloud {
-                return conflict(
-                    "the site dials, and the cloud cannot call it: do this at the site",
-                );
+                return conflict("the cloud cannot connect to a site: do this at the site");
             }
             (link.requested, link.pace) = (link.requested + 1, pace.unwrap_or(link.pace));
             Ok(link.requested)

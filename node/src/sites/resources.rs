@@ -203,7 +203,7 @@ impl Sites {
             Name::parse(&key.1),
         ) else {
             return Ok(Some(format!(
-                "this release does not take the {} `{}` of the cloud",
+                "this release does not support the {} `{}` of the cloud",
                 key.0, key.1
             )));
         };
@@ -283,7 +283,7 @@ impl Sites {
         match self.desk.catalog.change(change).await {
             Ok(_) => Ok(None),
             Err(CatalogError::Rejected(why)) => Ok(Some(format!(
-                "the site's {what} is not as in the cloud: {why}"
+                "the site's {what} differs from the cloud's: {why}"
             ))),
             Err(why @ CatalogError::Meta(_)) => Err(refused(why).into()),
         }

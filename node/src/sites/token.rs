@@ -77,7 +77,7 @@ pub(super) fn urls(urls: &[String]) -> Result<Vec<String>, LinkError> {
     let checked = urls.iter().map(|url| {
         let url = url.trim().trim_end_matches('/');
         let is_fit = url.parse::<Uri>().is_ok_and(|uri| uri.scheme_str() == Some("https") && umbel_web::is_private(&uri));
-        let why = "an address of the cloud is that of its API with TLS, like https://cloud.example.com:8444, without user or query";
+        let why = "a cloud address must be the HTTPS URL of its API, like https://cloud.example.com:8444, without user or query";
         (is_fit && !url.contains(['@', '?', '#'])).then(|| url.to_owned()).ok_or_else(|| wrong(why.to_owned()))
     });
     checked.collect()

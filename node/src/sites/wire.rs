@@ -107,7 +107,7 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, LinkError> 
 
 /// The cloud answered another call than was made.
 pub(super) fn unfitting() -> LinkError {
-    LinkError::Conflict("the answer of the cloud does not fit the question".to_owned())
+    LinkError::Conflict("the cloud's response does not match the request".to_owned())
 }
 
 #[cfg(test)]

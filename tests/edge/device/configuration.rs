@@ -117,7 +117,7 @@ fn a_device_confirms_a_good_configuration_and_goes_back_from_each_kind_of_bad_on
     fleet.fails(
         "umbel-edge --dir cam status",
         1,
-        "v1.0; went back from v1.1",
+        "v1.0; rolled back from v1.1",
     );
     drop(agent);
 
@@ -125,7 +125,7 @@ fn a_device_confirms_a_good_configuration_and_goes_back_from_each_kind_of_bad_on
     activate("v1.2");
     goes_back("v1.2", "no frames");
     activate("v1.3");
-    goes_back("v1.3", "the server is not reached");
+    goes_back("v1.3", "the server is unreachable");
     drop(agent);
     assert_eq!(fleet.read("applied").matches("v1.1").count(), 1);
 

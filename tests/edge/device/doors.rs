@@ -203,7 +203,7 @@ fn a_key_is_encrypted_as_openssl_does_it() {
     fleet.fails(
         "UMBEL_EDGE_PASSPHRASE=barley umbel-edge --dir safe run",
         2,
-        "does not open",
+        "does not decrypt",
     );
     let credentials = vec![("CREDENTIALS_DIRECTORY".to_owned(), ".".to_owned())];
     let _agent = fleet.agent_with("safe", "--passphrase-credential device-key", credentials);

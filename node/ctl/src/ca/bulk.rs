@@ -94,7 +94,7 @@ pub(super) async fn issue(
         say(serde_json::to_string(&outcome)?)?;
     }
     if refused > 0 {
-        bail!("{refused} of {all} rows are refused: their lines say why");
+        bail!("{refused} of {all} rows are refused: see their output lines for the reasons");
     }
     Ok(())
 }
@@ -149,14 +149,14 @@ fn check(row: Row, seen: &mut BTreeSet<DeviceId>) -> Result<Wanted> {
         (Some(id), _) => id,
         (None, Some(request)) => {
             let name = request.common_name();
-            name.context("neither the row nor its request names a device")?
+            name.context("neither the row nor its CSR names a device")?
                 .to_owned()
         },
         (None, None) => bail!("the row has neither `id` nor `csr`"),
     };
     let device = DeviceId::parse(&id)?;
     if !seen.insert(device.clone()) {
-        bail!("the device stands in the list twice");
+        bail!("the device is in the list twice");
     }
     let csr = row.csr;
     Ok(Wanted { device, csr })
@@ -225,7 +225,7 @@ mod tests {
             "2 cam-1",
             "4 cam-2",
             "5 cam-3",
-            "6 the device stands in the list twice",
+            "6 the device is in the list twice",
             "7 ",
             "8 unknown field `name`",
             "9 it is no certificate signing request",

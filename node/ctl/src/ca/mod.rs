@@ -173,7 +173,7 @@ async fn in_folder(folder: PathBuf, command: CaCommand) -> Result<String> {
             ))
         },
         CaCommand::Create { .. } | CaCommand::Import { .. } => {
-            bail!("the catalog is no folder")
+            bail!("the catalog is not a folder")
         },
         CaCommand::Server {
             names,
@@ -207,7 +207,7 @@ fn write(issued: &Issued, folder: &Path, name: &str, reader: Reader) -> Result<S
 fn load(folder: &Path) -> Result<Authority> {
     Authority::load(folder).with_context(|| {
         format!(
-            "no authority in {}; `umbel ca init` makes one",
+            "no CA in {}; create one with `umbel ca init`",
             folder.display()
         )
     })

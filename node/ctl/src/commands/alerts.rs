@@ -149,8 +149,11 @@ async fn all(client: &Client, args: AlertsArgs, style: Style) -> Result<Printed,
     let first = client.get(&path, &[("limit", "1".to_owned())]).await?;
     for problem in items(&first, "problems") {
         let (rule, detail) = (text(&problem["rule"]), text(&problem["detail"]));
-        writeln!(printed.note, "the rule {rule} may miss something: {detail}")
-            .expect("a text has room");
+        writeln!(
+            printed.note,
+            "the rule {rule} has incomplete data: {detail}"
+        )
+        .expect("a text has room");
     }
     Ok(printed)
 }

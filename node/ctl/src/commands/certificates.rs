@@ -196,7 +196,7 @@ pub(super) async fn run(
                 let path = ["api", "v1", "devices", device, "certificates", "readmit"];
                 post(client, &path, json!({})).await?;
                 return Ok(noted(format!(
-                    "{device} may come again with what is not revoked itself\n"
+                    "{device} may connect again with certificates that are not individually revoked\n"
                 )));
             }
             let done = change(client, which.id.as_deref(), "activate").await?;
@@ -213,7 +213,7 @@ pub(super) async fn run(
             let path = ["api", "v1", "certificates", &id];
             client.send(Method::DELETE, &path, &[], None, None).await?;
             Ok(noted(format!(
-                "nothing is known of {id} any more; it stays refused\n"
+                "the record of {id} is deleted; the certificate is still refused\n"
             )))
         },
     }

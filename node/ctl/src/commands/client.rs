@@ -98,8 +98,7 @@ impl Client {
             .map_err(|error| Failure::Usage(format!("--server {server}: {error}")))?;
         let is_secure = uri.scheme_str() == Some("https");
         if !(is_secure || uri.scheme_str() == Some("http")) || uri.path().len() > 1 {
-            let detail =
-                "must be https://HOST:PORT, or http://HOST:PORT on the machine of the node";
+            let detail = "must be https://HOST:PORT, or http://HOST:PORT on the node's machine";
             return Err(Failure::Usage(format!("--server {server}: {detail}")));
         }
         if !is_secure && !is_near(&uri) && target.proof != Proof::Nothing {
@@ -142,7 +141,7 @@ impl Client {
         if !(200..300).contains(&reply.status) {
             return Err(Failure::of_answer(reply.status, &reply.body));
         }
-        read_json(&reply.text).map_err(|error| self.no_answer(format!("an odd answer: {error}")))
+        read_json(&reply.text).map_err(|error| self.no_answer(format!("invalid response: {error}")))
     }
 
     /// Asks; anything but a success is a failure.
@@ -371,12 +370,12 @@ impl Client {
     fn unreached(&self, detail: &str) -> Failure {
         if detail.contains("UnknownIssuer") {
             let cure =
-                "nobody who is trusted here has signed its certificate; --ca FILE names who did";
+                "its certificate is not signed by a trusted CA; specify the CA with --ca FILE";
             return Failure::Usage(format!("{}: {cure}", self.server));
         }
         // What rustls says of certificates, the server's or one that it asks for.
         if detail.contains("certificate") || detail.contains("received fatal alert") {
-            let cure = "the server's certificate cannot be used, or this port asks for one of clients, as that of devices does";
+            let cure = "the server's certificate cannot be used, or this port requires a client certificate, as the device port does";
             return Failure::Usage(format!("{}: {detail}: {cure}", self.server));
         }
         self.no_answer(detail)

@@ -47,7 +47,7 @@ pub(super) async fn run(
                 )));
             }
             Ok(noted(format!(
-                "the shards and clients of node {node} go to others; `umbel ctl nodes --watch` shows how far it is\n"
+                "the shards and clients of node {node} are moving to other nodes; `umbel ctl nodes --watch` shows the progress\n"
             )))
         },
         Command::Undrain { node } => {
@@ -119,20 +119,21 @@ async fn remove(client: &Client, node: u64, force: bool, wait: bool) -> Result<P
         match watched(client, node, |found| found.is_none()).await {
             Err(Failure::NoAnswer { .. }) if answers => {
                 return Ok(noted(format!(
-                    "node {node}, which was asked, has ended: it is removed; `umbel ctl nodes` of another node shows the rest\n"
+                    "node {node}, which received the request, is removed and has exited; run `umbel ctl nodes` against another node\n"
                 )));
             },
             watched => watched?,
         }
     } else if find(client, node).await.ok().flatten().is_some() {
         return Ok(noted(format!(
-            "the copies of node {node} go to other nodes, then it is removed and ends by itself (exit code 3); `umbel ctl nodes \
-             --watch` shows how far it is\n"
+            "the replicas of node {node} move to other nodes, then it is removed and exits (exit \
+             code 3); `umbel ctl nodes --watch` shows the progress\n"
         )));
     }
     Ok(noted(format!(
-        "node {node} is no part of the cluster any more, and its number is never used again. If it runs, it ends by itself (exit \
-         code 3).\nTo use its machine again, empty its data folder and let it join with a new token.\n"
+        "node {node} is removed from the cluster, and its ID is never reused. If it runs, it \
+         exits (exit code 3).\nTo use its machine again, empty its data folder and let it join \
+         with a new token.\n"
     )))
 }
 
@@ -173,14 +174,15 @@ async fn watched(
         }
         let Some(found) = found else { return Ok(()) };
         if found.get("draining") == Some(&Value::Bool(false)) {
-            let detail = format!("somebody ended the drain of node {node}");
+            let detail = format!("the drain of node {node} was cancelled");
             return Err(Failure::Refused {
                 status: 409,
                 detail,
             });
         }
         if began.elapsed() > DRAIN_MAX {
-            let detail = format!("node {node} is not done yet; it goes on by itself");
+            let detail =
+                format!("node {node} is not done yet; the operation continues in the background");
             return Err(Failure::Refused {
                 status: 503,
                 detail,

@@ -153,7 +153,7 @@ fn progress(found: &Value, style: Style) -> String {
         ("cannot", cell(found, "misfits")),
     ];
     if found["complete"] == json!(false) {
-        let more = Cell::new("not all devices were looked at since the last change");
+        let more = Cell::new("not all devices were checked since the last change");
         rows.push(("", more.colored(Color::Warning)));
     }
     let mut out = pairs(rows, style.is_colored);

@@ -213,7 +213,9 @@ async fn import(
         counts = send(client, &import, false, &mut warnings)
             .await
             .inspect_err(|_| {
-                output::complain("a part may be imported: the same command again finishes it");
+                output::complain(
+                    "the import may be partial: run the same command again to finish it",
+                );
             })?;
     }
     let named = |counts: &[u64; 3]| {

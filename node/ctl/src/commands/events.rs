@@ -179,7 +179,7 @@ fn counted(deleted: &Value, is_dry_run: bool, style: Style) -> Printed {
         "deleted"
     };
     let pending = items(deleted, "pending_nodes").map(|node| {
-        format!("node {node} could not delete its files now; it does as soon as it can\n")
+        format!("node {node} could not delete its files now; it will as soon as it can\n")
     });
     let sites = items(deleted, "pending_sites").map(|site| {
         format!("site {site} has not confirmed the deletion yet; check again with --dry-run\n")

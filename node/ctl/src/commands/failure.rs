@@ -22,7 +22,7 @@ pub enum Failure {
     Incomplete(String),
     /// No whole answer came.
     #[error(
-        "{server}: {detail}: that node is down, or its API is elsewhere; any other node of the cluster answers as well (--server)"
+        "{server}: {detail}: that node is down, or its API is elsewhere; any other node of the cluster also works (--server)"
     )]
     NoAnswer {
         /// Who was asked.

@@ -299,10 +299,10 @@ impl Listing {
             note.push_str("there are no such devices\n");
         }
         if all.get("state").is_some_and(Value::is_null) {
-            note.push_str("it did not exist then, or its history does not reach so far\n");
+            note.push_str("it did not exist then, or its history does not go back that far\n");
         }
         if all.get("truncated").is_some() {
-            note.push_str("this is not all: a device has too many different metrics\n");
+            note.push_str("incomplete result: a device has too many different metrics\n");
         }
         if is_more {
             note.push_str("there are more: use --limit or --all\n");
@@ -335,7 +335,7 @@ fn gaps(body: &Value) -> String {
         let nodes: BTreeSet<_> = items(body, name).filter_map(Value::as_u64).collect();
         let nodes: Vec<_> = nodes.iter().map(u64::to_string).collect();
         let nodes = Some(nodes.join(", ")).filter(|nodes| !nodes.is_empty())?;
-        Some(format!("this is not all: these nodes {why}: {nodes}\n"))
+        Some(format!("incomplete result: these nodes {why}: {nodes}\n"))
     });
     notes.collect()
 }

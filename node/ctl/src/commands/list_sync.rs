@@ -161,11 +161,12 @@ fn entries(bytes: &[u8]) -> anyhow::Result<Vec<String>> {
             let id = entry
                 .members()
                 .and_then(|entry| entry.get("user_id")?.text());
-            let id = id
-                .ok_or_else(|| anyhow::anyhow!("entry {number} has no `user_id` that is a text"))?;
+            let id = id.ok_or_else(|| {
+                anyhow::anyhow!("entry {number} has no `user_id` that is a string")
+            })?;
             anyhow::ensure!(
                 ids.insert(id.to_owned()),
-                "entry {number}: {id} stands twice in it"
+                "entry {number}: {id} is listed twice"
             );
             let mut short = String::new();
             write_value(&mut short, &entry);

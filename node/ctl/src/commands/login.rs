@@ -51,9 +51,9 @@ async fn login(said: &Connection, login: Login) -> Result<Printed, Failure> {
         let me = Client::to(&target)?.get(&["api", "v1", "me"], &[]).await?;
         member(&me, "name")
     } else {
-        let user = login.user.ok_or_else(|| {
-            Failure::Usage("say who you are: --user NAME, or --token TOKEN".to_owned())
-        })?;
+        let user = login
+            .user
+            .ok_or_else(|| Failure::Usage("specify --user NAME or --token TOKEN".to_owned()))?;
         let body = json!({ "name": user, "password": password()? }).to_string();
         let path = ["api", "v1", "login"];
         let client = Client::to(&target)?;
@@ -75,7 +75,7 @@ async fn login(said: &Connection, login: Login) -> Result<Printed, Failure> {
     contexts.current = Some(name.clone());
     contexts.write(&file)?;
     Ok(noted(format!(
-        "{who} is known to {url}; commands go there until `umbel ctl context` says something else (context {name})\n"
+        "{who} is logged in to {url}; commands use this server until you switch with `umbel ctl context` (context {name})\n"
     )))
 }
 
@@ -103,7 +103,7 @@ async fn logout(said: &Connection) -> Result<Printed, Failure> {
     let mut contexts = Contexts::read(&file)?;
     let name = contexts.current.take();
     let known = name.filter(|name| contexts.context.contains_key(name));
-    let name = known.ok_or_else(|| Failure::Usage("nobody is logged in".to_owned()))?;
+    let name = known.ok_or_else(|| Failure::Usage("you are not logged in".to_owned()))?;
     let client = Client::to(&Target::of(said)?)?;
     let path = ["api", "v1", "logout"];
     let ended = client.send(Method::POST, &path, &[], None, None).await;
@@ -115,7 +115,7 @@ async fn logout(said: &Connection) -> Result<Printed, Failure> {
     contexts.context.remove(&name);
     contexts.write(&file)?;
     Ok(noted(format!(
-        "{name} is forgotten; commands go to this machine\n"
+        "{name} is removed; commands now use this machine\n"
     )))
 }
 

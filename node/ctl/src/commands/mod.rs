@@ -337,8 +337,8 @@ async fn shadow(client: &Client, command: ShadowCommand, style: Style) -> Result
 async fn unlisted(client: &Client, device: &str, name: &str) -> String {
     match client.get(&["api", "v1", "devices", device], &[]).await {
         Err(Failure::Refused { status: 404, .. }) => format!(
-            "there is no device {device} yet, and no list of devices shows it: the shadow waits for it; `umbel ctl shadow \
-             delete {device} '{name}'` takes it back\n"
+            "there is no device {device} yet, and device lists do not show it: the shadow is kept \
+             for it; `umbel ctl shadow delete {device} '{name}'` deletes the shadow\n"
         ),
         Ok(_) | Err(_) => String::new(),
     }
@@ -408,7 +408,7 @@ fn missing(shards: &BTreeSet<u64>) -> String {
     }
     let shards: Vec<_> = shards.iter().map(u64::to_string).collect();
     let shards = shards.join(", ");
-    format!("what these shards hold is missing, nobody can read them now: {shards}\n")
+    format!("incomplete result, these shards are unavailable: {shards}\n")
 }
 
 /// Most entries to list.

@@ -140,7 +140,7 @@ pub(crate) async fn put_authority(asker: &Asker, name: &str, spec: &Value) -> Ex
             .await?;
         let has = |member: &str| spec.get(member).is_some_and(|member| !member.is_null());
         let more = match (has("bootstrap"), has("key")) {
-            (true, _) => " for enrolment, and for nothing else",
+            (true, _) => " for provisioning only",
             (false, true) => " and signs with it",
             (false, false) => "",
         };
@@ -210,11 +210,11 @@ async fn about_user(
         },
         UserCommand::Password { name } => {
             change(&name, json!({ "password": login::password()? })).await?;
-            Ok(noted(format!("{name} has another password\n")))
+            Ok(noted(format!("the password of {name} is changed\n")))
         },
         UserCommand::Disable { name } => {
             change(&name, json!({ "disabled": true })).await?;
-            Ok(noted(format!("{name} is kept out\n")))
+            Ok(noted(format!("{name} is disabled\n")))
         },
         UserCommand::Enable { name } => {
             change(&name, json!({ "disabled": null })).await?;
@@ -225,7 +225,7 @@ async fn about_user(
             let path = [api, version, users, &name];
             client.send(Method::DELETE, &path, &[], None, None).await?;
             Ok(noted(format!(
-                "{name} is gone, with all sessions and tokens\n"
+                "{name} is deleted, with all sessions and tokens\n"
             )))
         },
     }
@@ -265,7 +265,7 @@ async fn about_token(
             } else {
                 String::new()
             };
-            let note = format!("keep it: nobody can read it again\n{of_aws}");
+            let note = format!("save it now: it cannot be shown again\n{of_aws}");
             Ok(Printed { out: shown, note })
         },
         TokenCommand::List => {
@@ -276,7 +276,7 @@ async fn about_token(
             let [api, version, tokens] = TOKENS;
             let path = [api, version, tokens, &name];
             client.send(Method::DELETE, &path, &[], None, None).await?;
-            Ok(noted(format!("{name} is worth nothing any more\n")))
+            Ok(noted(format!("{name} is revoked\n")))
         },
     }
 }

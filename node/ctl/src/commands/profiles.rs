@@ -123,9 +123,7 @@ pub(super) async fn run(
 fn file_of(name: &str) -> Result<&'static str, Failure> {
     shipped(name).ok_or_else(|| {
         let all = SHIPPED.map(|(name, _)| name).join(", ");
-        Failure::Usage(format!(
-            "no profile `{name}` comes with the program; there are {all}"
-        ))
+        Failure::Usage(format!("no profile `{name}` is built in; available: {all}"))
     })
 }
 

@@ -39,11 +39,11 @@ pub(super) async fn show_gossip_key(client: &Client, style: Style) -> Result<Pri
     Ok(print(style.value(&key, |key, _| {
         let made = text(&key["created_at"]);
         if key.is_null() {
-            "this node is alone and has no gossip key\n".to_owned()
+            "this node is standalone and has no gossip key\n".to_owned()
         } else if is_rotating(key) {
-            format!("the key made at {made} is taking the place of the one before\n")
+            format!("the key created at {made} is replacing the previous key\n")
         } else {
-            format!("gossip is sealed with the key made at {made}\n")
+            format!("gossip is encrypted with the key created at {made}\n")
         }
     })))
 }
@@ -58,8 +58,8 @@ pub(super) async fn rotate_gossip_key(client: &Client, wait: bool) -> Result<Pri
     post(client, &path, json!({})).await?;
     if !wait {
         return Ok(noted(
-            "every node has a new key, seals gossip with it in 10 seconds, and refuses the old one after 10 more; \
-             `umbel ctl rotate-gossip-key --dry-run` shows how far it is\n"
+            "every node has a new key, encrypts gossip with it in 10 seconds, and refuses the old \
+             one after 10 more; `umbel ctl rotate-gossip-key --dry-run` shows the progress\n"
                 .to_owned(),
         ));
     }
@@ -68,12 +68,11 @@ pub(super) async fn rotate_gossip_key(client: &Client, wait: bool) -> Result<Pri
         let key = gossip_key(client).await?;
         // A node that is a moment behind shows the old key still.
         if member(&key, "created_at") != before && !is_rotating(&key) {
-            let done = "gossip is sealed with a new key, and the old one is refused\n";
+            let done = "gossip is encrypted with a new key, and the old one is refused\n";
             return Ok(noted(done.to_owned()));
         }
         if began.elapsed() > ROTATION_MAX {
-            let detail =
-                "the rotation is not over yet; it goes on by itself, and both keys work until then";
+            let detail = "the rotation is not finished yet; it continues in the background, and both keys work until then";
             return Err(Failure::Refused {
                 status: 503,
                 detail: detail.to_owned(),
@@ -116,18 +115,18 @@ fn span(seconds: u64) -> String {
 
 fn meaning(seconds: Option<u64>, nodes: Option<u64>) -> String {
     let Some(seconds) = seconds else {
-        return "a node that is away keeps its copies until it is removed\n".to_owned();
+        return "a node that is down keeps its replicas until it is removed\n".to_owned();
     };
     let spare = match nodes {
         Some(nodes) if nodes <= COPIES => {
             format!(
-                "; with {nodes} nodes nobody is left to get them, so that begins with a further node"
+                "; with {nodes} nodes there is no spare node, so this takes effect when you add one"
             )
         },
         _ => String::new(),
     };
     let span = span(seconds);
     format!(
-        "when a node is away for {span}, others get its copies; it gets some again when it returns{spare}\n"
+        "when a node is down for {span}, its replicas move to other nodes; it gets replicas again when it returns{spare}\n"
     )
 }

@@ -213,7 +213,7 @@ async fn sync(client: &Client, style: Style) -> Result<Printed, Failure> {
             200 => return outcome(&reply.body, style),
             // The server has waited for it already.
             202 => crate::output::complain(format_args!(
-                "it goes on: {} changes to send, {} to receive",
+                "the sync continues: {} changes to send, {} to receive",
                 reply.body.get("to_send").map(text).unwrap_or_default(),
                 reply.body.get("to_receive").map(text).unwrap_or_default()
             )),

@@ -135,7 +135,7 @@ pub(super) async fn status(
     let missing = items(&all, "missing_nodes");
     let note = missing.map(|node| {
         format!(
-            "node {} did not answer: what it counted is missing\n",
+            "node {} did not answer: its counts are missing\n",
             text(node)
         )
     });

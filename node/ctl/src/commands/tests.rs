@@ -367,13 +367,17 @@ async fn a_removal_says_that_copies_move_first_and_waits_for_them_when_asked() {
     let gone = r#"{"items":[{"id":1,"state":"up"}]}"#;
     let (url, _) = server(vec![(204, ""), (200, left)]).await;
     let done = ctl(&url, &["remove", "2"]).await.expect("begun");
-    assert!(done.note.contains("copies of node 2 go"), "{}", done.note);
+    assert!(
+        done.note.contains("replicas of node 2 move"),
+        "{}",
+        done.note
+    );
     let (url, _) = server(vec![(200, left), (204, ""), (200, left), (200, gone)]).await;
     let done = ctl(&url, &["remove", "2", "--wait"])
         .await
         .expect("removed");
     assert!(
-        done.note.contains("no part of the cluster"),
+        done.note.contains("removed from the cluster"),
         "{}",
         done.note
     );
@@ -386,7 +390,7 @@ async fn the_node_that_is_asked_for_its_own_removal_ends_and_that_is_no_error() 
     let done = ctl(&url, &["remove", "2", "--wait"])
         .await
         .expect("removed");
-    assert!(done.note.contains("has ended"), "{}", done.note);
+    assert!(done.note.contains("has exited"), "{}", done.note);
     let other = r#"{"items":[{"id":2,"is_me":false,"state":"draining","draining":true}]}"#;
     let (url, _) = server(vec![(200, other), (204, ""), (200, other)]).await;
     let failure = ctl(&url, &["remove", "2", "--wait"]).await;
@@ -426,7 +430,7 @@ async fn a_rotation_waits_until_the_old_key_is_refused() {
     let shown = ctl(&url, &["rotate-gossip-key", "--dry-run"])
         .await
         .expect("shown");
-    assert!(shown.out.contains("taking the place"), "{}", shown.out);
+    assert!(shown.out.contains("is replacing"), "{}", shown.out);
     assert!(asked.lock().expect("not poisoned")[0].starts_with("GET "));
 }
 
@@ -437,7 +441,7 @@ async fn a_node_is_replaced_after_a_time_or_never() {
     let (url, asked) = server(vec![(204, ""), (200, few), (200, few), (200, many)]).await;
     let set = ctl(&url, &["replace-after", "6h"]).await.expect("set");
     assert!(
-        set.note.contains("away for 6h") && set.note.contains("with 3 nodes nobody is left"),
+        set.note.contains("down for 6h") && set.note.contains("with 3 nodes there is no spare"),
         "{}",
         set.note
     );

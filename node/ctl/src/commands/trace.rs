@@ -85,7 +85,9 @@ async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, Fa
         }
         if let Some(now) = trace.get("missing_nodes").filter(|now| **now != missing) {
             missing = now.clone();
-            note(&format!("nodes whose part is missing: {missing}"));
+            note(&format!(
+                "the trace lacks the entries of these nodes: {missing}"
+            ));
         }
         if trace.get("running") != Some(&Value::Bool(true)) {
             if let Some(lost) = trace

@@ -107,7 +107,7 @@ impl Folder {
             return Ok(None);
         }
         let chain = load_certificates(&path)?;
-        let odd = || Trouble::Usage(format!("{}: it is no device's certificate", path.display()));
+        let odd = || Trouble::Usage(format!("{}: not a device certificate", path.display()));
         let leaf = chain.first().ok_or_else(odd)?;
         let bearer = Bearer::of(leaf).map_err(|_nameless| odd())?;
         Ok(Some(Held {

@@ -113,7 +113,7 @@ async fn renew(folder: &Folder, asked: &RenewArgs) -> Result<(), Trouble> {
     if now < due && !asked.force {
         let (end, due) = (shown(period.not_after), due.rfc3339());
         return say(format!(
-            "the certificate of {device} is good until {end}, and is renewed from {due} on"
+            "the certificate of {device} is valid until {end}, and is renewed from {due} on"
         ));
     }
     let home = folder.home()?;
@@ -135,8 +135,8 @@ fn pass(asked: &RegisterArgs) -> Result<Shown, Trouble> {
     let token = asked.token.as_deref().map(str::trim);
     let token = token.filter(|token| !token.is_empty());
     let token = token.ok_or_else(|| {
-        let why = "what lets the device in? --cert and --key name the certificate that its maker put into it, --token is that \
-                   of somebody who may change devices";
+        let why = "no provisioning credentials: give the manufacturer's certificate with --cert \
+                   and --key, or an API token that may change devices with --token";
         Trouble::Usage(why.to_owned())
     })?;
     Ok(Shown::Token(token.to_owned()))
@@ -201,12 +201,15 @@ async fn bring(
             break (read(&answer)?, server.signers(&connection));
         }
         let wait = answer.wait.unwrap_or(WAIT).min(WAIT_MAX);
-        say(format!("the server is busy: again in {} s", wait.as_secs()))?;
+        say(format!(
+            "the server is busy: retrying in {} s",
+            wait.as_secs()
+        ))?;
         sleep(wait).await;
     };
     let odd = |what: &str| Trouble::Silent {
         server: server.url.clone(),
-        why: format!("an odd answer: {what}"),
+        why: format!("invalid response: {what}"),
     };
     let text = |digits: &str| {
         let text = BASE64.decode(digits).ok();
@@ -222,7 +225,7 @@ async fn bring(
     let period = Period::of(&leaf).map_err(|error| odd(&error.to_string()))?;
     say(format!("certificate: until {}", shown(period.not_after)))?;
     let trusted = text(&given.certificate.ca_chain);
-    let trusted = trusted.ok_or_else(|| odd("there are no authorities"))?;
+    let trusted = trusted.ok_or_else(|| odd("there are no CA certificates"))?;
     let home = Home::new(&server.url, server.is_known_to_system());
     let trusted = with(trusted, &signers);
     let told = Told {
@@ -246,7 +249,7 @@ fn read(answer: &Answer) -> Result<Given, Trouble> {
         return Err(refused(detail.to_owned()));
     }
     let read = serde_json::from_slice(&answer.body);
-    read.map_err(|error| refused(format!("this is no server of Umbel: {error}")))
+    read.map_err(|error| refused(format!("this is not an Umbel server: {error}")))
 }
 
 /// Authorities, and those that the server needs beside them.

@@ -103,7 +103,7 @@ impl Server {
         }
         let unfit = |error: rustls::Error| {
             Trouble::Usage(format!(
-                "the certificate cannot be shown with this key: {error}"
+                "the certificate cannot be used with this key: {error}"
             ))
         };
         let config = ClientConfig::builder_with_provider(umbel_pki::provider())

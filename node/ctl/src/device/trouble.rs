@@ -24,18 +24,18 @@ pub(super) enum Trouble {
     },
     /// Nobody has registered here.
     #[error(
-        "there is no device in {0}: --dir names its folder, and `umbel device register` makes one"
+        "there is no device in {0}: specify its folder with --dir, or create one with `umbel device register`"
     )]
     Nobody(PathBuf),
     /// A part of the folder is missing.
     #[error("{0}: copy the whole folder as its owner, or run `umbel device register` again")]
     Incomplete(String),
     /// Two commands would make two identities.
-    #[error("another command works in {0}: wait for it")]
+    #[error("another command is using {0}: wait for it")]
     InUse(PathBuf),
     /// The name of the server leads nowhere.
     #[error(
-        "{host} has no address ({why}): is the name right, and is this machine on the network?"
+        "cannot resolve {host} ({why}): is the name right, and is this machine on the network?"
     )]
     Nameless {
         /// The name.
@@ -45,7 +45,7 @@ pub(super) enum Trouble {
     },
     /// Nobody listens there, or nobody lets us through.
     #[error(
-        "nobody answers at {server} ({why}): is the port that of [api], and does a firewall let this machine through?"
+        "cannot connect to {server} ({why}): is the port that of [api], and does a firewall let this machine through?"
     )]
     Unreached {
         /// Where.
@@ -54,17 +54,15 @@ pub(super) enum Trouble {
         why: String,
     },
     /// The server may be anybody.
-    #[error(
-        "nobody who is trusted here signed the certificate of {0}: name who did with --ca FILE"
-    )]
+    #[error("the certificate of {0} is not signed by a trusted CA: specify the CA with --ca FILE")]
     Untrusted(String),
     /// The server is somebody else.
-    #[error("the certificate of {0} is for other names: ask by one that it has")]
+    #[error("the certificate of {0} is for other names: use a host name that it contains")]
     OtherName(String),
     /// One of two clocks is wrong, or the server's certificate has ended.
     #[error(
-        "the certificate of {server} is not good at {now}, which it is by the clock of this machine: set the clock, or have the \
-         server's certificate renewed"
+        "the certificate of {server} is not valid at {now}, the time on this machine: set the \
+         clock, or have the server's certificate renewed"
     )]
     Time {
         /// Who showed it.
@@ -74,8 +72,8 @@ pub(super) enum Trouble {
     },
     /// The certificate that was shown opens nothing.
     #[error(
-        "{server} refuses the certificate that was shown ({why}): it has ended, or nobody there trusts who signed it; \
-         `umbel ca import FOLDER --bootstrap` has the cluster trust a maker"
+        "{server} refuses the certificate of the client ({why}): it has expired, or its CA is not \
+         trusted; `umbel ca import FOLDER --bootstrap` adds a manufacturer's CA"
     )]
     Shut {
         /// Who refuses it.
@@ -103,7 +101,7 @@ pub(super) enum Trouble {
     },
     /// The certificate of the device has ended.
     #[error(
-        "the certificate of {device} ended at {end}: have its attribute `enrolment` set to `allowed`, then register it again"
+        "the certificate of {device} expired at {end}: have its attribute `enrolment` set to `allowed`, then register it again"
     )]
     Ended {
         /// Whose it is.

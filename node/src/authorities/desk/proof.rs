@@ -22,7 +22,7 @@ impl Desk {
             .judge_bootstrap(chain, self.signers.now());
         let valid = judged.map_err(|(_, why)| match why {
             Invalid::Untrusted => {
-                "none of the authorities for bootstrap signed the certificate: `umbel ca --dir FOLDER import NAME --bootstrap` adds one"
+                "no bootstrap CA signed the certificate: `umbel ca --dir FOLDER import NAME --bootstrap` adds one"
                     .to_owned()
             },
             Invalid::Nameless | Invalid::Early(_) | Invalid::Late(_) => why.to_string(),
@@ -46,12 +46,12 @@ impl Desk {
             let (name, rules) = (registrar.name, registrar.first_connect);
             if !rules.registers() {
                 return Err(format!(
-                    "the authority `{name}` takes in nobody new: it has to be active and say `newcomers: register`"
+                    "the CA `{name}` does not accept new devices: it must be active and have `newcomers: register`"
                 ));
             }
             if rules.recipe != Some(Recipe::Named(template.clone())) {
                 return Err(format!(
-                    "the authority `{name}` of the certificate does not say `template: {template}`"
+                    "the CA `{name}` of the certificate does not have `template: {template}`"
                 ));
             }
             Door::FirstConnect
@@ -62,7 +62,7 @@ impl Desk {
         let all = self.signers.authorities();
         let roots: Vec<_> = all.iter().map(|one| one.certificate.clone()).collect();
         verify_client(&roots, chain, self.signers.now()).map_err(|why| {
-            format!("the TLS handshake would fail ({why}): a client needs a valid X.509 v3 certificate that is no authority's and allows clientAuth")
+            format!("the TLS handshake would fail ({why}): a client needs a valid X.509 v3 certificate that is not a CA certificate and allows clientAuth")
         })?;
         Ok(door)
     }

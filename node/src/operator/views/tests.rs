@@ -189,7 +189,7 @@ fn damage_and_lag_are_named() {
     assert_eq!(node.state, NodeState::Degraded);
     assert_eq!(
         node.why,
-        ["shard 1: a row is damaged", "1 copies are far behind"]
+        ["shard 1: a row is damaged", "1 replicas are far behind"]
     );
     assert!(
         world.shards()[1]
@@ -255,7 +255,7 @@ fn a_node_that_is_there_and_knows_no_leader_of_the_cluster_is_not_up() {
     let node = world.nodes().into_iter().find(|node| node.id == 2);
     let node = node.expect("a node");
     assert_eq!(node.state, NodeState::Degraded);
-    assert_eq!(node.why, ["it belongs to no majority of the cluster"]);
+    assert_eq!(node.why, ["it is not part of a quorum"]);
 }
 
 /// F12: it is read, and that is all.
@@ -266,7 +266,7 @@ fn a_shard_takes_no_writes_while_most_of_its_copies_are_on_full_disks() {
         full: true,
         ..Default::default()
     };
-    for (node, said) in [(2, "without another one"), (3, "it takes no writes: ")] {
+    for (node, said) in [(2, "if it loses another one"), (3, "it rejects writes: ")] {
         let report = scene.reports.get_mut(&NodeId(node)).expect("it spoke");
         report.ailments = super::super::report::ailments(is_full);
         let shard = &scene.world().shards()[0];

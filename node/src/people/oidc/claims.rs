@@ -82,7 +82,7 @@ impl Claims {
     /// Adds what the provider says besides, of the same person. What it signed stays.
     pub(super) fn add(&mut self, more: Self) -> Result<(), Failure> {
         if more.text("sub") != self.text("sub") {
-            return Err(Failure::Provider("it speaks of two people".to_owned()));
+            return Err(Failure::Provider("it names two different users".to_owned()));
         }
         let mut more = more;
         // The flag is about the address beside it, which need not be the one that is kept.
@@ -125,7 +125,7 @@ impl Person {
         };
         let Some(name) = fit.next() else {
             return refused(
-                "the identity provider has no name for you that can be one here".to_owned(),
+                "the identity provider sent no name that is a valid user name in Umbel".to_owned(),
             );
         };
         if settings.groups_claim == "email" && !claims.has_groups("email") {
@@ -146,14 +146,14 @@ impl Person {
                 .is_some_and(|names| names.get(claim).is_some());
             return refused(if is_elsewhere {
                 format!(
-                    "you are in more groups than the provider puts into `{claim}`: it can be told to send only those of this application"
+                    "you are in more groups than the provider puts into `{claim}`: configure it to send only those of this application"
                 )
             } else if groups.is_empty() {
                 format!(
-                    "the identity provider names no group of yours in `{claim}`, and a group is what lets people in"
+                    "the identity provider names no group of yours in `{claim}`, and login requires a group"
                 )
             } else {
-                "none of your groups lets you in; an administrator says in [oidc] which do"
+                "none of your groups has a role; an administrator maps groups to roles in [oidc]"
                     .to_owned()
             });
         }

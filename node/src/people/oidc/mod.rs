@@ -113,7 +113,7 @@ impl Oidc {
     pub(super) async fn person(&self, callback: &Callback) -> Result<Person, Denied> {
         let login = Login(callback.secret.reveal());
         if login.state() != callback.state {
-            let why = "this is another login than the one that your browser began; begin again";
+            let why = "your browser started another login, not this one; log in again";
             return Err(Denied::Unproven(why.into()));
         }
         let claims = self.in_time(self.claims(callback, &login)).await?;
@@ -148,8 +148,7 @@ impl Oidc {
                     "the identity provider's response failed validation"
                 );
                 Err(Denied::Unproven(
-                    format!("the identity provider's word on who you are does not count: {why}")
-                        .into(),
+                    format!("the identity provider's ID token is invalid: {why}").into(),
                 ))
             },
         }

@@ -104,7 +104,7 @@ pub(super) fn verified(
         is_named && key.common.public_key_use != Some(PublicKeyUse::Encryption)
     });
     let mut why =
-        Failure::Word("it was signed with a key that the provider does not show".to_owned());
+        Failure::Word("it was signed with a key that the provider does not publish".to_owned());
     for key in fitting.take(KEYS_MAX) {
         let Ok(key) = DecodingKey::from_jwk(&key) else {
             continue;
@@ -129,7 +129,7 @@ fn told(error: &Error) -> String {
         ErrorKind::InvalidIssuer => "it is from another provider",
         ErrorKind::InvalidSignature => "its signature is wrong",
         ErrorKind::InvalidAlgorithm | ErrorKind::UnsupportedAlgorithm => {
-            "it is signed in a way that is not known here"
+            "its signature algorithm is not supported"
         },
         _ => return error.to_string(),
     };

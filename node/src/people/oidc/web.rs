@@ -84,7 +84,7 @@ impl Web {
         if !status.is_success() {
             let refusal: Refusal = serde_json::from_slice(&body).unwrap_or_default();
             if refusal.error == "invalid_grant" {
-                let why = "what it was about has been used, or is too old; begin again";
+                let why = "the authorization code was already used or has expired; log in again";
                 return Err(Failure::Word(why.to_owned()));
             }
             let words = format!("{} {}", refusal.error, refusal.error_description);
@@ -93,7 +93,7 @@ impl Web {
                 format!("{status} {}", plain(&words)).trim_end().to_owned(),
             ));
         }
-        serde_json::from_slice(&body).map_err(|error| failed(format!("an odd answer: {error}")))
+        serde_json::from_slice(&body).map_err(|error| failed(format!("invalid response: {error}")))
     }
 }
 

@@ -45,7 +45,7 @@ pub(super) fn read(files: &[PathBuf]) -> Result<Vec<Found>, Failure> {
         let place = format!("{file}, document {}", document.number);
         let (kind, name) = (document.kind, &document.name);
         if let Some(other) = places.insert((kind, name.clone()), place.clone()) {
-            let twice = format!("{kind} `{name}` stands in {other} and in {place}");
+            let twice = format!("{kind} `{name}` is defined in {other} and in {place}");
             return Err(Failure::Usage(twice));
         }
     }
@@ -80,7 +80,7 @@ fn folder(folder: &Path, found: &mut Vec<Found>) -> Result<(), Failure> {
             let path = path.display();
             let endings = ENDINGS.join(", .");
             complain(format!(
-                "{path} is left out: in a folder names end with .{endings}"
+                "{path} is ignored: file names in a folder must end with .{endings}"
             ));
         }
     }

@@ -209,7 +209,7 @@ fn stopped(
         shown: show::applied(done, style),
         status,
         refused: format!(
-            "{why}\n{} of {all} resources are as they should be; run it again for the others",
+            "{why}\n{} of {all} resources are up to date; run it again for the others",
             done.len()
         ),
     }

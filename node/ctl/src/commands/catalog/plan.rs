@@ -74,8 +74,8 @@ impl Plan {
     /// How much was compared.
     pub(super) fn counted(&self) -> String {
         match self.steps.len() {
-            1 => "the resource is as in the file".to_owned(),
-            all => format!("all {all} resources are as in the files"),
+            1 => "the resource matches the file".to_owned(),
+            all => format!("all {all} resources match the files"),
         }
     }
 }

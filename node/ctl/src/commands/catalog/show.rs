@@ -80,7 +80,7 @@ pub(super) fn hidden(found: &Json) -> String {
         return String::new();
     }
     let place = place(&Value::from(by.clone()));
-    format!("it is in the catalog, and {place} defines the same name and wins there\n")
+    format!("it is in the catalog, and {place} defines the same name and takes precedence there\n")
 }
 
 /// Where people are logged in.
@@ -113,7 +113,7 @@ pub(super) fn resource(found: &Json, style: Style) -> Result<String, Failure> {
 
 fn yaml(value: &Value) -> Result<String, Failure> {
     let text = serde_saphyr::to_string(value);
-    let text = text.map_err(|error| Failure::Usage(format!("this is no YAML: {error}")))?;
+    let text = text.map_err(|error| Failure::Usage(format!("invalid YAML: {error}")))?;
     // What a terminal obeys can only be told by an escape. JSON has them, and is YAML, too.
     if plain_lines(&text) == text {
         Ok(text)
