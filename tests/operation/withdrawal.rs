@@ -1,7 +1,7 @@
 //! A withdrawn credential also ends what it has started.
 
 use serde_json::{Value, json};
-use umbel_tests::{Exchange, Https, Node};
+use umbel_tests::{Exchange, Https, Node, Served, Wire, framed};
 
 const PASSWORD: &str = "a long enough phrase 42";
 const NONE: &Value = &Value::Null;
@@ -93,4 +93,51 @@ fn an_upload_does_not_complete_after_its_certificate_was_revoked() {
     );
     admin.ok("POST", "devices/cam/certificates/revoke", &json!({}));
     is_rejected(running, &admin);
+}
+
+#[test]
+fn an_mqtt_connection_ends_when_its_password_is_replaced() {
+    let listener = "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"password\"\n";
+    let node = Served::start(listener, |_| {});
+    let key = std::fs::read_to_string(node.folder().join("data/local-admin-token")).unwrap();
+    let bearer = format!("Bearer {}", key.trim());
+    let put = |path: &str, spec: Value| {
+        let headers = [
+            ("authorization", &*bearer),
+            ("content-type", "application/json"),
+        ];
+        let body = json!({ "spec": spec }).to_string();
+        let answer = node.http("PUT", &format!("/api/v1/{path}"), &headers, body.as_bytes());
+        assert!(answer.status < 300, "{path}: {}", answer.text());
+    };
+    let statement = json!({ "Effect": "Allow", "Action": "iot:*", "Resource": "*" });
+    put(
+        "policies/shop",
+        json!({ "Version": "2012-10-17", "Statement": [statement] }),
+    );
+    put("roles/till", json!({ "policy": "shop" }));
+    let [mut anna, mut ben] = ["anna", "ben"].map(|user| {
+        put(
+            &format!("users/{user}"),
+            json!({ "password": PASSWORD, "roles": ["till"] }),
+        );
+        // MQTT 3.1.1 with a clean session, a user name and a password.
+        let mut body = b"\0\x04MQTT\x04\xc2\0\x3c".to_vec();
+        for text in [user, user, PASSWORD] {
+            body.extend(u16::try_from(text.len()).unwrap().to_be_bytes());
+            body.extend(text.as_bytes());
+        }
+        umbel_tests::eventually("the user connects", || {
+            let mut wire = Wire::open(node.at("mqtt"));
+            wire.send(&framed(0x10, &body));
+            (wire.packet()? == [0x20, 2, 0, 0]).then_some(wire)
+        })
+    });
+    put(
+        "users/anna",
+        json!({ "password": "another long phrase 43", "roles": ["till"] }),
+    );
+    assert!(anna.closes());
+    ben.send(&[0xc0, 0]);
+    assert_eq!(ben.packet(), Some(vec![0xd0, 0]));
 }

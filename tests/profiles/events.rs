@@ -162,7 +162,7 @@ fn parts_make_one_whole_event_through_kills_and_a_person_is_deleted_on_a_node_th
 
 #[test]
 fn what_is_full_says_so_and_has_room_again_when_its_time_is_over() {
-    let config = "[events]\nmax_per_device = 1\n[media]\nmax_size = \"8KiB\"\nkeep = \"1s\"\n";
+    let config = "[events]\nmax_per_device = 1\n[media]\nmax_size = \"8KiB\"\nkeep = \"1s\"\n[quotas]\nmedia_bytes_per_device = \"8KiB\"\n";
     let node = alone(config, |_| {});
     node.http("PUT", "/api/v1/devices/cam", &[JSON], b"{}");
     let put = |event: &str, bytes: usize| {
