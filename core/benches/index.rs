@@ -119,7 +119,7 @@ fn survey(indexes: &[Index]) {
         let took = time(|| {
             let mut groups = Groups::default();
             for index in indexes {
-                index.survey(&probe, (Some(&by), now), &|_| Verdict::Fine, &mut groups);
+                index.survey(&probe, (Some(&by), now), &|_, _| Verdict::Fine, &mut groups);
             }
             groups
         });

@@ -7,7 +7,7 @@ use std::{
 
 use umbel_core::{
     ids::{DeviceId, NodeId},
-    stream::{LatestValues, Layouts, Report},
+    stream::{Latest, LatestValues, Layouts, Report},
     time::Timestamp,
 };
 
@@ -20,6 +20,10 @@ const UNREGISTERED_SILENCE: Duration = Duration::from_hours(24);
 /// They are looked for so often at most.
 const SWEEP_EVERY: Duration = Duration::from_mins(1);
 
+/// A report with an older timestamp that arrives this soon after the last one is a backlog, and no news. Later, it is taken to
+/// come from a clock that was set back.
+const BACKLOG_WITHIN: Duration = Duration::from_mins(1);
+
 /// There is no room for one more device without a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Full;
@@ -28,6 +32,8 @@ pub(crate) struct Full;
 #[derive(Debug, Default)]
 pub(crate) struct LatestTable {
     devices: HashMap<DeviceId, LatestValues>,
+    /// The same values by their arrival time, for the devices that send timestamps of their own.
+    arrivals: HashMap<DeviceId, LatestValues>,
     /// Those of them without a record, and when each reported last.
     unregistered: HashMap<DeviceId, Timestamp>,
     swept_at: Timestamp,
@@ -57,12 +63,58 @@ impl LatestTable {
         if report.readings.is_empty() {
             return Ok(0);
         }
+        if report.at != report.received_at || !self.arrivals.is_empty() {
+            self.note_arrival(report);
+        }
         if let Some(latest) = self.devices.get_mut(&report.device) {
             return Ok(latest.add(&report.readings, report.at, &mut self.layouts));
         }
         let first = LatestValues::new(&report.readings, report.at, &mut self.layouts);
         self.devices.insert(report.device.clone(), first);
         Ok(0)
+    }
+
+    fn note_arrival(&mut self, report: &Report) {
+        let Report {
+            device,
+            readings,
+            at,
+            received_at,
+            ..
+        } = report;
+        let measured = self.devices.get(device);
+        if *at != *received_at && !self.arrivals.contains_key(device) {
+            let first = || LatestValues::new(readings, *received_at, &mut self.layouts);
+            self.arrivals
+                .insert(device.clone(), measured.cloned().unwrap_or_else(first));
+        }
+        let Some(arrived) = self.arrivals.get_mut(device) else {
+            return;
+        };
+        let is_backlog = |(metric, _): (&str, f64)| {
+            measured
+                .and_then(|all| all.get(metric))
+                .is_some_and(|known| known.at > *at)
+                && arrived
+                    .get(metric)
+                    .is_some_and(|last| received_at.since(last.at) < BACKLOG_WITHIN)
+        };
+        if !readings.iter().all(is_backlog) {
+            arrived.add(readings, *received_at, &mut self.layouts);
+        }
+    }
+
+    /// The current value of a metric with its arrival time, whatever the clock of the device says.
+    pub(crate) fn last_arrival(&self, device: &DeviceId, metric: &str) -> Option<Latest> {
+        self.arrivals
+            .get(device)
+            .or_else(|| self.of(device))?
+            .get(metric)
+    }
+
+    /// The devices that had no record when they last reported.
+    pub(crate) fn unregistered(&self) -> impl Iterator<Item = &DeviceId> {
+        self.unregistered.keys()
     }
 
     fn admit(&mut self, device: &DeviceId, now: Timestamp) -> Result<(), Full> {
@@ -76,6 +128,7 @@ impl LatestTable {
                 |_: &DeviceId, at: &mut Timestamp| now.since(*at) >= UNREGISTERED_SILENCE;
             for (gone, _) in self.unregistered.extract_if(is_silent) {
                 self.devices.remove(&gone);
+                self.arrivals.remove(&gone);
             }
         }
         if self.unregistered.len() >= UNREGISTERED_MAX {
@@ -96,6 +149,7 @@ impl LatestTable {
     /// The device is gone.
     pub(crate) fn forget(&mut self, device: &DeviceId) {
         self.devices.remove(device);
+        self.arrivals.remove(device);
         self.unregistered.remove(device);
     }
 }
@@ -116,6 +170,26 @@ mod tests {
             received_at: at,
             readings,
             event: None,
+        }
+    }
+
+    #[test]
+    fn a_value_is_as_fresh_as_its_arrival_and_a_backlog_is_no_news() {
+        let (mut table, hour) = (LatestTable::default(), Timestamp::from_millis(3_600_000));
+        let seconds = |seconds| hour + Duration::from_secs(seconds);
+        for (at, received_at, fresh_at) in [
+            (100, 9_000, 9_000),
+            (50, 9_001, 9_000),
+            (101, 9_002, 9_002),
+            (0, 9_062, 9_062),
+        ] {
+            let late = Report {
+                received_at: seconds(received_at),
+                ..report(1, seconds(at))
+            };
+            table.add(&late, true).expect("room");
+            let arrived = table.last_arrival(&late.device, "a").expect("a value");
+            assert_eq!(arrived.at, seconds(fresh_at));
         }
     }
 

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use umbel_core::{
-    alert::{Alerts, Groups, Key, Probe, Row, Verdict},
-    device::Known,
+    alert::{Alerts, Groups, History, Key, Probe, Row, Verdict},
+    device::{DeviceRecord, Kind, Known},
     ids::{DeviceId, ShardId, Term},
     index::Tally,
     query::Field,
@@ -38,13 +38,22 @@ const BARRIER: &[u8] = b"-";
 pub(super) fn subject(fleet: &LocalFleet, ask: &Ask) -> Option<Arc<Shard>> {
     fleet
         .numbered(HOME)
-        .filter(|_| !matches!(ask, Ask::Survey(..)))
+        .filter(|_| !matches!(ask, Ask::Survey(..) | Ask::Track(..)))
 }
 
 pub(super) async fn serve(fleet: &LocalFleet, ask: Ask) -> Result<Box<Told>, Refused> {
     let now = fleet.common.clock.shared();
     let told = match ask {
-        Ask::Survey(shards, probe) => survey(fleet, &shards, probe).await.map(Told::Groups),
+        Ask::Survey(shards, probe) => survey(fleet, &shards, probe, Groups::default())
+            .await
+            .map(Told::Groups),
+        Ask::Track(shards, probe, tracked) => {
+            let surveyed = survey(fleet, &shards, probe, Groups::tracking(tracked.into())).await;
+            surveyed.map(|mut groups| {
+                let named = std::mem::take(&mut groups.named);
+                Told::Tracked(groups, named)
+            })
+        },
         Ask::List(listing) => {
             let page = fleet.with_alerts(|alerts| {
                 let problems = alerts.problems();
@@ -144,6 +153,7 @@ pub(crate) fn write((key, row): (Key, Option<Row>)) -> Result<Write, Refused> {
         Key::Head => vec![b'h'],
         Key::Delivery(id) => numbered(b'd', id),
         Key::Alert(id) => numbered(b'a', id),
+        Key::Members(id) => numbered(b'm', id),
     };
     let Some(row) = row else {
         return Ok(Write::delete(Table::Alert, key));
@@ -152,13 +162,17 @@ pub(crate) fn write((key, row): (Key, Option<Row>)) -> Result<Write, Refused> {
     Ok(Write::put(Table::Alert, key, value))
 }
 
-async fn survey(fleet: &LocalFleet, shards: &[ShardId], probe: Probe) -> Result<Groups, Refused> {
+async fn survey(
+    fleet: &LocalFleet,
+    shards: &[ShardId],
+    probe: Probe,
+    mut groups: Groups,
+) -> Result<Groups, Refused> {
     let shards = fleet.owned(shards)?;
     // Only a node that is newer knows fields that this one does not.
     let by = probe.by.as_deref().map(Tally::field).transpose();
     let by = by.map_err(|_unknown| Refused::Unavailable)?;
     let read = move || {
-        let mut groups = Groups::default();
         for shard in &shards {
             survey_shard(shard, &probe, by.as_ref(), &mut groups)?;
         }
@@ -176,28 +190,56 @@ fn survey_shard(
 ) -> Result<(), Refused> {
     let (term, now) = (shard.term()?, shard.common.clock.shared());
     let listened = now.since(shard.taken_up_at());
-    let by_value = |device: &DeviceId| {
+    let tracked = groups.tracked.clone();
+    let by_value = |device: &DeviceId, was_online| {
         probe.concern.metric().map_or(Verdict::Fine, |metric| {
-            let latest = shard
-                .latest
-                .read()
-                .of(device)
-                .and_then(|all| all.get(metric));
-            probe.concern.judge_latest(latest, listened, now)
+            let latest = shard.latest.read().last_arrival(device, metric);
+            // An evaluator of release 0.2 does not say which devices have crossed the limit.
+            let is_tracked = tracked
+                .as_ref()
+                .map_or(latest.is_some(), |all| all.contains(device.as_str()));
+            probe.concern.judge_latest(
+                latest,
+                History {
+                    listened,
+                    is_tracked,
+                    was_online,
+                },
+                now,
+            )
         })
     };
     let doubt = shard
         .index
         .read()
         .survey(probe, (by, now), &by_value, groups);
+    let mut count = |device: &DeviceId, record: &DeviceRecord, flapping| {
+        let known = Known {
+            id: device.as_str(),
+            record,
+            flapping,
+        };
+        probe.count(
+            &known,
+            (by, now),
+            |was_online| by_value(device, was_online),
+            groups,
+        );
+    };
     for device in doubt {
         if let Some(view) = query::look(shard, device.clone())? {
-            let known = Known {
-                id: device.as_str(),
-                record: &view.record,
-                flapping: view.flapping,
-            };
-            probe.count(&known, (by, now), || by_value(&device), groups);
+            count(&device, &view.record, view.flapping);
+        }
+    }
+    if probe.concern.metric().is_some() {
+        // A gateway can publish for a device that nobody has registered.
+        let unregistered: Vec<_> = shard.latest.read().unregistered().cloned().collect();
+        let blank = DeviceRecord::new(Kind::Device, now);
+        for device in unregistered
+            .iter()
+            .filter(|device| !shard.has_device(device))
+        {
+            count(device, &blank, false);
         }
     }
     shard.still(term)

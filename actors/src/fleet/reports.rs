@@ -125,7 +125,7 @@ impl LocalFleet {
 }
 
 impl Shard {
-    fn has_device(&self, device: &DeviceId) -> bool {
+    pub(super) fn has_device(&self, device: &DeviceId) -> bool {
         let table = self.table.read();
         let slot = table.get(&ClientId::from(device.clone()));
         slot.is_some_and(|slot| slot.is_stored() && slot.is_device())

@@ -1,14 +1,16 @@
 //! What nodes ask each other about alerts. Variants are only ever added at the end.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    alert::{Alert, Delivery, Groups, Listing, NotAcknowledged, Probe},
+    alert::{Alert, Delivery, Groups, Listing, Named, NotAcknowledged, Probe},
     catalog::Name,
     ids::ShardId,
     time::Timestamp,
 };
 
-/// A question: the first for any owner, the others for the owner of the first shard.
+/// A question: surveys are for any owner, the others for the owner of the first shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask {
     /// Count the devices of these shards for a rule.
@@ -28,6 +30,8 @@ pub enum Ask {
     },
     /// Enter the test of a channel into the log of deliveries.
     Record(Delivery),
+    /// Like [`Ask::Survey`], with the devices of the open alerts. Since release 0.3.
+    Track(Vec<ShardId>, Probe, BTreeSet<String>),
 }
 
 /// An answer.
@@ -41,6 +45,8 @@ pub enum Told {
     Deliveries(Vec<Delivery>),
     /// The alert as it is now.
     Acknowledged(Result<Box<Alert>, NotAcknowledged>),
+    /// Counts and devices by group.
+    Tracked(Groups, Named),
 }
 
 /// Some alerts, and how far they can be trusted.

@@ -1,5 +1,7 @@
 //! The alerts of the cluster, wherever the first shard is owned, and the counts of all owners that rules are judged by.
 
+use std::{collections::BTreeSet, sync::Arc};
+
 use umbel_core::{
     alert::{Alert, Alerts, Delivery, Groups, Listing, NotAcknowledged, Probe},
     cluster::Release,
@@ -75,15 +77,32 @@ impl AlertStore {
     }
 
     /// For the evaluator: the counts of all owners, and how many shards nobody could count.
-    pub async fn survey(&self, probe: &Probe) -> Result<(Groups, usize), Refused> {
-        let ask = |shards| Verb::Alerts(Box::new(Ask::Survey(shards, probe.clone())));
+    pub async fn survey(
+        &self,
+        probe: &Probe,
+        tracked: &BTreeSet<String>,
+    ) -> Result<(Groups, usize), Refused> {
+        let can_track = self.0.0.nodes.oldest_release() >= Release::V0_3;
+        let ask = |shards| {
+            Verb::Alerts(Box::new(if can_track {
+                Ask::Track(shards, probe.clone(), tracked.clone())
+            } else {
+                Ask::Survey(shards, probe.clone())
+            }))
+        };
         let (answers, missing) = self.0.0.gather(ask).await?;
-        let mut groups = Groups::default();
+        let mut groups = Groups {
+            tracked: can_track.then(|| Arc::new(tracked.clone())),
+            ..Groups::default()
+        };
         for answer in answers {
-            let Told::Groups(some) = told(answer)? else {
-                return Err(Refused::Unknown);
+            groups += match told(answer)? {
+                Told::Groups(some) => some,
+                Told::Tracked(some, named) => Groups { named, ..some },
+                Told::Alerts(_) | Told::Deliveries(_) | Told::Acknowledged(_) => {
+                    return Err(Refused::Unknown);
+                },
             };
-            groups += some;
         }
         Ok((groups, missing.len()))
     }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Cause, Concern, DeviceRule, Evaluation, Finding, GROUPS_MAX, GroupCount, Groups, Level, Probe,
-    Silence, Threshold,
+    Cause, Concern, DeviceRule, EXAMPLES_MAX, Evaluation, Finding, GROUPS_MAX, GroupCount, Groups,
+    Level, Probe, Silence, Standing, Threshold,
     finding::{query_of_ids, quoted, span},
 };
 use crate::{
@@ -73,7 +73,7 @@ impl DeviceRule {
     /// `open`.
     pub fn judge(
         &self,
-        groups: Groups,
+        mut groups: Groups,
         missing: usize,
         populations: &mut Populations,
         open: &BTreeSet<String>,
@@ -97,7 +97,10 @@ impl DeviceRule {
                 (Some(_), _) | (None, Threshold::Devices(_)) => self.level(&count),
             };
             if level == Level::Breached || open.contains(&group) {
-                findings.push(self.finding(&group, level, count));
+                let named = groups.named.groups.remove(&group).unwrap_or_default();
+                let finding = self.finding(&group, level, count, &named);
+                let named = groups.tracked.is_some().then_some(named);
+                findings.push(Finding { named, ..finding });
             }
         }
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.evidence.count));
@@ -127,13 +130,31 @@ impl DeviceRule {
         }
     }
 
-    fn finding(&self, group: &str, level: Level, mut count: GroupCount) -> Finding {
+    fn finding(
+        &self,
+        group: &str,
+        level: Level,
+        mut count: GroupCount,
+        named: &BTreeMap<String, Standing>,
+    ) -> Finding {
         let (affected, population) = (count.affected, count.population);
         let place = self.by.as_ref().map(|by| format!(" in {by} {group}"));
+        let silent = named
+            .iter()
+            .filter(|(_, standing)| **standing == Standing::NoData);
+        let silent: Vec<_> = silent.map(|(device, _)| device.clone()).collect();
         // Or it would read as if nothing kept the alert from resolving.
-        let doubt = match (level, count.unsure) {
+        let recovering = match (level, count.unsure.saturating_sub(silent.len() as u64)) {
             (Level::Between, unsure @ 1..) => format!("; {unsure} more not yet known to be well"),
             _ => String::new(),
+        };
+        let doubt = match silent.as_slice() {
+            [] => recovering,
+            [only] => format!("{recovering}; no data from {only}"),
+            [first, others @ ..] => format!(
+                "{recovering}; no data from {first} and {} more",
+                others.len()
+            ),
         };
         let summary = format!(
             "{affected} of {population} devices ({}){} {}{doubt}",
@@ -142,6 +163,8 @@ impl DeviceRule {
             self.concern.predicate(affected == 1),
         );
         count.examples.sort_unstable();
+        count.examples.extend(silent);
+        count.examples.truncate(EXAMPLES_MAX);
         let mut finding = Finding::new(group, level, &summary);
         let evidence = &mut finding.evidence;
         (evidence.count, evidence.population) = (Some(affected), Some(population));
@@ -175,6 +198,26 @@ impl DeviceRule {
                 .collect::<Vec<_>>()
                 .join(" AND "),
         )
+    }
+}
+
+impl Evaluation {
+    /// Says in the findings that resolve alerts that a maintenance window hides devices, which may not have recovered.
+    pub fn mention_maintenance(&mut self, rule: &Name, silences: &[Silence], now: Timestamp) {
+        let window = silences
+            .iter()
+            .find(|one| one.devices.is_some() && one.is_for(rule, now));
+        let Some(window) = window.map(|window| &window.name) else {
+            return;
+        };
+        for finding in self
+            .findings
+            .iter_mut()
+            .filter(|one| one.level == Level::Clear)
+        {
+            let summary = &mut finding.evidence.summary;
+            *summary = format!("{summary}; the devices of the silence `{window}` are not counted");
+        }
     }
 }
 

@@ -1,10 +1,10 @@
 //! What an evaluation of a rule found, and the words for it.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::EXAMPLES_MAX;
+use super::{EXAMPLES_MAX, Standing};
 use crate::{
     certificate::{Certificate, Status},
     query::Query,
@@ -39,6 +39,8 @@ pub struct Finding {
     pub level: Level,
     /// What people are told.
     pub evidence: Evidence,
+    /// The devices that the owners named. `None` if the rule tracks no devices.
+    pub named: Option<BTreeMap<String, Standing>>,
 }
 
 /// Where a group stands between the two thresholds.
@@ -117,6 +119,7 @@ impl Finding {
                 summary: one_line(summary),
                 ..Evidence::default()
             },
+            named: None,
         }
     }
 

@@ -1,10 +1,15 @@
 //! What owners are asked about their devices for a rule, and the counts that they answer with.
 
-use std::{collections::BTreeMap, ops::AddAssign, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::AddAssign,
+    sync::Arc,
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
-use super::Bound;
+use super::{Bound, Named, Standing};
 use crate::{
     device::{DisconnectReason, Known, Presence, Reason},
     query::{Facts, Field, Query, Value},
@@ -19,7 +24,8 @@ pub const GROUPS_MAX: usize = 10_000;
 /// A device that comes and goes too often counts as offline only after so long at a stretch.
 const FLAPPING_GRACE: Duration = Duration::from_mins(1);
 
-/// A question for the owners of devices. Those that were never online, or are in maintenance, count on neither side.
+/// A question for the owners of devices. Devices in maintenance are not counted. A device that was never online counts
+/// only if it has a value of the metric.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Probe {
     /// Which devices.
@@ -69,6 +75,21 @@ pub enum Verdict {
     Affected,
     /// It is concerned, because the cluster lost or ended its connection.
     AffectedByUs,
+    /// It belongs to an open alert and has no recent value, so that alert cannot resolve.
+    NoData,
+    /// It does not send the metric, and is not part of the total.
+    Uncounted,
+}
+
+/// What is known about a device beside its latest value.
+#[derive(Clone, Copy, Debug)]
+pub struct History {
+    /// How long the owner has received values. It knows no older ones.
+    pub listened: Duration,
+    /// Whether the device belongs to an open alert of the rule.
+    pub is_tracked: bool,
+    /// Whether the device has ever had a connection or sent a heartbeat.
+    pub was_online: bool,
 }
 
 impl Verdict {
@@ -103,30 +124,37 @@ impl Concern {
         }
     }
 
-    /// Judges a device by its latest value. An owner knows only the values that came in the time that it has `listened`.
+    /// Judges a device by its latest value and the time at which that value arrived.
     pub fn judge_latest(
         &self,
         latest: Option<Latest>,
-        listened: Duration,
+        history: History,
         now: Timestamp,
     ) -> Verdict {
-        let (window, without) = match self {
-            Self::Metric { max_age, .. } => (*max_age, Verdict::Fine),
-            Self::Absent { silent_for, .. } => (*silent_for, Verdict::Affected),
+        let (window, bound) = match self {
+            Self::Metric { max_age, bound, .. } => (*max_age, Some(bound)),
+            Self::Absent { silent_for, .. } => (*silent_for, None),
             Self::Offline | Self::Matches(_) => return Verdict::Fine,
         };
-        match (latest, self) {
-            (None, _) if listened < window => Verdict::Unsure,
-            (None, _) => without,
-            (Some(latest), _) if now.since(latest.at) >= window => without,
-            (Some(latest), Self::Metric { bound, .. }) => bound.judge(latest.value),
-            (Some(_), _) => Verdict::Fine,
+        let is_old = latest.map_or(history.listened >= window, |latest| {
+            now.since(latest.at) >= window
+        });
+        let is_expected = latest.is_some() || history.is_tracked || history.was_online;
+        match (latest, bound) {
+            _ if !is_expected => Verdict::Uncounted,
+            (_, None) if is_old => Verdict::Affected,
+            (Some(_), None) => Verdict::Fine,
+            (Some(latest), Some(bound)) if !is_old => bound.judge(latest.value, history.is_tracked),
+            _ if history.is_tracked => Verdict::NoData,
+            (None, Some(_)) if is_old => Verdict::Uncounted,
+            _ => Verdict::Fine,
         }
     }
 }
 
 impl Bound {
-    fn judge(self, value: f64) -> Verdict {
+    /// The clear threshold applies only to a device that has crossed the limit.
+    fn judge(self, value: f64, has_crossed: bool) -> Verdict {
         let is_beyond = |limit| {
             if self.is_upper {
                 value > limit
@@ -134,7 +162,7 @@ impl Bound {
                 value < limit
             }
         };
-        match (is_beyond(self.limit), is_beyond(self.clear)) {
+        match (is_beyond(self.limit), has_crossed && is_beyond(self.clear)) {
             (true, _) => Verdict::Affected,
             (false, true) => Verdict::Unsure,
             (false, false) => Verdict::Fine,
@@ -143,12 +171,13 @@ impl Bound {
 }
 
 impl Probe {
-    /// Counts a device by its record, where the index cannot say. `by_value` judges its latest value.
+    /// Counts a device by its record, where the index cannot say. `by_value` judges its latest value, given whether it was ever
+    /// online.
     pub fn count(
         &self,
         device: &Known<'_>,
         (by, now): (Option<&Field>, Timestamp),
-        by_value: impl FnOnce() -> Verdict,
+        by_value: impl FnOnce(bool) -> Verdict,
         groups: &mut Groups,
     ) {
         let record = device.record;
@@ -156,7 +185,9 @@ impl Probe {
             .among
             .as_ref()
             .is_none_or(|among| among.matches(device));
-        if !is_among || record.presence == Presence::Never || record.attributes.maintenance {
+        let was_online = record.presence != Presence::Never;
+        let may_count = was_online || self.concern.metric().is_some();
+        if !is_among || !may_count || record.attributes.maintenance {
             return;
         }
         let verdict = match &self.concern {
@@ -167,10 +198,14 @@ impl Probe {
             },
             Concern::Matches(query) if query.matches(device) => Verdict::Affected,
             Concern::Matches(_) => Verdict::Fine,
-            Concern::Metric { .. } | Concern::Absent { .. } => by_value(),
+            Concern::Metric { .. } | Concern::Absent { .. } => by_value(was_online),
         };
+        if verdict == Verdict::Uncounted {
+            return;
+        }
         let mut add = |value: Value<'_>| {
             groups.add(value, GroupCount::of_one(device.id, verdict));
+            groups.name(value, device.id, verdict);
             false
         };
         match by {
@@ -202,7 +237,7 @@ impl GroupCount {
             population: 1,
             affected: is_affected.into(),
             by_us: (verdict == Verdict::AffectedByUs).into(),
-            unsure: (verdict == Verdict::Unsure).into(),
+            unsure: matches!(verdict, Verdict::Unsure | Verdict::NoData).into(),
             examples: Vec::from_iter(is_affected.then(|| device.to_owned())),
         }
     }
@@ -226,9 +261,36 @@ pub struct Groups {
     pub counts: BTreeMap<String, GroupCount>,
     /// There were more than [`GROUPS_MAX`], so that no count can be trusted.
     pub is_cut: bool,
+    /// The devices of the rule's open alerts. `None` if devices are not to be named: release 0.2 only counts.
+    #[serde(skip)]
+    pub tracked: Option<Arc<BTreeSet<String>>>,
+    /// The tracked devices that have not recovered, and other affected devices. They travel beside the counts.
+    #[serde(skip)]
+    pub named: Named,
 }
 
 impl Groups {
+    /// Empty counts that also name devices.
+    pub fn tracking(tracked: Arc<BTreeSet<String>>) -> Self {
+        Self {
+            tracked: Some(tracked),
+            ..Self::default()
+        }
+    }
+
+    /// Names a device in the group of a value. Returns whether that group has room for more.
+    pub(crate) fn name(&mut self, value: Value<'_>, device: &str, verdict: Verdict) -> bool {
+        let (Some(tracked), Some(standing)) = (&self.tracked, Standing::of(verdict)) else {
+            return false;
+        };
+        let (named, is_tracked) = ((device, standing), tracked.contains(device));
+        match value {
+            Value::Text(text) => self.named.add(text, named, is_tracked),
+            Value::Number(number) => self.named.add(&number.to_string(), named, is_tracked),
+            Value::Position(_) => false,
+        }
+    }
+
     /// Adds devices to the group of a value.
     pub fn add(&mut self, value: Value<'_>, count: GroupCount) {
         match value {
@@ -261,6 +323,7 @@ impl Groups {
 impl AddAssign for Groups {
     fn add_assign(&mut self, other: Self) {
         self.is_cut = self.is_cut.max(other.is_cut);
+        self.named.merge(other.named);
         for (group, count) in other.counts {
             self.add_to(&group, count);
         }

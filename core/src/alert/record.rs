@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Condition, Evidence, Rule, Severity, delivery::Notice, finding::one_line};
+use super::{
+    Condition, Event, Evidence, Rule, Severity, Silence, delivery::Notice, finding::one_line,
+};
 use crate::{
     access::Reach,
     catalog::Name,
@@ -199,6 +201,56 @@ impl Alert {
             by: by.map(str::to_owned),
             detail: detail.map(one_line),
         });
+    }
+}
+
+impl Alert {
+    /// Notifies the channels again because further devices have joined. An acknowledgement does not cover them.
+    pub(super) fn fire_again(&mut self, now: Timestamp) {
+        self.acknowledged_by = None;
+        let detail = format!("more devices are affected: {}", self.evidence.summary);
+        self.note(self.state(), None, Some(&detail), now);
+        if self.state() == State::Firing {
+            let told = self.notices.values_mut();
+            for notice in told.filter(|notice| !matches!(notice, Notice::Due(Event::Firing, _))) {
+                *notice = Notice::Due(Event::Firing, now);
+            }
+        }
+    }
+
+    /// Is silenced by the longest silence that means it; tells whether that is another one than before.
+    pub(super) fn follow(&mut self, silences: &[Silence], now: Timestamp) -> bool {
+        let muting = silences.iter().filter(|silence| silence.mutes(self, now));
+        let silence = muting.max_by_key(|silence| silence.ends_at);
+        if self.silenced_by.as_ref() == silence.map(|silence| &silence.name) {
+            return false;
+        }
+        self.silenced_by = silence.map(|silence| silence.name.clone());
+        let detail = silence.map_or_else(
+            || "its silence is over".to_owned(),
+            |silence| {
+                let comment = silence
+                    .comment
+                    .as_ref()
+                    .map(|comment| format!(": {comment}"));
+                format!(
+                    "until {}{}",
+                    silence.ends_at.rfc3339(),
+                    comment.unwrap_or_default()
+                )
+            },
+        );
+        let by = silence.map(|silence| silence.by.as_str());
+        self.note(self.state(), by, Some(&detail), now);
+        if self.state() == State::Firing {
+            // Whoever silenced it for two hours expects to hear of it then.
+            let told = self
+                .notices
+                .values_mut()
+                .filter(|notice| matches!(notice, Notice::Told(_)));
+            told.for_each(|notice| *notice = Notice::Due(Event::Reminder, now));
+        }
+        true
     }
 }
 

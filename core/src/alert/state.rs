@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{
-    Alert, Delivery, Evaluation, Event, Finding, Level, Rule, Silence, State, delivery::Notice,
+    Alert, Delivery, Evaluation, Event, Finding, Level, Members, Rule, Silence, Standing, State,
+    TRACKED_MAX, members::Sighting,
 };
 use crate::{access::Reach, catalog::Name, query::Query, time::Timestamp};
 
@@ -44,6 +45,8 @@ pub enum Key {
     Delivery(u64),
     /// An alert.
     Alert(u64),
+    /// The devices of an open alert.
+    Members(u64),
 }
 
 /// What is stored. The order is part of the format on disk.
@@ -55,6 +58,8 @@ pub enum Row {
     Delivery(Delivery),
     /// An alert.
     Alert(Box<Alert>),
+    /// The devices of the open alert with this number. Since release 0.3.
+    Members(u64, Members),
 }
 
 /// Which alerts or deliveries somebody wants to see. All that is named has to hold.
@@ -102,6 +107,8 @@ pub struct Alerts {
     pub(super) head: Head,
     pub(super) by_id: BTreeMap<u64, Alert>,
     pub(super) deliveries: BTreeMap<u64, Delivery>,
+    /// The devices of open alerts.
+    members: BTreeMap<u64, Members>,
     /// Rows that differ from what is stored. Counts that only move are not worth a commit: the next evaluation has them again.
     pub(super) changed: BTreeSet<Key>,
     /// Since when this node has found each pending alert breached at every look.
@@ -120,8 +127,13 @@ impl FromIterator<Row> for Alerts {
                 Row::Head(head) => all.head = head,
                 Row::Delivery(one) => drop(all.deliveries.insert(one.id, one)),
                 Row::Alert(one) => drop(all.by_id.insert(one.id, *one)),
+                Row::Members(id, members) => drop(all.members.insert(id, members)),
             }
         }
+        // A crash can fall between the last row of an alert and the deletion of its members.
+        let is_over = |id: &u64, _: &mut Members| !all.by_id.get(id).is_some_and(Alert::is_open);
+        let over = all.members.extract_if(.., is_over);
+        all.changed.extend(over.map(|(id, _)| Key::Members(id)));
         all
     }
 }
@@ -134,6 +146,10 @@ impl Alerts {
             Key::Head => Some(Row::Head(self.head.clone())),
             Key::Delivery(id) => self.deliveries.get(&id).cloned().map(Row::Delivery),
             Key::Alert(id) => self.by_id.get(&id).cloned().map(Box::new).map(Row::Alert),
+            Key::Members(id) => self
+                .members
+                .get(&id)
+                .map(|one| Row::Members(id, one.clone())),
         };
         changed.into_iter().map(|key| (key, row(key))).collect()
     }
@@ -146,6 +162,26 @@ impl Alerts {
     /// The alerts that are not over.
     pub fn open(&self) -> impl Iterator<Item = &Alert> {
         self.by_id.values().filter(|alert| alert.is_open())
+    }
+
+    /// The devices that belong to the open alerts of a rule. An alert of release 0.2 knows only its examples.
+    pub fn tracked(&self, rule: &Name) -> BTreeSet<String> {
+        let devices = self
+            .open()
+            .filter(|alert| alert.rule == *rule)
+            .flat_map(|alert| {
+                let members = self.members.get(&alert.id);
+                let examples = alert
+                    .evidence
+                    .examples
+                    .iter()
+                    .filter(move |_| members.is_none());
+                members
+                    .into_iter()
+                    .flat_map(Members::devices)
+                    .chain(examples)
+            });
+        devices.take(TRACKED_MAX).cloned().collect()
     }
 
     /// Some alerts: the open ones and then the resolved ones, the newest first.
@@ -228,21 +264,38 @@ impl Alerts {
         &mut self,
         id: u64,
         rule: &Rule,
-        finding: Option<Finding>,
+        mut finding: Option<Finding>,
         is_complete: bool,
         now: Timestamp,
     ) {
+        let has_grown = finding
+            .as_mut()
+            .is_some_and(|finding| self.follow_members(id, rule, finding, is_complete, now));
         let Some(alert) = self.by_id.get_mut(&id) else {
             return;
         };
         let level = finding.as_ref().map_or(Level::Clear, |found| found.level);
-        alert.is_incomplete = !is_complete;
+        let named = finding.iter().flat_map(|found| &found.named).flatten();
+        let lacks_data = named
+            .into_iter()
+            .any(|(_, standing)| *standing == Standing::NoData);
+        let was_incomplete =
+            std::mem::replace(&mut alert.is_incomplete, !is_complete || lacks_data);
         alert.severity = rule.severity;
         alert.description.clone_from(&rule.description);
         let is_found = finding.is_some();
         // Numbers of a part would read as if things were better.
         if let Some(finding) = finding.filter(|_| is_complete || level == Level::Breached) {
             alert.evidence = finding.evidence;
+        }
+        if has_grown {
+            alert.fire_again(now);
+            self.news.push((id, alert.headline(Event::Firing)));
+            self.changed.insert(Key::Alert(id));
+        } else if lacks_data && !was_incomplete && alert.fired_at.is_some() {
+            let summary = alert.evidence.summary.clone();
+            alert.note(alert.state(), None, Some(&summary), now);
+            self.changed.insert(Key::Alert(id));
         }
         let mut is_held = false;
         if (alert.fired_at, level) == (None, Level::Breached) {
@@ -272,10 +325,47 @@ impl Alerts {
         }
     }
 
+    /// Updates the devices of an alert. Returns whether further devices have to be announced.
+    fn follow_members(
+        &mut self,
+        id: u64,
+        rule: &Rule,
+        finding: &mut Finding,
+        is_complete: bool,
+        now: Timestamp,
+    ) -> bool {
+        let (Some(named), Some(alert)) = (&finding.named, self.by_id.get(&id)) else {
+            return false;
+        };
+        let before = self.members.get(&id).cloned();
+        let is_announced = alert.fired_at.is_some() && before.is_some();
+        // Below the threshold, a newcomer waits until the alert is breached again.
+        let hold = if finding.level == Level::Breached {
+            rule.hold
+        } else {
+            Duration::MAX
+        };
+        let seen = Sighting {
+            named,
+            affected: finding.evidence.count.unwrap_or_default(),
+            is_complete,
+            hold: is_announced.then_some(hold),
+        };
+        let members = self.members.entry(id).or_default();
+        let has_grown = members.follow(&seen, now);
+        members.lead(&mut finding.evidence.examples);
+        if before.as_ref() != Some(members) {
+            self.changed.insert(Key::Members(id));
+        }
+        has_grown
+    }
+
     /// One that never fired leaves no trace.
     fn end(&mut self, id: u64, detail: &str, now: Timestamp) {
         self.changed.insert(Key::Alert(id));
         self.watched.remove(&id);
+        self.changed
+            .extend(self.members.remove(&id).map(|_| Key::Members(id)));
         match self.by_id.get_mut(&id) {
             Some(alert) if alert.fired_at.is_some() => {
                 alert.resolved_at = Some(now);
@@ -343,42 +433,5 @@ impl Alerts {
             self.changed.insert(Key::Alert(id));
         }
         Ok(alert)
-    }
-}
-
-impl Alert {
-    /// Is silenced by the longest silence that means it; tells whether that is another one than before.
-    fn follow(&mut self, silences: &[Silence], now: Timestamp) -> bool {
-        let muting = silences.iter().filter(|silence| silence.mutes(self, now));
-        let silence = muting.max_by_key(|silence| silence.ends_at);
-        if self.silenced_by.as_ref() == silence.map(|silence| &silence.name) {
-            return false;
-        }
-        self.silenced_by = silence.map(|silence| silence.name.clone());
-        let detail = silence.map_or_else(
-            || "its silence is over".to_owned(),
-            |silence| {
-                let comment = silence
-                    .comment
-                    .as_ref()
-                    .map(|comment| format!(": {comment}"));
-                format!(
-                    "until {}{}",
-                    silence.ends_at.rfc3339(),
-                    comment.unwrap_or_default()
-                )
-            },
-        );
-        let by = silence.map(|silence| silence.by.as_str());
-        self.note(self.state(), by, Some(&detail), now);
-        if self.state() == State::Firing {
-            // Whoever silenced it for two hours expects to hear of it then.
-            let told = self
-                .notices
-                .values_mut()
-                .filter(|notice| matches!(notice, Notice::Told(_)));
-            told.for_each(|notice| *notice = Notice::Due(Event::Reminder, now));
-        }
-        true
     }
 }

@@ -1,5 +1,6 @@
 //! Rules as people write them, over a real index, with a clock that the test moves.
 
+mod members;
 mod notifications;
 mod specs;
 
@@ -51,6 +52,13 @@ impl World {
     fn of(devices: usize) -> Self {
         let mut world = Self::default();
         world.define(Kind::Channel, "ops", r#"{"type":"mqtt","topic":"ops"}"#);
+        for rule in ["fleet-offline", "site-offline"] {
+            world.define(
+                Kind::AlertRule,
+                rule,
+                r#"{"type":"offline","disabled":true}"#,
+            );
+        }
         world.set(0..devices, Presence::Online, Reason::Connected);
         world
     }
@@ -117,13 +125,19 @@ impl World {
             .by
             .as_deref()
             .map(|by| Tally::field(by).expect("a field"));
-        let by_value = |id: &DeviceId| {
-            let latest = self.latest.get(id.as_str()).copied();
+        let tracked = std::sync::Arc::new(self.alerts.tracked(&rule.name));
+        let by_value = |id: &DeviceId, was_online| {
+            let history = History {
+                listened: Duration::from_secs(self.seconds),
+                is_tracked: tracked.contains(id.as_str()),
+                was_online,
+            };
             probe
                 .concern
-                .judge_latest(latest, Duration::from_secs(self.seconds), now)
+                .judge_latest(self.latest.get(id.as_str()).copied(), history, now)
         };
-        let (mut groups, missing) = (Groups::default(), usize::from(self.is_second_shard_missing));
+        let mut groups = Groups::tracking(std::sync::Arc::clone(&tracked));
+        let missing = usize::from(self.is_second_shard_missing);
         for shard in &self.shards[..2 - missing] {
             assert_eq!(
                 shard.survey(&probe, (by.as_ref(), now), &by_value, &mut groups),
@@ -375,7 +389,7 @@ fn a_metric_has_hysteresis_and_an_owner_that_has_heard_nothing_yet_decides_nothi
         world.all()[0]
             .evidence
             .summary
-            .ends_with("; 2 more not yet known to be well")
+            .ends_with("; no data from d0000")
     );
     assert_eq!(report(&mut world, 76.0), [State::Firing]);
     assert_eq!(report(&mut world, 75.0), [State::Resolved]);
@@ -520,7 +534,11 @@ proptest! {
             }
             prop_assert!(world.alerts.open().count() <= 1);
         }
-        let words: Vec<_> = world.titles().iter().map(|title| title.starts_with("[FIRING]")).collect();
+        let mut words: Vec<_> = world.titles().iter().map(|title| title.starts_with("[FIRING]")).collect();
+        let steps = world.all().into_iter().flat_map(|alert| alert.timeline);
+        let fired = steps.filter(|step| step.state == State::Firing).count();
+        prop_assert_eq!(words.len(), fired + world.all().len());
+        words.dedup();
         prop_assert_eq!(words, [true, false].repeat(world.all().len()));
     }
 
@@ -550,10 +568,10 @@ proptest! {
         };
         for id in all.keys() {
             index.put(id, &known(id));
-            probe.count(&known(id), (Some(&by), now), || Verdict::Fine, &mut expected);
+            probe.count(&known(id), (Some(&by), now), |_| Verdict::Fine, &mut expected);
         }
-        for id in index.survey(&probe, (Some(&by), now), &|_| Verdict::Fine, &mut found) {
-            probe.count(&known(&id), (Some(&by), now), || Verdict::Fine, &mut found);
+        for id in index.survey(&probe, (Some(&by), now), &|_, _| Verdict::Fine, &mut found) {
+            probe.count(&known(&id), (Some(&by), now), |_| Verdict::Fine, &mut found);
         }
         for count in expected.counts.values_mut().chain(found.counts.values_mut()) {
             prop_assert_eq!(std::mem::take(&mut count.examples).len() as u64, count.affected.min(10));

@@ -46,7 +46,11 @@ const OF_SOME: [&str; 10] = [
 ];
 
 /// The rules that hold until a resource of the same name says otherwise: names and specs, each in the order of the alphabet.
-pub(super) const BUILT_IN: [(&str, &str); 5] = [
+pub(super) const BUILT_IN: [(&str, &str); 7] = [
+    (
+        "fleet-offline",
+        r#"{"above":"30%","clear":"20%","description":"A large part of the fleet is offline.","for":"1m","min_devices":5,"severity":"critical","type":"offline"}"#,
+    ),
     (
         "nodes-down",
         r#"{"description":"A node is down or not well, or shards have no owner.","for":"1m","severity":"critical","type":"node"}"#,
@@ -62,6 +66,10 @@ pub(super) const BUILT_IN: [(&str, &str); 5] = [
     (
         "sinks-failing",
         r#"{"description":"A sink cannot deliver, is far behind, or drops what its spool has no room for.","for":"1m","type":"sink"}"#,
+    ),
+    (
+        "site-offline",
+        r#"{"above":"50%","by":"site","clear":"25%","description":"Most devices of a site are offline.","for":"1m","min_devices":3,"type":"offline"}"#,
     ),
     (
         "sites-silent",

@@ -17,6 +17,11 @@ struct Sorted {
     affected: Bits,
     by_us: Bits,
     unsure: Bits,
+    /// A part of the unsure devices.
+    no_data: Bits,
+    uncounted: Bits,
+    /// The affected and unsure devices that belong to an open alert.
+    tracked: Bits,
 }
 
 impl Sorted {
@@ -24,6 +29,11 @@ impl Sorted {
         match verdict {
             Verdict::Fine => {},
             Verdict::Unsure => add(&mut self.unsure),
+            Verdict::Uncounted => add(&mut self.uncounted),
+            Verdict::NoData => {
+                add(&mut self.unsure);
+                add(&mut self.no_data);
+            },
             Verdict::Affected => add(&mut self.affected),
             Verdict::AffectedByUs => {
                 add(&mut self.affected);
@@ -35,12 +45,12 @@ impl Sorted {
 
 impl Index {
     /// Adds its devices to `groups`, and returns those that only their records can tell of: see [`Probe::count`]. `by_value`
-    /// judges the latest value of a device.
+    /// judges the latest value of a device, given whether it was ever online.
     pub fn survey(
         &self,
         probe: &Probe,
         (by, now): (Option<&Field>, Timestamp),
-        by_value: &dyn Fn(&DeviceId) -> Verdict,
+        by_value: &dyn Fn(&DeviceId, bool) -> Verdict,
         groups: &mut Groups,
     ) -> Vec<DeviceId> {
         let Answer { mut sure, mut open } = self.counted(probe, by);
@@ -56,13 +66,26 @@ impl Index {
                 sorted.affected = matched.sure;
             },
             Concern::Metric { .. } | Concern::Absent { .. } => {
-                for number in sure.iter() {
-                    let verdict = self.device(number).map_or(Verdict::Fine, by_value);
-                    sorted.add(verdict, |set| set.insert(number));
+                let mut never = Bits::default();
+                let conditions = self.conditions.iter();
+                for (_, devices) in conditions.filter(|(one, _)| one.presence() == Presence::Never)
+                {
+                    never.add(devices);
                 }
+                for (number, device) in sure.iter().filter_map(|at| Some((at, self.device(at)?))) {
+                    sorted.add(by_value(device, !never.contains(number)), |set| {
+                        set.insert(number)
+                    });
+                }
+                sure.leave_out(&sorted.uncounted);
             },
         }
         sorted.population = sure;
+        let tracked = groups.tracked.iter().flat_map(|tracked| tracked.iter());
+        let tracked = tracked.filter_map(|id| self.order.get(self.place(id).ok()?).copied());
+        sorted.tracked = tracked
+            .filter(|at| sorted.affected.contains(*at) || sorted.unsure.contains(*at))
+            .collect();
         if let Some(field) = by {
             for (value, holders) in self.values.of(field, "") {
                 if let Some(value) = value {
@@ -85,7 +108,9 @@ impl Index {
             None => self.everybody(),
         };
         for (condition, devices) in &self.conditions {
-            if condition.presence() == Presence::Never || condition.is_in_maintenance() {
+            let is_new =
+                condition.presence() == Presence::Never && probe.concern.metric().is_none();
+            if is_new || condition.is_in_maintenance() {
                 counted.sure.leave_out(devices);
                 counted.open.leave_out(devices);
             }
@@ -143,7 +168,40 @@ impl Index {
             let some = affected.iter().take(EXAMPLES_MAX);
             count.examples = some.map(|number| self.id(number).to_owned()).collect();
         }
+        if groups.tracked.is_some() && count.affected + count.unsure > 0 {
+            self.name_devices(value, holders, sorted, groups);
+        }
         groups.add(value, count);
+    }
+
+    /// Names the tracked devices of a group, and as many other affected ones as fit.
+    fn name_devices(
+        &self,
+        value: Value<'_>,
+        holders: &Holders,
+        sorted: &Sorted,
+        groups: &mut Groups,
+    ) {
+        let mut devices = Bits::default();
+        holders.add_to(&mut devices);
+        for number in sorted.tracked.iter().filter(|at| devices.contains(*at)) {
+            let verdict = match (
+                sorted.affected.contains(number),
+                sorted.no_data.contains(number),
+            ) {
+                (true, _) => Verdict::Affected,
+                (false, true) => Verdict::NoData,
+                (false, false) => Verdict::Unsure,
+            };
+            groups.name(value, self.id(number), verdict);
+        }
+        devices.keep(&sorted.affected);
+        devices.leave_out(&sorted.tracked);
+        for number in devices.iter() {
+            if !groups.name(value, self.id(number), Verdict::Affected) {
+                break;
+            }
+        }
     }
 }
 

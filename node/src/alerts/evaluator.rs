@@ -273,6 +273,9 @@ impl Evaluator {
             let left = left.and_then(|hold| hold.checked_sub(now.since(alert.since)));
             open.fires_in = open.fires_in.into_iter().chain(left).min();
         }
+        for (rule, open) in &mut step.open {
+            open.tracked = alerts.tracked(rule);
+        }
         metrics::show((!self.is_stalled()).then_some(alerts));
         step
     }
@@ -311,6 +314,7 @@ impl Evaluator {
                 rule: rule.clone(),
                 silences: Arc::clone(&self.defined.silences),
                 open: open.groups,
+                tracked: open.tracked,
                 series: Arc::clone(&self.series),
             };
             let sources = Arc::clone(&self.sources);
@@ -362,6 +366,7 @@ struct Step {
 #[derive(Default)]
 struct Open {
     groups: BTreeSet<String>,
+    tracked: BTreeSet<String>,
     /// When the first hold is over that is not yet.
     fires_in: Option<Duration>,
 }

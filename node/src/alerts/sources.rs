@@ -58,6 +58,8 @@ pub(super) struct Question {
     pub(super) silences: Arc<[Silence]>,
     /// The groups that have an open alert.
     pub(super) open: BTreeSet<String>,
+    /// The devices that belong to these alerts.
+    pub(super) tracked: BTreeSet<String>,
     pub(super) series: Arc<Mutex<Series>>,
 }
 
@@ -91,11 +93,17 @@ impl Sources {
             .catalog
             .read(|catalog| rule.probe(name, catalog, &question.silences, now));
         let probe = probe.map_err(|error| error.cause)?;
-        let (groups, missing) = question.store.survey(&probe).await.map_err(unserved)?;
+        let (groups, missing) = question
+            .store
+            .survey(&probe, &question.tracked)
+            .await
+            .map_err(unserved)?;
         if missing == 0 {
             question.series.lock().show(name, &groups);
         }
-        Ok(rule.judge(groups, missing, &mut memory.populations, &question.open))
+        let mut evaluation = rule.judge(groups, missing, &mut memory.populations, &question.open);
+        evaluation.mention_maintenance(name, &question.silences, now);
+        Ok(evaluation)
     }
 
     async fn stream(

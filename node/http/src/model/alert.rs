@@ -47,7 +47,7 @@ pub(crate) struct Alert {
     /// only the examples.
     #[serde(skip_serializing_if = "Option::is_none")]
     query: Option<String>,
-    /// Whether data was missing in the last evaluation. The alert does not resolve while data is missing.
+    /// Whether data is missing: a shard did not answer, or a device of the alert has sent no recent value.
     incomplete: bool,
     /// When the condition became true.
     since: Moment,

@@ -1,0 +1,184 @@
+//! The devices that an alert is about. Each has its own recovery threshold, and a device that joins causes a notification.
+//!
+//! [`Members`] is stored and [`Named`] travels between nodes, both since release 0.3.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{EXAMPLES_MAX, Verdict};
+use crate::{
+    backoff::{Backoff, Jitter},
+    time::Timestamp,
+};
+
+/// The most devices that one alert tracks. Beyond, only their number counts.
+pub const MEMBERS_MAX: usize = 200;
+/// The most devices that one rule tracks: their IDs travel to every owner with each evaluation.
+pub const TRACKED_MAX: usize = 5_000;
+/// The pause between notifications about devices that join one alert.
+const JOIN_PAUSE: Backoff = Backoff {
+    first: Duration::from_secs(1),
+    max: Duration::from_mins(5),
+    jitter: Jitter::None,
+};
+
+/// Why a device belongs to an alert. The order is part of the format between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Standing {
+    /// It meets the condition.
+    Affected,
+    /// It met the condition, and has not recovered yet.
+    Recovering,
+    /// It met the condition, and has sent no recent value.
+    NoData,
+}
+
+impl Standing {
+    pub(crate) const fn of(verdict: Verdict) -> Option<Self> {
+        match verdict {
+            Verdict::Affected | Verdict::AffectedByUs => Some(Self::Affected),
+            Verdict::Unsure => Some(Self::Recovering),
+            Verdict::NoData => Some(Self::NoData),
+            Verdict::Fine | Verdict::Uncounted => None,
+        }
+    }
+}
+
+/// The devices that a survey names, by group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Named {
+    pub(super) groups: BTreeMap<String, BTreeMap<String, Standing>>,
+    /// The named devices that no alert tracks yet.
+    newcomers: usize,
+}
+
+impl Named {
+    /// Names a device. A tracked one is always named, and a newcomer only if it is affected. Returns whether the group has room
+    /// for more newcomers.
+    pub(crate) fn add(
+        &mut self,
+        group: &str,
+        (device, standing): (&str, Standing),
+        is_tracked: bool,
+    ) -> bool {
+        let named = self.groups.get(group).map_or(0, BTreeMap::len);
+        let has_room = named < MEMBERS_MAX && self.newcomers < TRACKED_MAX;
+        if is_tracked || has_room && standing == Standing::Affected {
+            self.newcomers += usize::from(!is_tracked);
+            let devices = self.groups.entry(group.to_owned()).or_default();
+            devices.insert(device.to_owned(), standing);
+        }
+        has_room
+    }
+
+    /// Adds the answer of another owner.
+    pub fn merge(&mut self, other: Self) {
+        for (group, devices) in other.groups {
+            self.groups.entry(group).or_default().extend(devices);
+        }
+    }
+}
+
+/// The tracked devices of an open alert.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Members {
+    /// Each with the time at which it joined, until a notification has announced it.
+    devices: BTreeMap<String, Option<Timestamp>>,
+    /// The devices of the last announcement. They lead the examples.
+    newest: Vec<String>,
+    /// While more devices are affected than tracked: their highest announced number.
+    untracked_peak: Option<u64>,
+    announcements: u32,
+    quiet_until: Timestamp,
+}
+
+/// What one evaluation found out about the devices of an alert.
+pub(super) struct Sighting<'a> {
+    pub(super) named: &'a BTreeMap<String, Standing>,
+    pub(super) affected: u64,
+    /// Whether all shards answered. Otherwise a device that is not named may still be affected.
+    pub(super) is_complete: bool,
+    /// How long a newcomer must stay affected. `None` while nobody has been notified of the alert, and
+    /// [`Duration::MAX`] while nothing may be announced.
+    pub(super) hold: Option<Duration>,
+}
+
+impl Members {
+    pub(super) fn devices(&self) -> impl Iterator<Item = &String> {
+        self.devices.keys()
+    }
+
+    /// Follows an evaluation. Returns whether a notification about further devices is due.
+    pub(super) fn follow(&mut self, seen: &Sighting<'_>, now: Timestamp) -> bool {
+        self.devices
+            .retain(|device, joined| match seen.named.get(device) {
+                Some(standing) => joined.is_none() || *standing == Standing::Affected,
+                None => !seen.is_complete,
+            });
+        // After an overflow, a device that takes a free place may have been affected all along.
+        let joined = seen
+            .hold
+            .filter(|_| self.untracked_peak.is_none())
+            .map(|_| now);
+        let affected = || {
+            seen.named
+                .iter()
+                .filter(|(_, standing)| **standing == Standing::Affected)
+        };
+        for (device, _) in affected() {
+            if self.devices.len() < MEMBERS_MAX && !self.devices.contains_key(device) {
+                self.devices.insert(device.clone(), joined);
+            }
+        }
+        let tracked = affected().filter(|(device, _)| self.devices.contains_key(*device));
+        let overflows = seen.affected > tracked.count() as u64;
+        let is_due = seen
+            .hold
+            .is_some_and(|hold| self.announce(seen.affected, hold, now));
+        let peak = self
+            .untracked_peak
+            .filter(|_| seen.hold.is_some() && !is_due);
+        let may_overflow = overflows || !seen.is_complete && peak.is_some();
+        self.untracked_peak = may_overflow.then(|| peak.unwrap_or(seen.affected));
+        self.newest
+            .retain(|device| self.devices.contains_key(device));
+        is_due
+    }
+
+    fn announce(&mut self, affected: u64, hold: Duration, now: Timestamp) -> bool {
+        if now < self.quiet_until {
+            return false;
+        }
+        let mut newest = Vec::new();
+        for (device, joined) in &mut self.devices {
+            if joined
+                .take_if(|joined| now.since(*joined) >= hold)
+                .is_some()
+            {
+                newest.push(device.clone());
+            }
+        }
+        if newest.is_empty()
+            && (hold == Duration::MAX || self.untracked_peak.is_none_or(|peak| affected <= peak))
+        {
+            return false;
+        }
+        newest.truncate(EXAMPLES_MAX);
+        self.newest = newest;
+        self.quiet_until = now + JOIN_PAUSE.delay(self.announcements, 0);
+        self.announcements = self.announcements.saturating_add(1);
+        true
+    }
+
+    /// Puts the newest devices first in a list of examples.
+    pub(super) fn lead(&self, examples: &mut Vec<String>) {
+        let newest: BTreeSet<_> = self.newest.iter().collect();
+        examples.retain(|device| !newest.contains(device));
+        examples.splice(..0, self.newest.iter().cloned());
+        examples.truncate(EXAMPLES_MAX);
+    }
+}

@@ -1,0 +1,116 @@
+//! The devices of an alert: recovery, missing data, and devices that join.
+
+use super::*;
+
+fn ovens(count: usize, more: &str) -> World {
+    let mut world = World::of(count);
+    let rule = format!(
+        r#"{{"type":"metric","metric":"t","value_above":80,"value_clear":75,"max_age":"1m"{more}}}"#
+    );
+    world.define(Kind::AlertRule, "hot", &rule);
+    world
+}
+
+impl World {
+    fn report(&mut self, number: usize, value: f64) -> Vec<State> {
+        let at = self.now();
+        self.latest
+            .insert(format!("d{number:04}"), Latest { value, at });
+        self.run(3);
+        self.states()
+    }
+}
+
+#[test]
+fn a_device_that_never_connects_is_judged_by_its_values() {
+    let mut world = ovens(0, "");
+    world.set(0..5, Presence::Never, Reason::NeverConnected);
+    assert_eq!(world.report(3, 95.0), [State::Firing]);
+    assert_eq!(
+        world.titles(),
+        ["[FIRING] 1 of 1 devices (100%) has t above 80"]
+    );
+}
+
+#[test]
+fn only_a_device_that_crossed_the_limit_keeps_the_alert_open() {
+    let mut world = ovens(3, "");
+    world.report(1, 77.0);
+    world.report(0, 95.0);
+    assert_eq!(world.report(0, 77.0), [State::Firing]);
+    assert_eq!(world.report(0, 20.0), [State::Resolved]);
+    assert!(
+        !world
+            .stored
+            .keys()
+            .any(|key| matches!(key, Key::Members(_)))
+    );
+}
+
+#[test]
+fn missing_data_is_shown_and_never_resolves_even_after_a_failover() {
+    let mut world = ovens(2, "");
+    world.report(0, 240.0);
+    world.run(100);
+    world.latest.clear();
+    world.fail_over();
+    world.run(100);
+    let alert = &world.all()[0];
+    assert!(alert.is_open() && alert.is_incomplete);
+    assert!(alert.evidence.summary.ends_with("no data from d0000"));
+    assert_eq!((world.sent.len(), alert.timeline.len()), (1, 3));
+    assert_eq!(world.report(0, 20.0), [State::Resolved]);
+}
+
+#[test]
+fn a_device_that_joins_an_acknowledged_alert_is_announced_after_the_hold() {
+    let mut world = ovens(30, r#","for":"5s""#);
+    for number in 0..12 {
+        world.latest.insert(
+            format!("d{number:04}"),
+            Latest {
+                value: 95.0,
+                at: START,
+            },
+        );
+    }
+    world.run(10);
+    world.alerts.acknowledge(1, ("anna", None), START).unwrap();
+    world.run(1);
+    world.fail_over();
+    assert_eq!(world.report(29, 95.0), [State::Acknowledged]);
+    world.run(10);
+    assert_eq!((world.states(), world.sent.len()), (vec![State::Firing], 2));
+    assert_eq!(world.all()[0].evidence.examples[0], "d0029");
+}
+
+#[test]
+fn a_large_alert_is_announced_again_only_when_it_grows() {
+    let mut world = World::of(4 * MEMBERS_MAX);
+    world.set(0..2 * MEMBERS_MAX, Presence::Offline, BROKEN);
+    world.run(70);
+    world.set(0..50, Presence::Online, Reason::Connected);
+    world.run(70);
+    assert_eq!(world.sent.len(), 1);
+    world.set(0..3 * MEMBERS_MAX, Presence::Offline, BROKEN);
+    world.run(70);
+    assert_eq!(world.sent.len(), 2);
+}
+
+#[test]
+fn built_in_rules_notice_a_dark_site_and_a_dark_fleet_without_regions() {
+    let mut world = World::default();
+    for number in 0..6 {
+        world.put(number, false, |one| {
+            (one.presence, one.attributes.region) = (Presence::Offline, None);
+            one.attributes.site = Some("hq".to_owned());
+        });
+    }
+    world.run(61);
+    let fired = world
+        .all()
+        .into_iter()
+        .filter(|alert| alert.fired_at.is_some());
+    let rules: Vec<_> = fired.map(|alert| alert.rule.to_string()).collect();
+    assert_eq!(rules, ["site-offline", "fleet-offline"]);
+}
