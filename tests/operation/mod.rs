@@ -40,6 +40,7 @@ mod registry;
 mod rejected_connects;
 mod reload;
 mod rollouts;
+mod rollouts_absent;
 mod start;
 mod stop;
 mod streams;

@@ -218,6 +218,10 @@ impl Executor<'_> {
         {
             let answer = match work {
                 Work::Request(device, id, request) => batch.serve(&device, id, *request)?,
+                Work::ReleasePresent(rollout, up_to) => {
+                    batch.release_present(rollout, up_to)?;
+                    Ok(Reply::default())
+                },
                 Work::Release(rollout, up_to) => {
                     batch.release(rollout, up_to)?;
                     Ok(Reply::default())

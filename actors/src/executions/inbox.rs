@@ -21,6 +21,8 @@ pub(super) enum Work {
     Request(ClientId, RequestId, Box<Request>),
     /// Devices of this rollout, until so many are released.
     Release(u64, u64),
+    /// The same without absent devices.
+    ReleasePresent(u64, u64),
 }
 
 pub(super) type Outcome = Result<Result<Reply, Rejection>, Refused>;

@@ -84,7 +84,7 @@ fn take(
     found: impl IntoIterator<Item = Execution>,
     page: &mut ExecutionPage,
 ) -> Result<(), Refused> {
-    for execution in found {
+    for mut execution in found {
         let command = execution.invocation().map(|one| &one.command.name);
         if (listing.statuses.is_empty() || listing.statuses.contains(&execution.status))
             && (listing.command.is_none() || listing.command.as_ref() == command)
@@ -92,6 +92,11 @@ fn take(
                 shard.matches(among, &execution.key.device)
             })?
         {
+            if execution.awaits_device()
+                && let Some(record) = shard.record(&execution.key.device)?
+            {
+                execution.explain_wait(&record);
+            }
             page.executions.push(execution);
         }
     }

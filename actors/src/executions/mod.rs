@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use tokio::task::{JoinSet, spawn_blocking};
-use umbel_core::rollout::Rollouts;
+use umbel_core::{ids::ShardId, rollout::Rollouts};
 
 use self::inbox::Work;
 use crate::{
@@ -46,11 +46,10 @@ pub(crate) async fn serve(fleet: &LocalFleet, ask: Ask) -> Result<Told, Refused>
             shard.executions.submit(work).await.map(Told::Reply)
         },
         Ask::Release(rollout, quotas) => {
-            let released = quotas.into_iter().map(|(shard, up_to)| async move {
-                let shard = fleet.numbered(shard).ok_or(Refused::NotOwner)?;
-                shard.executions.submit(Work::Release(rollout, up_to)).await
-            });
-            try_join_all(released).await.map(|_| Told::Released)
+            release(fleet, quotas, |up_to| Work::Release(rollout, up_to)).await
+        },
+        Ask::ReleasePresent(rollout, quotas) => {
+            release(fleet, quotas, |up_to| Work::ReleasePresent(rollout, up_to)).await
         },
         Ask::Progress(shards, rollouts) => {
             let shards = fleet.owned(&shards)?;
@@ -63,4 +62,20 @@ pub(crate) async fn serve(fleet: &LocalFleet, ask: Ask) -> Result<Told, Refused>
             read.unwrap_or(Err(Refused::Stopping)).map(Told::Page)
         },
     }
+}
+
+async fn release(
+    fleet: &LocalFleet,
+    quotas: Vec<(ShardId, u64)>,
+    work: impl Fn(u64) -> Work,
+) -> Result<Told, Refused> {
+    let works: Vec<_> = quotas
+        .into_iter()
+        .map(|(shard, up_to)| (shard, work(up_to)))
+        .collect();
+    let released = works.into_iter().map(|(shard, work)| async move {
+        let shard = fleet.numbered(shard).ok_or(Refused::NotOwner)?;
+        shard.executions.submit(work).await
+    });
+    try_join_all(released).await.map(|_| Told::Released)
 }

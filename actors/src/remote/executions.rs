@@ -19,6 +19,8 @@ pub enum Ask {
     Progress(Vec<ShardId>, Vec<u64>),
     /// A page from these shards.
     List(Vec<ShardId>, Listing),
+    /// Like [`Ask::Release`], without absent devices. Since release 0.3.
+    ReleasePresent(u64, Vec<(ShardId, u64)>),
 }
 
 /// Its answer.
@@ -85,7 +87,9 @@ impl Ask {
     pub(crate) const fn device(&self) -> Option<&ClientId> {
         match self {
             Self::Device(device, ..) => Some(device),
-            Self::Release(..) | Self::Progress(..) | Self::List(..) => None,
+            Self::Release(..) | Self::ReleasePresent(..) | Self::Progress(..) | Self::List(..) => {
+                None
+            },
         }
     }
 

@@ -122,6 +122,22 @@ impl Executions {
         self.ask_all(ask).await.map(drop)
     }
 
+    /// The same without absent devices, so a shard may stay below its quota. Owners of release 0.2 cannot leave them out.
+    pub async fn release_present(
+        &self,
+        rollout: u64,
+        quotas: &[(ShardId, u64)],
+    ) -> Result<(), Refused> {
+        if self.0.0.nodes.oldest_release() < Release::V0_3 {
+            return self.release(rollout, quotas).await;
+        }
+        let ask = |shards: Vec<ShardId>| {
+            let theirs = quotas.iter().filter(|(shard, _)| shards.contains(shard));
+            Ask::ReleasePresent(rollout, theirs.copied().collect())
+        };
+        self.ask_all(ask).await.map(drop)
+    }
+
     /// For the driver: publishes an event.
     pub async fn publish(&self, event: Message) {
         self.0.local().common.outbox.publish(Arc::new(event)).await;

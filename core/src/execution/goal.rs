@@ -48,6 +48,8 @@ struct Standing {
     missing: Option<Effect>,
     /// Whether the device has said that it follows, or why it never will.
     confirmed: Result<bool, String>,
+    /// Whether the record is written, but the shadow that carries the configuration is not yet.
+    is_shadow_behind: bool,
 }
 
 impl Standing {
@@ -55,6 +57,7 @@ impl Standing {
         Self {
             missing: None,
             confirmed: Err(why.into()),
+            is_shadow_behind: false,
         }
     }
 }
@@ -91,8 +94,8 @@ impl Batch<'_> {
                 one.map(|one| Some(staged::version(said, name, one).to_string()))
             },
             Action::Shadow(kind, patch) => {
-                let desired = Held::of(&store.shadow(device, kind)?).desired;
-                Ok(Some(back(&merged(&desired, patch), &desired)))
+                let current = effective(&Held::of(&store.shadow(device, kind)?));
+                Ok(Some(back(&merged(&current, patch), &current)))
             },
             Action::Edit(patch) => {
                 let after = said.patched(&bytes(patch)).ok();
@@ -115,8 +118,10 @@ impl Batch<'_> {
         let (Some(undo), Some(record)) = (undo, self.context.store.record(device)?) else {
             return Ok(());
         };
-        let lacks = |action| Ok(self.standing(action, device, &record)?.missing.is_some());
-        if lacks(action)? && lacks(&undo)? {
+        let is_replaced = execution.is_of_earlier(&record, self.context.now);
+        if is_replaced
+            || !self.has(action, device, &record)? && !self.has(&undo, device, &record)?
+        {
             execution.before = None;
             self.end_with(
                 execution,
@@ -130,18 +135,69 @@ impl Batch<'_> {
         Ok(())
     }
 
+    /// Whether the change of an execution is stored, or is being stored.
+    pub(super) fn needs_undo(&self, execution: &Execution) -> Read<bool> {
+        let key = &execution.key;
+        let (Some(rollout), Some(record)) =
+            (self.rollout(key), self.context.store.record(&key.device)?)
+        else {
+            return Ok(false);
+        };
+        let action = &rollout.definition.action;
+        Ok(undo(action, execution).is_some()
+            && (self.tracker.applying.contains_key(key)
+                || self.has(action, &key.device, &record)?))
+    }
+
+    /// Whether the values of an action are in force. A device may have cleared `desired` after it applied them.
+    fn has(&self, action: &Action, device: &ClientId, record: &DeviceRecord) -> Read<bool> {
+        if let Action::Shadow(kind, patch) = action
+            && holds(
+                &effective(&Held::of(&self.context.store.shadow(device, kind)?)),
+                patch,
+            )
+        {
+            return Ok(true);
+        }
+        Ok(self.standing(action, device, record)?.missing.is_none())
+    }
+
+    /// Ends a rollback that the device has confirmed. No delta tells a device about a deleted field, so it keeps that value.
+    fn end_rollback(
+        &mut self,
+        execution: &mut Execution,
+        (action, undo): (&Action, &Action),
+    ) -> Read {
+        if let (Action::Shadow(kind, patch), Action::Shadow(_, back)) = (action, undo) {
+            let reported =
+                Held::of(&self.context.store.shadow(&execution.key.device, kind)?).reported;
+            if let Some(field) = kept_field(&reported, patch, back) {
+                self.fail(
+                    execution,
+                    format!(
+                        "`{field}` had no earlier value, and the device still reports the new one"
+                    ),
+                );
+                return Ok(());
+            }
+        }
+        execution.before = None;
+        self.set(execution, Status::Reverted);
+        Ok(())
+    }
+
     /// Has the change written, and looks whether the device follows.
     pub(super) fn pursue(&mut self, execution: &mut Execution, record: &DeviceRecord) -> Read {
         let key = execution.key.clone();
         let rollout = self
             .rollout(&key)
             .filter(|_| !self.tracker.applying.contains_key(&key));
-        let Some(action) = rollout.map(|rollout| &rollout.definition.action) else {
+        let Some(forward) = rollout.map(|rollout| &rollout.definition.action) else {
             return Ok(());
         };
         let is_reverting = execution.status == Status::Reverting;
-        let undo = is_reverting.then(|| undo(action, execution)).flatten();
-        let action = undo.as_ref().unwrap_or(action);
+        let undo = is_reverting.then(|| undo(forward, execution)).flatten();
+        let action = undo.as_ref().unwrap_or(forward);
         let mut standing = self.standing(action, &key.device, record)?;
         let is_unwritten =
             execution.status == Status::Queued || (is_reverting && !execution.is_restored);
@@ -157,10 +213,15 @@ impl Batch<'_> {
                 self.tracker.applying.insert(key.clone(), execution.status);
                 self.changes.effects.push((key, effect));
             },
-            (_, Ok(true)) if is_reverting => {
-                execution.before = None;
-                self.set(execution, Status::Reverted);
+            _ if execution.withdrawal().is_some() => {
+                if !standing.is_shadow_behind
+                    && let Some(status) = execution.end_withdrawal()
+                {
+                    execution.before = None;
+                    self.set(execution, status);
+                }
             },
+            (_, Ok(true)) if is_reverting => self.end_rollback(execution, (forward, action))?,
             (_, Ok(true)) => self.set(execution, Status::Succeeded),
             (_, Err(why)) => self.fail(execution, why),
             (Some(_), Ok(false)) => {
@@ -215,6 +276,7 @@ impl Batch<'_> {
     fn fail(&mut self, execution: &mut Execution, mut why: String) {
         if execution.status == Status::Reverting {
             execution.before = None;
+            execution.end_withdrawal();
             why = format!("it cannot go back: {why}");
         }
         self.end_with(execution, Status::Failed, why);
@@ -237,6 +299,7 @@ impl Batch<'_> {
                 Standing {
                     missing: (!holds(&held.desired, patch)).then(|| desire(kind, patch)),
                     confirmed: Ok(holds(&held.reported, &values)),
+                    is_shadow_behind: false,
                 }
             },
             Action::Edit(patch) => match record.attributes.patched(&bytes(patch)) {
@@ -245,6 +308,7 @@ impl Batch<'_> {
                     missing: (after != record.attributes)
                         .then(|| Effect::Edit(bytes(patch), record.revision)),
                     confirmed: Ok(true),
+                    is_shadow_behind: false,
                 },
             },
             Action::Job { .. } | Action::Command(_) | Action::RenewCertificate => {
@@ -277,6 +341,7 @@ impl Batch<'_> {
             return Ok(Standing {
                 missing: Some(Effect::Edit(patch.to_string().into(), record.revision)),
                 confirmed: Ok(false),
+                is_shadow_behind: false,
             });
         }
         let (wanted, carrier) = match (plan.wanted(said), &plan.terms().shadow) {
@@ -286,7 +351,9 @@ impl Batch<'_> {
         };
         let shadow = self.context.store.shadow(device, &carrier)?;
         let held = Held::of(&shadow);
-        let confirmed = match step(&held, &wanted) {
+        let step = step(&held, &wanted);
+        let is_shadow_behind = matches!(step, Step::Tell(..));
+        let confirmed = match step {
             Step::Nothing if held.running() == held.label() => Ok(true),
             Step::Nothing => failure::reason(&shadow)
                 .map_or(Ok(false), |why| Err(why.chars().take(REASON_MAX).collect())),
@@ -298,6 +365,7 @@ impl Batch<'_> {
         Ok(Standing {
             missing: None,
             confirmed,
+            is_shadow_behind,
         })
     }
 }
@@ -323,9 +391,47 @@ fn holds(section: &Members, patch: &Members) -> bool {
             (None, Json::Null) => true,
             (None, Json::Object(wanted)) => holds(&Members::default(), wanted),
             (Some(Json::Object(is)), Json::Object(wanted)) => holds(is, wanted),
-            (Some(Json::Number(is)), Json::Number(wanted)) => is.same_value(wanted),
-            (is, wanted) => is == Some(wanted),
+            (is, wanted) => is.is_some_and(|is| is_same(is, wanted)),
         })
+}
+
+/// Compares as a shadow's delta does: 17 equals 17.0, also inside lists.
+fn is_same(one: &Json, other: &Json) -> bool {
+    match (one, other) {
+        (Json::Number(one), Json::Number(other)) => one.same_value(other),
+        (Json::Array(one), Json::Array(other)) => {
+            one.len() == other.len()
+                && one
+                    .iter()
+                    .zip(other)
+                    .all(|(one, other)| is_same(one, other))
+        },
+        (Json::Object(one), Json::Object(other)) => {
+            one.len() == other.len()
+                && one
+                    .iter()
+                    .all(|(name, one)| other.get(name).is_some_and(|other| is_same(one, other)))
+        },
+        _ => one == other,
+    }
+}
+
+/// What a device runs or is told to run: its desired values, and its reported values where none is desired.
+fn effective(held: &Held) -> Members {
+    merged(&held.reported, &held.desired)
+}
+
+/// A field that a patch set, that the way back only deletes, and that the device still reports.
+fn kept_field(reported: &Members, patch: &Members, back: &Members) -> Option<String> {
+    back.iter().find_map(
+        |(name, back)| match (reported.get(name)?, patch.get(name)?, back) {
+            (Json::Object(reported), Json::Object(patch), Json::Object(back)) => {
+                kept_field(reported, patch, back).map(|inner| format!("{name}.{inner}"))
+            },
+            (reported, patch, Json::Null) => is_same(reported, patch).then(|| name.to_string()),
+            _ => None,
+        },
+    )
 }
 
 pub(super) fn desire(shadow: &ShadowKind, patch: &Members) -> Effect {

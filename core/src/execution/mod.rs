@@ -18,11 +18,12 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod tracker;
+mod withdraw;
 
 pub use batch::{Batch, Changes, Context, Store, Unreadable};
 pub use goal::{Applied, Effect};
 pub use record::{
-    COMMAND_RETENTION, Command, Delivery, Details, Execution, Invocation, Key, Source, Task,
+    ABSENT, COMMAND_RETENTION, Command, Delivery, Details, Execution, Invocation, Key, Source, Task,
 };
 pub use request::{Code, Rejection, Reply, Request, RequestId, Response, StepTimer, Update};
 pub use status::{Counts, Status};

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{RequestId, Status};
 use crate::{
     catalog::Name,
+    device::{DeviceRecord, Presence},
     ids::ClientId,
     rollout::{Action, Rollout},
     time::Timestamp,
@@ -15,6 +16,18 @@ use crate::{
 
 /// How long a command to one device is kept after it finished, and its id with it.
 pub const COMMAND_RETENTION: Duration = Duration::from_hours(7 * 24);
+
+/// The [`Execution::code`] of an execution that waits for a device which is offline or has never connected.
+pub const ABSENT: &str = "DEVICE_ABSENT";
+
+/// Why a device cannot take an action now. A stale device is expected back within seconds.
+pub(super) const fn absence(record: &DeviceRecord) -> Option<&'static str> {
+    match record.presence {
+        Presence::Never => Some("the device has never connected"),
+        Presence::Offline => Some("the device is offline"),
+        Presence::Online | Presence::Stale => None,
+    }
+}
 
 /// What a device says of a job beside its status.
 pub type Details = BTreeMap<String, String>;
@@ -201,6 +214,27 @@ impl Execution {
     /// Whether its device gets it as a command.
     pub const fn is_command(&self) -> bool {
         matches!(self.task, Task::Command | Task::Direct(_))
+    }
+
+    /// Whether it was released to an earlier device with the same ID as this one.
+    pub(super) fn is_of_earlier(&self, record: &DeviceRecord, now: Timestamp) -> bool {
+        self.number > 0 && self.queued_at < record.created_at && record.created_at <= now
+    }
+
+    /// Whether it waits for its device to take the action.
+    pub const fn awaits_device(&self) -> bool {
+        matches!(
+            self.status,
+            Status::Queued | Status::Sent | Status::Reverting
+        )
+    }
+
+    /// Gives the absence of the device as the reason for waiting. It changes with the presence, so it is shown and not stored.
+    pub fn explain_wait(&mut self, record: &DeviceRecord) {
+        if let Some(why) = absence(record).filter(|_| self.awaits_device() && self.reason.is_none())
+        {
+            (self.code, self.reason) = (Some(ABSENT.to_owned()), Some(why.to_owned()));
+        }
     }
 
     pub(super) fn is_sent_once(&self) -> bool {

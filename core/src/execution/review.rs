@@ -7,6 +7,7 @@ use super::{
     batch::Read,
     commands::{self, NO_RESPONSE},
     profile::AWAITS,
+    record::absence,
 };
 use crate::{
     ids::ClientId,
@@ -130,6 +131,36 @@ impl Batch<'_> {
 
     /// Releases waiting devices until so many of this shard are, or the batch has its share.
     pub fn release(&mut self, id: u64, up_to: u64) -> Result<(), Unreadable> {
+        self.release_some(id, up_to, false)
+    }
+
+    /// The same without absent devices. They move to the end of the line.
+    pub fn release_present(&mut self, id: u64, up_to: u64) -> Result<(), Unreadable> {
+        self.release_some(id, up_to, true)
+    }
+
+    /// Takes the next waiting device out of the line.
+    fn next_waiting(&mut self, id: u64, is_only_present: bool) -> Read<Option<ClientId>> {
+        let Some(waiting) = self.tracker.waiting.get_mut(&id) else {
+            return Ok(None);
+        };
+        while let Some((is_absent, hash, device)) = waiting.pop_first() {
+            if !is_only_present {
+                return Ok(Some(device));
+            }
+            let record = self.context.store.record(&device)?;
+            if record.is_none_or(|record| absence(&record).is_none()) {
+                return Ok(Some(device));
+            }
+            waiting.insert((true, hash, device));
+            if is_absent {
+                break;
+            }
+        }
+        Ok(None)
+    }
+
+    fn release_some(&mut self, id: u64, up_to: u64, is_only_present: bool) -> Read {
         let rollout = self.context.rollouts.get(id);
         let Some(rollout) = rollout.filter(|one| one.status.state == State::Running) else {
             return Ok(());
@@ -140,11 +171,7 @@ impl Batch<'_> {
                 .progress
                 .get(&id)
                 .is_some_and(|one| one.counts.released() < up_to)
-            && let Some((_, device)) = self
-                .tracker
-                .waiting
-                .get_mut(&id)
-                .and_then(std::collections::BTreeSet::pop_first)
+            && let Some(device) = self.next_waiting(id, is_only_present)?
         {
             let mut execution = self.get(&Key::of(id, device))?.ok_or(Unreadable)?;
             match self.snapshot(&rollout.definition.action, &execution.key.device)? {
@@ -214,7 +241,14 @@ impl Batch<'_> {
             self.insert(&execution);
             return Ok(Some(execution));
         };
-        if !is_target && is_canceled_by(Cancel::Queued, &execution) {
+        let record = self.context.store.record(device)?;
+        let is_replaced = execution.status != Status::Waiting
+            && record.is_some_and(|record| execution.is_of_earlier(&record, self.context.now));
+        if is_target && is_replaced && self.obstacle(action, device)?.is_none() {
+            (execution.reason, execution.before, execution.retries) = (None, None, (0, 0));
+            execution.details.clear();
+            self.set(&mut execution, Status::Waiting);
+        } else if !is_target && is_untouched(&execution) {
             self.end_with(&mut execution, Status::Skipped, "it is no target any more");
         } else if is_target
             && execution.status == Status::Skipped
@@ -239,7 +273,7 @@ impl Batch<'_> {
             .cancel
             .is_some_and(|cancel| is_canceled_by(cancel, execution))
         {
-            self.end_with(execution, Status::Canceled, "the rollout was aborted");
+            self.call_off(execution, Status::Canceled, Some("the rollout was aborted"))?;
         }
         Ok(())
     }
@@ -256,8 +290,7 @@ impl Batch<'_> {
             self.pursue(execution, record)?;
         }
         if execution.deadline.is_some_and(|deadline| deadline <= now) {
-            self.time_out(execution);
-            return Ok(());
+            return self.time_out(execution);
         }
         if self.tracker.reminders.get(&key).is_some_and(|at| *at > now) {
             return Ok(());
@@ -279,7 +312,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    fn time_out(&mut self, execution: &mut Execution) {
+    fn time_out(&mut self, execution: &mut Execution) -> Read {
         let (status, why) = if execution.is_sent_once() {
             execution.code = Some(NO_RESPONSE.to_owned());
             (Status::TimedOut, "the device did not answer in time")
@@ -292,7 +325,11 @@ impl Batch<'_> {
         } else {
             (Status::Expired, "the device did not take it in time")
         };
+        if status == Status::Expired {
+            return self.call_off(execution, status, Some(why));
+        }
         self.end_with(execution, status, why);
+        Ok(())
     }
 
     /// Publishes a command whose turn it is, or one that the device may have missed.
@@ -321,12 +358,21 @@ impl Batch<'_> {
     }
 }
 
-/// A change that is queued is being written: it is too late for it.
+/// Whether nothing has been sent to the device or stored for it. A queued change is already being stored.
+fn is_untouched(execution: &Execution) -> bool {
+    execution.status == Status::Waiting
+        || execution.status == Status::Queued && execution.task != Task::Change
+}
+
+/// A change that is `sent` waits in a shadow for its device, and can still be withdrawn.
 fn is_canceled_by(cancel: Cancel, execution: &Execution) -> bool {
     execution.status == Status::Waiting
         || match cancel {
             Cancel::Waiting => false,
-            Cancel::Queued => execution.status == Status::Queued && execution.task != Task::Change,
+            Cancel::Queued => {
+                execution.status == Status::Queued
+                    || execution.status == Status::Sent && execution.task == Task::Change
+            },
             Cancel::All => execution.status.is_open(),
         }
 }

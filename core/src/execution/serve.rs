@@ -298,11 +298,10 @@ impl Batch<'_> {
             let why = "the execution is in progress: it is canceled only by force";
             return Err(about(execution, Code::InvalidStateTransition, why.into()));
         }
-        if let Some(details) = details {
+        if let Some(details) = details.filter(|_| execution.withdrawal().is_none()) {
             execution.details = details;
         }
-        self.set(execution, Status::Canceled);
-        Ok(())
+        Ok(self.call_off(execution, Status::Canceled, None)?)
     }
 
     fn delete(&mut self, device: &ClientId, source: Source, force: bool) -> Served {

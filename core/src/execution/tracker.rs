@@ -50,7 +50,7 @@ pub struct Tracker {
     pub(super) progress: BTreeMap<u64, Progress>,
     pub(super) open: BTreeMap<Key, Execution>,
     /// By rollout, in the order in which they are released.
-    pub(super) waiting: BTreeMap<u64, BTreeSet<(u64, ClientId)>>,
+    pub(super) waiting: BTreeMap<u64, BTreeSet<Rank>>,
     /// Each rollout that has not ended, as it was when its backlog was made.
     pub(super) obeyed: BTreeMap<u64, Arc<Rollout>>,
     /// Devices to review because their rollout changed.
@@ -104,6 +104,11 @@ impl Tracker {
     /// Something happened to a device.
     pub fn notice(&mut self, device: &ClientId, activity: Activity, now: Timestamp) {
         if activity >= Activity::Connected {
+            for (rollout, waiting) in self.waiting.iter_mut().filter(|(_, line)| !line.is_empty()) {
+                if waiting.remove(&rank(*rollout, device, true)) {
+                    waiting.insert(rank(*rollout, device, false));
+                }
+            }
             let missed = self.open_of(device).filter(|one| {
                 one.is_command()
                     || (activity == Activity::Reachable && one.status == Status::Queued)
@@ -159,7 +164,7 @@ impl Tracker {
             .open
             .keys()
             .filter(|key| key.rollout() == Some(rollout));
-        let waiting = waiting.map(|(_, device)| device);
+        let waiting = waiting.map(|(.., device)| device);
         waiting
             .chain(open.map(|key| &key.device))
             .cloned()
@@ -170,7 +175,7 @@ impl Tracker {
         let key = &execution.key;
         if let (Status::Waiting, Some(rollout)) = (execution.status, key.rollout()) {
             let waiting = self.waiting.entry(rollout).or_default();
-            waiting.insert(rank(rollout, &key.device));
+            waiting.insert(rank(rollout, &key.device, false));
         }
         if execution.status.is_open() {
             self.timers
@@ -184,7 +189,9 @@ impl Tracker {
         if let Some(rollout) = key.rollout()
             && let Some(waiting) = self.waiting.get_mut(&rollout)
         {
-            waiting.remove(&rank(rollout, &key.device));
+            for is_absent in [false, true] {
+                waiting.remove(&rank(rollout, &key.device, is_absent));
+            }
         }
         self.reminders.remove(key);
         if let Some(execution) = self.open.remove(key) {
@@ -196,10 +203,13 @@ impl Tracker {
     }
 }
 
+/// Whether a waiting device was found absent, a hash, and its ID.
+type Rank = (bool, u64, ClientId);
+
 /// By a hash, so that a first stage is a sample of the fleet, and another one with each rollout.
-fn rank(rollout: u64, device: &ClientId) -> (u64, ClientId) {
+fn rank(rollout: u64, device: &ClientId, is_absent: bool) -> Rank {
     let hash = xxh3_64_with_seed(device.as_str().as_bytes(), rollout);
-    (hash, device.clone())
+    (is_absent, hash, device.clone())
 }
 
 fn command_bytes(execution: &Execution) -> usize {

@@ -4,6 +4,7 @@
 //! of a person or of the driver, so the meta group puts all of them in one order. [`next_step()`] tells the driver what follows
 //! from the counts and the time. What happens to each device is in [`crate::execution`].
 
+mod canaries;
 mod definition;
 mod plan;
 mod rate;
@@ -14,6 +15,7 @@ pub(crate) mod tests;
 
 use std::{sync::Arc, time::Duration};
 
+pub use canaries::Canaries;
 pub use definition::{
     AbortRule, Action, Definition, Failure, Gate, OfflineLimit, Retries, Size, Stage, Targets,
 };

@@ -14,7 +14,9 @@ use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     catalog::{Change, Conditions, Kind, Tags, Verb},
     execution::{Status, jobs},
-    rollout::{Order, Rollout, Rollouts, State, Steer, Step, TokenBucket, next_step, spread},
+    rollout::{
+        Canaries, Order, Rollout, Rollouts, State, Steer, Step, TokenBucket, next_step, spread,
+    },
 };
 
 use super::gates;
@@ -39,6 +41,7 @@ pub(super) struct Driver {
 #[derive(Default)]
 struct Memory {
     bucket: TokenBucket,
+    canaries: Canaries,
     /// Asks others about the gate, and gives the order that follows.
     check: Option<AbortOnDropHandle<()>>,
 }
@@ -147,26 +150,57 @@ impl Driver {
                     check.or_else(|| Some(AbortOnDropHandle::new(tokio::spawn(checked))));
             },
             Step::Release(wanted) => {
-                // Changes that are queued wait for the cluster, not for devices, and no pause would hold them back.
-                let is_written = rollout.definition.action.is_reversible();
-                let behind = if is_written {
-                    counts.get(Status::Queued)
-                } else {
-                    0
-                };
-                let wanted = u32::try_from(wanted.min(RELEASES_MAX.saturating_sub(behind)))
-                    .unwrap_or_default();
-                let more = match rollout.definition.rate {
-                    Some(rate) => memory
-                        .bucket
-                        .take(wanted, rate.at(&counts), self.clock.tick()),
-                    None => wanted,
-                };
-                let quotas = spread(&progress.shards, more);
-                return more > 0 && executions.release(rollout.id(), &quotas).await.is_ok();
+                return self
+                    .release(executions, (rollout, progress), memory, wanted)
+                    .await;
             },
         }
         false
+    }
+
+    /// Releases up to `wanted` devices, as the rate allows. Returns whether the owners were asked for any.
+    async fn release(
+        &self,
+        executions: &Executions,
+        (rollout, progress): (&Rollout, &RolloutProgress),
+        memory: &mut Memory,
+        wanted: u64,
+    ) -> bool {
+        let (counts, shards) = (progress.observed.counts, &progress.shards);
+        // Changes that are queued wait for the cluster, not for devices, and no pause would hold them back.
+        let is_written = rollout.definition.action.is_reversible();
+        let behind = if is_written {
+            counts.get(Status::Queued)
+        } else {
+            0
+        };
+        let wanted =
+            u32::try_from(wanted.min(RELEASES_MAX.saturating_sub(behind))).unwrap_or_default();
+        let owed = memory.canaries.shortfall(rollout, shards).min(wanted);
+        let more = match rollout.definition.rate {
+            Some(rate) => {
+                owed + memory
+                    .bucket
+                    .take(wanted - owed, rate.at(&counts), self.clock.tick())
+            },
+            None => wanted,
+        };
+        let quotas = memory.canaries.quotas(rollout, shards, more);
+        if quotas.is_empty() {
+            return more > 0
+                && executions
+                    .release(rollout.id(), &spread(shards, more))
+                    .await
+                    .is_ok();
+        }
+        let is_done = executions
+            .release_present(rollout.id(), &quotas)
+            .await
+            .is_ok();
+        if is_done {
+            memory.canaries.confirm(quotas);
+        }
+        is_done
     }
 }
 

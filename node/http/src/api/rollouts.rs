@@ -27,6 +27,7 @@ use crate::{
 };
 
 pub(super) mod all;
+mod skip;
 
 /// Records that are asked for at once; some are on other nodes.
 const AT_ONCE: usize = 64;
@@ -161,6 +162,26 @@ async fn steer(
     order: Order,
     said: RolloutOrder,
 ) -> Result<Json<RolloutStatus>, Problem> {
+    if said.skip_absent {
+        if order != Order::Resume {
+            return Err(Problem::invalid(
+                "#/skip_absent",
+                "invalid",
+                "only `resume` can skip absent devices",
+            ));
+        }
+        let rollout = find(context, &name)?;
+        if rollout.status.state.is_live() {
+            skip::absent(context, &rollout).await?;
+        }
+        if rollout.status.state == umbel_core::rollout::State::Running {
+            return Ok(Json(RolloutStatus::new(
+                &rollout,
+                None,
+                context.backend.now(),
+            )));
+        }
+    }
     let order = match (order, said.force) {
         (Order::Abort(_), true) => Order::Abort(Cancel::All),
         (_, true) => {

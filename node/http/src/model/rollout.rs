@@ -163,6 +163,9 @@ pub(crate) struct RolloutOrder {
     /// For `abort`: also cancel executions in progress.
     #[serde(default)]
     pub(crate) force: bool,
+    /// With `resume`: cancels the released executions whose device is offline or has never connected. The rollout may be running.
+    #[serde(default)]
+    pub(crate) skip_absent: bool,
 }
 
 /// A command to one device.

@@ -10,7 +10,7 @@ use std::{
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use umbel_core::execution::Status;
+use umbel_core::execution::{ABSENT, Status};
 
 use self::send::{CommandArgs, EditArgs};
 use super::{
@@ -73,7 +73,8 @@ pub enum RolloutCommand {
     Status {
         /// Rollout name.
         name: String,
-        /// Wait until the rollout ends or pauses. Exits with code 0 if it completed or rolled back without failures, otherwise 3.
+        /// Wait until the rollout ends or pauses. Exits with code 0 if it completed or rolled back without failures. Exits with 3
+        /// otherwise, or if it reached no device.
         #[arg(long)]
         wait: bool,
     },
@@ -92,7 +93,13 @@ pub enum RolloutCommand {
     /// Pause a rollout, so that it starts on no more devices.
     Pause(Order),
     /// Resume a paused rollout. If a gate paused it, the gate is evaluated again.
-    Resume(Order),
+    Resume {
+        #[command(flatten)]
+        order: Order,
+        /// Stop waiting for released devices that are offline or have never connected: cancel their executions.
+        #[arg(long)]
+        skip_absent: bool,
+    },
     /// Approve and start the next stage, regardless of its gate.
     Advance(Order),
     /// Abort a rollout and cancel the executions that devices have not received yet.
@@ -171,6 +178,13 @@ async fn rollout(
     command: RolloutCommand,
     style: Style,
 ) -> Result<Printed, Failure> {
+    let skips = matches!(
+        command,
+        RolloutCommand::Resume {
+            skip_absent: true,
+            ..
+        }
+    );
     let (word, Order { name, reason }, force) = match command {
         RolloutCommand::Status { name, wait } => return status(client, &name, wait, style).await,
         RolloutCommand::Executions {
@@ -193,12 +207,18 @@ async fn rollout(
         },
         RolloutCommand::Start(order) => ("start", order, false),
         RolloutCommand::Pause(order) => ("pause", order, false),
-        RolloutCommand::Resume(order) => ("resume", order, false),
+        RolloutCommand::Resume { order, .. } => ("resume", order, false),
         RolloutCommand::Advance(order) => ("advance", order, false),
         RolloutCommand::Abort { order, force } => ("abort", order, force),
         RolloutCommand::Rollback(order) => ("rollback", order, false),
     };
-    let body = json!({ "reason": reason, "force": force }).to_string();
+    // Release 0.2 rejects a field that it does not know.
+    let body = if skips {
+        json!({ "reason": reason, "skip_absent": true })
+    } else {
+        json!({ "reason": reason, "force": force })
+    };
+    let body = body.to_string();
     let found = client
         .send(Method::POST, &path(&name, word), &[], Some(body), None)
         .await?;
@@ -235,8 +255,9 @@ async fn status(client: &Client, name: &str, wait: bool, style: Style) -> Result
     } else {
         listed.unwrap_or_default()
     };
+    let explained = [listed.clone(), absent(client, name, &found).await].concat();
     let shown = style.value(&found, |found, style| {
-        show::status(found, style) + &show::reasons(&listed, style)
+        show::status(found, style) + &show::reasons(&explained, style)
     });
     let has_failed = Status::FAILURES.iter().any(|status| {
         show::count(&found, *status) > Some(0)
@@ -246,11 +267,30 @@ async fn status(client: &Client, name: &str, wait: bool, style: Style) -> Result
     });
     let why = match text(show::member(&found, "state")).as_str() {
         _ if !wait => return Ok(print(shown)),
+        "done" if !has_failed && show::count(&found, Status::Succeeded) == Some(0) => {
+            format!("rollout {name} reached no device: check its targets")
+        },
         "done" | "rolled_back" if !has_failed => return Ok(print(shown)),
         "done" | "rolled_back" => format!("rollout {name} failed on some devices"),
         state => format!("rollout {name} is {state}"),
     };
     Err(Failure::Unsuccessful { shown, why })
+}
+
+/// Some of the executions that wait for an absent device. The status is worth showing without them.
+async fn absent(client: &Client, name: &str, found: &Value) -> Vec<Value> {
+    let waiting = [Status::Queued, Status::Sent, Status::Reverting].into_iter();
+    let waiting = waiting.filter(|status| show::count(found, *status) > Some(0));
+    let filter: Vec<_> = waiting
+        .map(|status| ("status", status.as_str().to_owned()))
+        .collect();
+    if filter.is_empty() {
+        return Vec::new();
+    }
+    let page = list(client, &path(name, "executions"), filter, REASONS_OF).await;
+    let mut items = page.map(|page| page.items).unwrap_or_default();
+    items.retain(|one| show::member(one, "code") == ABSENT);
+    items
 }
 
 /// Reads something until it is over, and tells on standard error how it goes.

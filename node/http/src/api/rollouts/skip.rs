@@ -1,0 +1,47 @@
+//! Cancels the executions that wait for absent devices, so that a rollout can continue.
+
+use futures_util::future::try_join_all;
+use umbel_actors::remote::executions::{Listing, Of};
+use umbel_core::{
+    execution::{ABSENT, Request, Status},
+    rollout::Rollout,
+};
+
+use super::{super::Context, AT_ONCE};
+use crate::problem::Problem;
+
+/// Cancels the released executions whose device is offline or has never connected. Idempotent.
+pub(super) async fn absent(context: &Context, rollout: &Rollout) -> Result<(), Problem> {
+    let executions = context.backend.executions()?;
+    let mut listing = Listing {
+        of: Of::Rollout(rollout.id()),
+        statuses: vec![Status::Queued, Status::Sent],
+        command: None,
+        among: None,
+        after: None,
+        limit: 8 * AT_ONCE,
+    };
+    loop {
+        let page = executions.list(listing.clone()).await?;
+        let absent = page
+            .executions
+            .iter()
+            .filter(|one| one.code.as_deref() == Some(ABSENT));
+        let canceled = absent.map(|one| {
+            let request = Request::Cancel {
+                source: one.key.source.clone(),
+                force: false,
+                expected_version: Some(one.version),
+                details: None,
+            };
+            executions.request(&one.key.device, request)
+        });
+        let canceled: Vec<_> = canceled.collect();
+        // An owner rejects the request for a device that has come online and started since, which is right.
+        drop(try_join_all(canceled).await?);
+        listing.after = page.next;
+        if listing.after.is_none() {
+            return Ok(());
+        }
+    }
+}

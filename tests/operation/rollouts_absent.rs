@@ -1,0 +1,172 @@
+//! Rollouts to devices that are absent, replaced, or answer in their own way.
+
+use serde_json::{Value, json};
+use umbel_tests::{Node, Session, eventually, umbel};
+
+const JSON: (&str, &str) = ("content-type", "application/json");
+
+fn ctl(node: &Node, arguments: &[&str], code: i32) -> String {
+    let done = umbel(&[&["ctl", "--server", &node.at.http.to_string()], arguments].concat());
+    assert_eq!(done.code, Some(code), "{done:?}");
+    done.out + &done.error
+}
+
+fn put(node: &Node, path: &str, body: &Value) {
+    let made = node.http(
+        "PUT",
+        &format!("/api/v1/{path}"),
+        &[JSON],
+        body.to_string().as_bytes(),
+    );
+    assert!(made.status < 300, "{}", made.text());
+}
+
+fn start(node: &Node, name: &str, spec: &Value) {
+    put(node, &format!("rollouts/{name}"), &json!({ "spec": spec }));
+}
+
+fn connect(node: &Node, device: &str) -> Session {
+    let mut session = Session::new(device);
+    assert_eq!(session.try_open(node.at.mqtt), Some(0));
+    session
+}
+
+/// Waits until the execution on a device has a status.
+fn reaches(node: &Node, rollout: &str, device: &str, status: &str) -> Value {
+    eventually(&format!("{rollout} is {status} on {device}"), || {
+        let page = node.get(&format!("/api/v1/rollouts/{rollout}/executions"));
+        let mut all = page["items"].as_array()?.iter();
+        all.find(|one| one["device"] == device && one["status"] == status)
+            .cloned()
+    })
+}
+
+fn shadow(node: &Node, device: &str, name: &str) -> Value {
+    node.get(&format!("/api/v1/devices/{device}/shadows/{name}"))
+}
+
+#[test]
+fn a_canceled_or_expired_change_is_withdrawn_from_an_absent_device() {
+    let node = Node::start();
+    let versions = json!({"v1.0": {"rpm": 900}, "v1.1": {"rpm": 9000}});
+    put(
+        &node,
+        "configurations/pumps",
+        &json!({"spec": {"active": "v1.0", "versions": versions}}),
+    );
+    put(&node, "devices/pump", &json!({}));
+    let targets = json!({"devices": ["pump"]});
+    let action = json!({"configuration": {"name": "pumps", "version": "v1.1"}});
+    start(
+        &node,
+        "faster",
+        &json!({"targets": targets, "action": action}),
+    );
+    let sent = reaches(&node, "faster", "pump", "sent");
+    assert_eq!(sent["reason"], "the device has never connected");
+    ctl(&node, &["rollout", "abort", "faster"], 0);
+    reaches(&node, "faster", "pump", "canceled");
+    assert_eq!(shadow(&node, "pump", "config")["desired"]["rpm"], 900);
+
+    let action = json!({"shadow": {"name": "light", "desired": {"mode": "night"}}});
+    start(
+        &node,
+        "night",
+        &json!({"targets": targets, "action": action, "expires": "1s"}),
+    );
+    reaches(&node, "night", "pump", "expired");
+    assert_eq!(
+        shadow(&node, "pump", "light")["desired"]["mode"],
+        Value::Null
+    );
+}
+
+#[test]
+fn a_rollback_restores_the_reported_value_of_a_device_that_clears_desired() {
+    let node = Node::start();
+    let mut lamp = connect(&node, "lamp");
+    let mut report = |state: &str| {
+        lamp.publish(
+            "$aws/things/lamp/shadow/update",
+            &format!(r#"{{"state":{state}}}"#),
+        )
+    };
+    report(r#"{"reported":{"hours":[6]}}"#);
+    eventually("the shadow exists", || {
+        (node
+            .http("GET", "/api/v1/devices/lamp/shadows/$classic", &[], b"")
+            .status
+            == 200)
+            .then_some(())
+    });
+    start(
+        &node,
+        "late",
+        &json!({"targets": {"query": "*"}, "action": {"shadow": {"desired": {"hours": [17, 21]}}}}),
+    );
+    reaches(&node, "late", "lamp", "in_progress");
+    report(r#"{"desired":null,"reported":{"hours":[17.0,21.0]}}"#);
+    reaches(&node, "late", "lamp", "succeeded");
+    ctl(&node, &["rollout", "rollback", "late"], 0);
+    eventually("the old value is desired", || {
+        (shadow(&node, "lamp", "$classic")["desired"]["hours"] == json!([6])).then_some(())
+    });
+    reaches(&node, "late", "lamp", "reverting");
+    report(r#"{"reported":{"hours":[6]}}"#);
+    reaches(&node, "late", "lamp", "reverted");
+}
+
+#[test]
+fn online_devices_are_the_canaries_and_absent_ones_can_be_skipped() {
+    let node = Node::start();
+    for number in 0..12 {
+        put(&node, &format!("devices/spare-{number}"), &json!({}));
+    }
+    let mut meter = connect(&node, "meter");
+    let stages = json!([{"size": 1}, {"size": "100%"}]);
+    start(
+        &node,
+        "r",
+        &json!({"targets": {"query": "*"}, "action": {"job": {"document": {"a": 1}}}, "stages": stages}),
+    );
+    reaches(&node, "r", "meter", "queued");
+    meter.publish(
+        "$aws/things/meter/jobs/r/update",
+        r#"{"status":"SUCCEEDED"}"#,
+    );
+    eventually("all spares are released", || {
+        (node.get("/api/v1/rollouts/r/status")["counts"]["queued"] == 12).then_some(())
+    });
+    assert!(ctl(&node, &["rollout", "status", "r"], 0).contains("never connected"));
+    ctl(&node, &["rollout", "resume", "r", "--skip-absent"], 0);
+    assert!(ctl(&node, &["rollout", "status", "r", "--wait"], 0).contains("12 canceled"));
+}
+
+#[test]
+fn a_new_device_with_an_old_id_is_a_new_target_and_no_target_is_no_success() {
+    let node = Node::start();
+    let job = json!({"job": {"document": {"a": 1}}});
+    start(
+        &node,
+        "nobody",
+        &json!({"targets": {"query": "site:hg"}, "action": job}),
+    );
+    assert!(
+        ctl(&node, &["rollout", "status", "nobody", "--wait"], 3).contains("reached no device")
+    );
+    start(
+        &node,
+        "setup",
+        &json!({"targets": {"query": "*", "continuous": true}, "action": job}),
+    );
+    let mut old = connect(&node, "meter");
+    reaches(&node, "setup", "meter", "queued");
+    old.publish(
+        "$aws/things/meter/jobs/setup/update",
+        r#"{"status":"SUCCEEDED"}"#,
+    );
+    reaches(&node, "setup", "meter", "succeeded");
+    ctl(&node, &["delete", "meter"], 0);
+    put(&node, "devices/meter", &json!({}));
+    reaches(&node, "setup", "meter", "queued");
+}
