@@ -266,6 +266,38 @@ fn metrics_their_absence_and_silent_streams_fire_and_resolve() {
 }
 
 #[test]
+fn sensors_behind_a_gateway_fire_and_the_next_one_reopens_an_acknowledged_alert() {
+    let node = Node::start();
+    define(
+        &node,
+        "streams/radio",
+        &json!({"topics": ["radio/{device}"], "time_pointer": "/at"}),
+    );
+    define(
+        &node,
+        "alert-rules/warm",
+        &json!({"type": "metric", "metric": "t", "value_above": -10, "every": "1s"}),
+    );
+    send(&node, "PUT", "devices/registered", &json!({}));
+    let mut gateway = Session::new("gateway");
+    assert_eq!(gateway.try_open(node.at.mqtt), Some(0));
+    let hours_ago = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() - 7 * 3_600;
+    let warm = json!({"t": 8, "at": hours_ago}).to_string();
+    eventually("the stream runs", || {
+        gateway.publish("radio/registered", &warm);
+        node.get("/api/v1/devices/registered/metrics")["metrics"]
+            .get("t")
+            .map(drop)
+    });
+    let first = alert(&node, "warm", "firing");
+    ctl(&node, &["alerts", "ack", &first["id"].to_string()], 0);
+    gateway.publish("radio/unregistered", &warm);
+    let again = alert(&node, "warm", "firing");
+    assert_eq!(again["id"], first["id"]);
+    assert_eq!(again["examples"], json!(["unregistered", "registered"]));
+}
+
+#[test]
 fn an_alert_closes_the_gate_of_a_rollout_which_is_an_alert_itself() {
     let node = Node::start();
     let _devices = region(&node, "lab", 3);

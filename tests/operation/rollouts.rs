@@ -182,7 +182,7 @@ fn a_gate_stays_closed_while_devices_are_offline_or_its_webhook_objects() {
     assert!(status(0).contains("1 succeeded"));
     assert!(asked.join().unwrap()[1].0.contains(r#""waiting":1"#));
     ctl(&node, &["rollout", "rollback", "on"], 0);
-    status(0);
+    assert!(status(3).contains("`on` had no earlier value"));
     assert_eq!(
         node.get("/api/v1/devices/lamp/shadows/$classic")["desired"]["on"],
         Value::Null

@@ -28,11 +28,12 @@ impl DeviceRule {
         now: Timestamp,
     ) -> Result<Probe, QueryError> {
         let mut among = self.devices.clone();
-        for silence in silences.iter().filter(|one| one.is_for(name, now)) {
-            if let Some(devices) = &silence.devices {
-                let others = Query::try_from(format!("NOT ({devices})"))?;
-                among = Some(among.map_or_else(|| others.clone(), |among| among.and(&others)));
-            }
+        let windows = silences.iter().filter(|one| one.is_for(name, now));
+        let excluded = windows.filter_map(|one| Some(format!("NOT ({})", one.devices.as_ref()?)));
+        let excluded: Vec<_> = excluded.collect();
+        if !excluded.is_empty() {
+            let others = Query::try_from(excluded.join(" AND "))?;
+            among = Some(among.map_or_else(|| others.clone(), |among| among.and(&others)));
         }
         let concern = match &self.concern {
             Concern::Matches(query) => Concern::Matches(catalog.asked(query)?),

@@ -19,7 +19,7 @@ use umbel_core::{
     alert::{
         Alerts, Channel, Delivery, DeliveryStatus, Evaluation, Failure, Notification, Rule, Silence,
     },
-    catalog::{Change, Conditions, Kind, Name, Tags, Verb},
+    catalog::{Catalog, Change, Conditions, Kind, Name, Tags, Verb},
     time::Timestamp,
 };
 
@@ -50,6 +50,47 @@ struct Defined {
     rules: BTreeMap<Name, Rule>,
     channels: BTreeMap<Name, Channel>,
     silences: Arc<[Silence]>,
+    /// The catalog that they were read from.
+    source: Catalog,
+}
+
+impl Defined {
+    /// Reads only the rules and silences that changed. Returns the names of these rules.
+    fn follow(&mut self, catalog: Catalog) -> BTreeSet<Name> {
+        let changed = |kind| catalog.changed_since(&self.source, kind);
+        let (rules, silences) = (changed(Kind::AlertRule), changed(Kind::Silence));
+        if self.revision.is_none() {
+            self.rules = catalog.alert_rules();
+        }
+        for name in &rules {
+            let rule = catalog
+                .get(Kind::AlertRule, name)
+                .and_then(|one| Rule::of(name, one));
+            self.rules.remove(name);
+            self.rules.extend(
+                rule.filter(|rule| !rule.is_disabled)
+                    .map(|rule| (name.clone(), rule)),
+            );
+        }
+        if !changed(Kind::Channel).is_empty() {
+            self.channels = catalog.channels();
+        }
+        if !silences.is_empty() {
+            let kept = self
+                .silences
+                .iter()
+                .filter(|one| !silences.contains(&one.name))
+                .cloned();
+            let new = silences
+                .iter()
+                .filter_map(|name| Silence::of(name, catalog.get(Kind::Silence, name)?));
+            let mut all: Vec<_> = kept.chain(new).collect();
+            all.sort_by(|one, other| one.name.cmp(&other.name));
+            self.silences = all.into();
+        }
+        self.source = catalog;
+        rules
+    }
 }
 
 /// A rule between two evaluations.
@@ -198,19 +239,15 @@ impl Evaluator {
         if revision == self.defined.revision {
             return;
         }
-        let next = self.sources.catalog.read(|catalog| Defined {
-            revision,
-            rules: catalog.alert_rules(),
-            channels: catalog.channels(),
-            silences: catalog.silences().into(),
-        });
+        let changed = self
+            .defined
+            .follow(self.sources.catalog.read(Catalog::clone));
+        self.defined.revision = revision;
         // One that changed is evaluated at once.
-        self.waiting
-            .retain(|name, _| next.rules.get(name) == self.defined.rules.get(name));
+        self.waiting.retain(|name, _| !changed.contains(name));
         self.series
             .lock()
-            .clear(|name| next.rules.contains_key(name));
-        self.defined = next;
+            .clear(|name| self.defined.rules.contains_key(name));
     }
 
     fn take_evaluation(&mut self, done: Result<(Id, (Evaluation, Waiting)), JoinError>) {

@@ -179,9 +179,9 @@ fn an_alert_that_only_goes_on_writes_nothing() {
     let mut world = world(r#""repeat":"never""#);
     world.run(5);
     let before = world.stored.clone();
-    world.set(1..9, Presence::Offline, BROKEN);
+    world.set(1..9, Presence::Online, Reason::Connected);
     world.run(100);
-    assert_eq!(world.all()[0].evidence.count, Some(9));
+    assert_eq!(world.all()[0].evidence.population, Some(9));
     assert_eq!(world.stored, before);
 }
 

@@ -30,6 +30,7 @@ fn built_in_rules_are_listed_among_the_others_and_applying_them_changes_nothing(
         ("rollouts-stopped", false),
         ("s", true),
         ("sinks-failing", false),
+        ("site-offline", false),
         ("sites-silent", false),
         ("z", true),
     ];
