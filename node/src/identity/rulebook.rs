@@ -9,6 +9,7 @@ use parking_lot::{Mutex, RwLock};
 use umbel_core::{
     catalog::{Catalog, Kind, Name, User, may_attach, policy_of_role},
     policy::{OF_DEVICES, Policy, Subject},
+    shared_map::SharedMap,
 };
 
 use crate::config::{Config, UserPolicy};
@@ -40,18 +41,18 @@ pub(super) struct Rulebook {
 /// What the catalog says.
 #[derive(Debug, Default)]
 struct Catalogued {
-    /// Tells this state from the next: how many there are of each kind, and the sum of their revisions.
-    mark: [(usize, u64); 5],
+    /// The catalog that it was read from.
+    source: Catalog,
     device: Option<Policy>,
     /// As apps may have them.
-    policies: BTreeMap<Name, Policy>,
+    policies: SharedMap<Name, Policy>,
     /// As devices may have them; none while no certificate can have any.
-    attachable: Option<BTreeMap<Name, Policy>>,
+    attachable: Option<SharedMap<Name, Policy>>,
     /// The policies that groups have or inherit.
-    of_groups: BTreeMap<Name, Vec<Name>>,
+    of_groups: SharedMap<Name, Vec<Name>>,
     /// What several policies of a certificate allow together.
     unions: Mutex<HashMap<Box<[Name]>, Policy>>,
-    users: BTreeMap<Name, Account>,
+    users: SharedMap<Name, Account>,
 }
 
 impl Rulebook {
@@ -133,7 +134,7 @@ impl Rulebook {
         let catalogued = Arc::clone(&self.catalogued.read());
         let all = catalogued.attachable.as_ref();
         policies.iter().all(|name| {
-            name.as_str() == OF_DEVICES || all.is_some_and(|all| all.contains_key(name))
+            name.as_str() == OF_DEVICES || all.is_some_and(|all| all.get(name).is_some())
         })
     }
 
@@ -166,31 +167,18 @@ impl Rulebook {
 
     /// Takes in what the catalog says now; whether anything is different.
     pub(super) fn adopt(&self, catalog: &Catalog) -> bool {
-        let kinds = [
-            Kind::Policy,
-            Kind::Role,
-            Kind::User,
-            Kind::Template,
-            Kind::Group,
-        ];
-        let mark = kinds.map(|kind| {
-            let matters = kind != Kind::Group || catalog.has_group_policies();
-            let all = catalog.list(kind, None).take_while(|_| matters);
-            all.fold((0, 0), |(count, sum), (_, one)| {
-                (count + 1, sum + one.revision)
-            })
-        });
-        if mark == self.catalogued.read().mark {
+        let before = Arc::clone(&self.catalogued.read());
+        let Some(adopted) = before.next(catalog).map(Arc::new) else {
             return false;
-        }
-        let adopted = Arc::new(Catalogued::read(catalog, mark));
-        let before = std::mem::replace(&mut *self.catalogued.write(), Arc::clone(&adopted));
-        let replaced = before.users.iter().filter(|(name, old)| {
-            let new = adopted.users.get(*name);
-            new.is_some_and(|new| new.password != old.password)
+        };
+        *self.catalogued.write() = Arc::clone(&adopted);
+        let changed = catalog.changed_since(&before.source, Kind::User);
+        let replaced = changed.iter().filter(|name| {
+            let both = before.users.get(name).zip(adopted.users.get(name));
+            both.is_some_and(|(old, new)| new.password != old.password)
                 && !self.users.contains_key(name.as_str())
         });
-        let replaced = replaced.map(|(name, _)| name.as_str().to_owned());
+        let replaced = replaced.map(|name| name.as_str().to_owned());
         self.replaced.lock().extend(replaced);
         true
     }
@@ -201,50 +189,99 @@ impl Rulebook {
 }
 
 impl Catalogued {
-    fn read(catalog: &Catalog, mark: [(usize, u64); 5]) -> Self {
-        // One for devices only is none for apps.
-        let all_for = |subject| {
-            let policies = catalog.list(Kind::Policy, None);
-            policies.filter_map(move |(name, policy)| {
-                let document = Kind::Policy.shown(&policy.spec);
-                let policy = Policy::parse_for(&document, subject).ok()?;
-                Some((name.clone(), policy))
-            })
+    /// The state for a later catalog, or `None` if nothing differs. Reads only the resources that changed.
+    fn next(&self, catalog: &Catalog) -> Option<Self> {
+        let changed = |kind| catalog.changed_since(&self.source, kind);
+        let (policies, mut roles, mut users) = (
+            changed(Kind::Policy),
+            changed(Kind::Role),
+            changed(Kind::User),
+        );
+        let has_groups = catalog.has_group_policies() || !self.of_groups.is_empty();
+        let groups = if has_groups {
+            changed(Kind::Group)
+        } else {
+            BTreeSet::new()
         };
-        let device = Name::parse(OF_DEVICES).ok();
-        let device = device.and_then(|name| catalog.get(Kind::Policy, &name).cloned());
-        let device = device.map(|device| Kind::Policy.shown(&device.spec).into_owned());
-        let groups = catalog
-            .list(Kind::Group, None)
-            .take_while(|_| catalog.has_group_policies());
-        let of_groups = groups.map(|(name, _)| (name.clone(), catalog.policies_of_group(name)));
-        let mut known = Self {
-            of_groups: of_groups
-                .filter(|(_, policies)| !policies.is_empty())
-                .collect(),
-            mark,
-            device: device.and_then(|document| Policy::parse(&document).ok()),
-            policies: all_for(Subject::App).collect(),
-            attachable: may_attach(catalog).then(|| all_for(Subject::Device).collect()),
+        let may_attach = may_attach(catalog);
+        if may_attach == self.attachable.is_some()
+            && [&policies, &roles, &users, &groups]
+                .iter()
+                .all(|names| names.is_empty())
+        {
+            return None;
+        }
+        let parse = |name: &Name, subject| {
+            let document = Kind::Policy.shown(&catalog.get(Kind::Policy, name)?.spec);
+            Policy::parse_for(&document, subject).ok()
+        };
+        let all_for_devices = || {
+            let all = catalog.list(Kind::Policy, None);
+            all.filter_map(|(name, _)| Some((name.clone(), parse(name, Subject::Device)?)))
+                .collect()
+        };
+        let mut next = Self {
+            source: catalog.clone(),
+            device: self.device.clone(),
+            policies: self.policies.clone(),
+            attachable: may_attach.then(|| self.attachable.clone().unwrap_or_else(all_for_devices)),
+            of_groups: self.of_groups.clone(),
             unions: Mutex::default(),
-            users: BTreeMap::new(),
+            users: self.users.clone(),
         };
-        let users = catalog.list(Kind::User, None);
-        let users = users.map(|(name, user)| (name, User::of(user)));
-        let users = users.filter(|(_, user)| !user.is_disabled);
-        let users = users.map(|(name, user)| {
-            let roles = user.roles.iter();
-            let roles = roles.filter_map(|role| catalog.get(Kind::Role, role));
-            let policies = roles.filter_map(|role| known.policies.get(&policy_of_role(role)?));
-            let policies: Vec<_> = policies.cloned().collect();
-            let account = Account {
-                password: user.password.map(Arc::from),
-                policy: (!policies.is_empty()).then(|| Policy::merge(policies)),
-            };
-            (name.clone(), account)
-        });
-        known.users = users.collect();
-        known
+        let users_of = |kind, name: &Name, wanted| {
+            let all = catalog
+                .users(kind, name)
+                .filter(|(kind, _)| *kind == wanted);
+            all.map(|(_, name)| name.clone()).collect::<Vec<_>>()
+        };
+        for name in &policies {
+            // A policy for devices only is none for apps.
+            next.policies.set(name, parse(name, Subject::App));
+            if let Some(attachable) = &mut next.attachable {
+                attachable.set(name, parse(name, Subject::Device));
+            }
+            if name.as_str() == OF_DEVICES {
+                next.device = parse(name, Subject::Device);
+            }
+            roles.extend(users_of(Kind::Policy, name, Kind::Role));
+        }
+        users.extend(
+            roles
+                .iter()
+                .flat_map(|role| users_of(Kind::Role, role, Kind::User)),
+        );
+        for name in &users {
+            let account = next.account(name);
+            next.users.set(name, account);
+        }
+        for group in &groups {
+            next.follow_group(group);
+        }
+        Some(next)
+    }
+
+    fn account(&self, name: &Name) -> Option<Account> {
+        let user = User::of(self.source.get(Kind::User, name)?);
+        let roles = user
+            .roles
+            .iter()
+            .filter_map(|role| self.source.get(Kind::Role, role));
+        let policies = roles.filter_map(|role| self.policies.get(&policy_of_role(role)?));
+        let policies: Vec<_> = policies.cloned().collect();
+        (!user.is_disabled).then(|| Account {
+            password: user.password.map(Arc::from),
+            policy: (!policies.is_empty()).then(|| Policy::merge(policies)),
+        })
+    }
+
+    /// Updates the policies of a group and of the groups below it.
+    fn follow_group(&mut self, group: &Name) {
+        for name in self.source.below(group, true).iter().chain([group]) {
+            let policies = self.source.policies_of_group(name);
+            self.of_groups
+                .set(name, (!policies.is_empty()).then_some(policies));
+        }
     }
 
     fn named(&self, name: &str) -> Option<Policy> {

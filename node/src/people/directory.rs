@@ -1,7 +1,7 @@
 //! The cache of users, API tokens and sessions: everybody there is and what proves who they are, in memory: a copy of the catalog that can be asked by the hash of a secret.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -15,6 +15,7 @@ use tokio::{sync::watch, time::timeout};
 use umbel_core::{
     access::Rights,
     catalog::{Catalog, Kind, Name, Resource, Session, Token, User},
+    shared_map::SharedMap,
     time::Timestamp,
 };
 use umbel_http::guard::{Principal, Proof};
@@ -103,15 +104,18 @@ pub(super) enum Proven {
 }
 
 /// Everything, as of one revision of the catalog.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Known {
-    mark: Mark,
-    pub(super) people: BTreeMap<Name, Person>,
-    pub(super) passes: BTreeMap<Name, Arc<Pass>>,
-    pub(super) visits: BTreeMap<Name, Arc<Visit>>,
-    proofs: HashMap<Digest, Proven>,
+    /// The catalog that it was read from.
+    source: Catalog,
+    /// Roles, and the groups that these may name.
+    roles: Catalog,
+    pub(super) people: SharedMap<Name, Person>,
+    pub(super) passes: SharedMap<Name, Arc<Pass>>,
+    pub(super) visits: SharedMap<Name, Arc<Visit>>,
+    proofs: SharedMap<Digest, Proven>,
     /// Users by who they are to an identity provider, and whether they are kept out.
-    pub(super) identities: HashMap<(String, String), (Name, bool)>,
+    pub(super) identities: SharedMap<(String, String), (Name, bool)>,
 }
 
 impl Known {
@@ -120,97 +124,145 @@ impl Known {
     }
 }
 
-/// Tells one state of the kinds that matter here from the next: how many there are, and the sum of their revisions, none of
-/// which is used twice. The last one is for groups with a query: rights may name them.
-type Mark = [(usize, u64); 5];
-
-fn mark(catalog: &Catalog) -> Mark {
-    let all = |kind| sum(catalog.list(kind, None));
-    [
-        all(Kind::Role),
-        all(Kind::User),
-        all(Kind::Token),
-        all(Kind::Session),
-        sum(catalog.groups_with_query()),
-    ]
-}
-
-fn sum<'a>(all: impl Iterator<Item = (&'a Name, &'a Arc<Resource>)>) -> (usize, u64) {
-    all.fold((0, 0), |(count, sum), (_, one)| {
-        (count + 1, sum + one.revision)
-    })
-}
-
-/// What is read of the catalog, so that nobody waits while it is made sense of.
-struct Extract {
-    mark: Mark,
-    /// Roles, and the groups that these may name.
-    roles: Catalog,
-    users: Vec<(Name, Arc<Resource>)>,
-    tokens: Vec<(Name, Arc<Resource>)>,
-    sessions: Vec<(Name, Arc<Resource>)>,
-}
-
-impl Extract {
-    fn of(catalog: &Catalog) -> Self {
-        let all = |kind| {
-            let all = catalog.list(kind, None);
-            let all = all.map(|(name, one)| (name.clone(), Arc::clone(one)));
-            all.collect()
-        };
-        let mut roles = Catalog::default();
-        for (name, role) in catalog.list(Kind::Role, None) {
-            roles.put(Kind::Role, name, Some(role.as_ref().clone()));
-        }
-        for (name, group) in catalog.groups_with_query() {
-            roles.put(Kind::Group, name, Some(group.as_ref().clone()));
-        }
-        Self {
-            mark: mark(catalog),
-            roles,
-            users: all(Kind::User),
-            tokens: all(Kind::Token),
-            sessions: all(Kind::Session),
-        }
-    }
-
-    fn read(self, before: &Known) -> Known {
-        let mut known = Known {
-            mark: self.mark,
-            ..Known::default()
-        };
-        let mut of_roles = BTreeMap::<Vec<Name>, Arc<Rights>>::new();
-        for (name, user) in &self.users {
-            let user = User::of(user);
-            let rights = of_roles.entry(user.roles).or_insert_with_key(|roles| {
-                let rights = Rights::of_roles(&self.roles, roles);
-                Arc::new(rights)
-            });
-            let person = Person {
-                rights: Arc::clone(rights),
-                password: user.password.map(Arc::from),
-                is_signed_on: user.identity.is_some(),
-            };
-            if let Some(identity) = user.identity {
-                let user = (name.clone(), user.is_disabled);
-                known.identities.insert(identity, user);
-            }
-            if !user.is_disabled {
-                known.people.insert(name.clone(), person);
-            }
-        }
-        for (name, token) in &self.tokens {
-            let used = before.passes.get(name).map(|pass| pass.used.clone());
-            known.add_token(name, token, &self.roles, used.unwrap_or_default());
-        }
-        for (name, session) in &self.sessions {
-            known.add_session(name, session);
-        }
-        known
-    }
-}
-
 impl Known {
+    /// The state for a later catalog, or `None` if nothing differs. Reads only what the changes affect.
+    fn next(&self, catalog: &Catalog) -> Option<Self> {
+        let changed = |kind| catalog.changed_since(&self.source, kind);
+        let roles = changed(Kind::Role);
+        let groups = catalog
+            .dynamic_groups()
+            .changed_since(self.source.dynamic_groups());
+        let [mut users, mut tokens, mut sessions] =
+            [Kind::User, Kind::Token, Kind::Session].map(changed);
+        if [&roles, &groups, &users, &tokens, &sessions]
+            .iter()
+            .all(|names| names.is_empty())
+        {
+            return None;
+        }
+        let mut next = Self {
+            source: catalog.clone(),
+            ..self.clone()
+        };
+        for name in &roles {
+            next.roles.put(
+                Kind::Role,
+                name,
+                catalog
+                    .get(Kind::Role, name)
+                    .map(|one| one.as_ref().clone()),
+            );
+        }
+        for name in &groups {
+            next.roles.put(
+                Kind::Group,
+                name,
+                catalog
+                    .dynamic_groups()
+                    .get(name)
+                    .map(|one| one.as_ref().clone()),
+            );
+        }
+        let holders = |kind, names: &BTreeSet<Name>, wanted| -> Vec<Name> {
+            // Any scope may name a group.
+            if !groups.is_empty() {
+                return catalog
+                    .list(wanted, None)
+                    .map(|(name, _)| name.clone())
+                    .collect();
+            }
+            let all = names.iter().flat_map(|name| catalog.users(kind, name));
+            all.filter(|(kind, _)| *kind == wanted)
+                .map(|(_, name)| name.clone())
+                .collect()
+        };
+        users.extend(holders(Kind::Role, &roles, Kind::User));
+        tokens.extend(holders(Kind::Role, &roles, Kind::Token));
+        tokens.extend(holders(Kind::User, &users, Kind::Token));
+        sessions.extend(holders(Kind::User, &users, Kind::Session));
+        next.forget(&self.source, [&users, &tokens, &sessions]);
+        let current = |kind, names: BTreeSet<Name>| {
+            names
+                .into_iter()
+                .filter_map(move |name| Some((catalog.get(kind, &name)?, name)))
+        };
+        let mut of_roles = BTreeMap::new();
+        for (user, name) in current(Kind::User, users) {
+            next.add_user(&name, user, &mut of_roles);
+        }
+        for (token, name) in current(Kind::Token, tokens) {
+            let used = self.passes.get(&name).map(|pass| pass.used.clone());
+            next.add_token(&name, token, &next.roles.clone(), used.unwrap_or_default());
+        }
+        for (session, name) in current(Kind::Session, sessions) {
+            next.add_session(&name, session);
+        }
+        Some(next)
+    }
+
+    /// Removes what these users, tokens and sessions of an earlier catalog have added.
+    fn forget(&mut self, earlier: &Catalog, [users, tokens, sessions]: [&BTreeSet<Name>; 3]) {
+        let mut secrets = Vec::new();
+        for name in users {
+            self.people.set(name, None);
+            if let Some(identity) = earlier
+                .get(Kind::User, name)
+                .and_then(|user| User::of(user).identity)
+                && self
+                    .identities
+                    .get(&identity)
+                    .is_some_and(|(owner, _)| owner == name)
+            {
+                self.identities.set(&identity, None);
+            }
+        }
+        for name in tokens {
+            self.passes.set(name, None);
+            secrets.extend(
+                earlier
+                    .get(Kind::Token, name)
+                    .and_then(|token| Token::of(token)?.secret),
+            );
+        }
+        for visit in sessions
+            .iter()
+            .filter_map(|name| self.visits.set(name, None))
+        {
+            secrets.extend(
+                [&visit.session.previous, &visit.session.secret]
+                    .into_iter()
+                    .flatten()
+                    .cloned(),
+            );
+        }
+        for hash in secrets.iter().filter_map(|secret| of_hex(secret)) {
+            self.proofs.set(&hash, None);
+        }
+    }
+
+    /// Users with the same roles share their permissions through `of_roles`.
+    fn add_user(
+        &mut self,
+        name: &Name,
+        resource: &Resource,
+        of_roles: &mut BTreeMap<Vec<Name>, Arc<Rights>>,
+    ) {
+        let user = User::of(resource);
+        let rights = of_roles
+            .entry(user.roles)
+            .or_insert_with_key(|roles| Arc::new(Rights::of_roles(&self.roles, roles)));
+        let person = Person {
+            rights: Arc::clone(rights),
+            password: user.password.map(Arc::from),
+            is_signed_on: user.identity.is_some(),
+        };
+        if let Some(identity) = user.identity {
+            self.identities
+                .set(&identity, Some((name.clone(), user.is_disabled)));
+        }
+        self.people.set(name, (!user.is_disabled).then_some(person));
+    }
+
     fn add_token(&mut self, name: &Name, resource: &Resource, roles: &Catalog, used: Used) {
         let Some(token) = Token::of(resource) else {
             return;
@@ -245,9 +297,10 @@ impl Known {
                 .map(String::into_boxed_str),
         });
         if let Some(hash) = token.secret.as_deref().and_then(of_hex) {
-            self.proofs.insert(hash, Proven::Pass(Arc::clone(&pass)));
+            self.proofs
+                .set(&hash, Some(Proven::Pass(Arc::clone(&pass))));
         }
-        self.passes.insert(name.clone(), pass);
+        self.passes.set(name, Some(pass));
     }
 
     fn add_session(&mut self, name: &Name, resource: &Resource) {
@@ -272,10 +325,11 @@ impl Known {
         for (hash, is_old) in secrets {
             if let Some(hash) = hash {
                 let visit = Arc::clone(&visit);
-                self.proofs.insert(hash, Proven::Visit { visit, is_old });
+                self.proofs
+                    .set(&hash, Some(Proven::Visit { visit, is_old }));
             }
         }
-        self.visits.insert(name.clone(), visit);
+        self.visits.set(name, Some(visit));
     }
 }
 
@@ -314,14 +368,10 @@ impl Directory {
 
     /// Takes in what the catalog says now, as of this revision or a later one.
     pub(super) fn refresh(&self, revision: u64, read: impl Fn(&mut dyn FnMut(&Catalog))) {
-        let before = self.known();
-        let mut extract = None;
-        read(&mut |catalog| {
-            extract = (mark(catalog) != before.mark).then(|| Extract::of(catalog));
-        });
-        if let Some(extract) = extract {
-            let known = Arc::new(extract.read(&before));
-            *self.known.write() = known;
+        let mut snapshot = Catalog::default();
+        read(&mut |catalog| snapshot = catalog.clone());
+        if let Some(known) = self.known().next(&snapshot) {
+            *self.known.write() = Arc::new(known);
             self.changes.send_modify(|changes| *changes += 1);
         }
         self.revision.send_replace(revision);

@@ -122,7 +122,7 @@ impl Gatekeeper for People {
             // It will be written down, so the cluster has to be there anyway; and a user may have been made a moment ago.
             self.catch_up().await?;
             let user = Name::parse(&login.name).ok();
-            let user = user.filter(|user| self.directory.known().people.contains_key(user));
+            let user = user.filter(|user| self.directory.known().people.get(user).is_some());
             let password = user.as_ref().and_then(|user| self.password_of(user));
             self.check(&login.name, login.password, login.address)
                 .await?;

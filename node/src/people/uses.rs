@@ -34,7 +34,7 @@ pub(super) async fn note(
 ) -> Timestamp {
     let (known, mut last) = (directory.known(), since);
     let mut due: Vec<(Name, Timestamp)> = Vec::new();
-    for (token, pass) in &known.passes {
+    for (token, pass) in known.passes.iter() {
         let Some(used) = pass.used.last().filter(|used| *used >= since) else {
             continue;
         };
