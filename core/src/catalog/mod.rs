@@ -30,6 +30,7 @@ mod policy;
 mod profile;
 mod role;
 mod rollout;
+mod room;
 pub mod sealed;
 mod secret;
 mod session;
