@@ -95,6 +95,28 @@ impl Asker {
     }
 }
 
+/// Identifies the caller again from a current catalog, if its secret is unknown or may have been withdrawn.
+async fn confirmed(
+    guard: &Guard,
+    asker: Asker,
+    parts: &Parts,
+    (is_throttled, is_diagnostic): (bool, bool),
+) -> Asker {
+    // Asking the cluster costs more than a look into memory: never more often than requests may come.
+    let is_unknown = asker.why_not.is_some() && !asker.is_far && shows_secret(&parts.headers);
+    let current = if is_unknown && !is_throttled {
+        guard.gatekeeper.catch_up().await
+    } else if !is_diagnostic && matches!(asker.principal.by, Proof::Token(_) | Proof::Session(_)) {
+        guard.gatekeeper.confirm().await
+    } else {
+        return asker;
+    };
+    match current {
+        Ok(()) => guard.who(parts).await,
+        Err(why) => Asker::nobody(Some(why)),
+    }
+}
+
 /// Finds out who asks, and lets everybody pass: a wrong proof is refused where one is needed.
 pub(super) async fn recognise(
     State((guard, backend)): State<(Guard, Arc<dyn Backend>)>,
@@ -103,21 +125,15 @@ pub(super) async fn recognise(
 ) -> Response {
     let (mut parts, body) = request.into_parts();
     let is_diagnostic = parts.method == "GET" && DIAGNOSTIC.contains(&parts.uri.path());
-    let mut asker = guard.who(&parts).await;
+    let asker = guard.who(&parts).await;
     let left = guard.count(&asker, &parts);
-    // Asking the cluster costs more than a look into memory: never more often than requests may come.
-    let is_unknown = asker.why_not.is_some() && !asker.is_far && shows_secret(&parts.headers);
-    if is_unknown && !matches!(left, Some(Err(_))) {
-        asker = match guard.gatekeeper.catch_up().await {
-            Ok(()) => guard.who(&parts).await,
-            Err(why) => Asker::nobody(Some(why)),
-        };
-    } else if !is_diagnostic && matches!(asker.principal.by, Proof::Token(_) | Proof::Session(_)) {
-        asker = match guard.gatekeeper.confirm().await {
-            Ok(()) => guard.who(&parts).await,
-            Err(why) => Asker::nobody(Some(why)),
-        };
-    }
+    let asker = confirmed(
+        &guard,
+        asker,
+        &parts,
+        (matches!(left, Some(Err(_))), is_diagnostic),
+    );
+    let mut asker = asker.await;
     let credential = Credential::of(&guard, &asker, &parts).filter(|_| !is_diagnostic);
     let _share = match share_of_device(&asker, &parts) {
         Ok(share) => share,
