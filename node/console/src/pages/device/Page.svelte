@@ -41,6 +41,9 @@
     {#if device.value}
       <Presence state={device.value.state} />
       {#if device.value.flapping}<span class="chip warn">flapping</span>{/if}
+      {#if device.value.blocked_until}
+        <span class="chip bad">blocked until {device.value.blocked_until.slice(0, 10)}</span>
+      {/if}
       {#if device.value.maintenance}<span class="chip info">in maintenance</span>{/if}
     {/if}
   {/snippet}

@@ -48,7 +48,8 @@
             {const text = $derived(column.text(device))}
             {#if name === 'state'}
               <td>
-                {#if device.maintenance}<Status tone="idle" label="maintenance" />
+                {#if device.blocked_until}<Status tone="bad" label="blocked" />
+                {:else if device.maintenance}<Status tone="idle" label="maintenance" />
                 {:else if device.flapping}<Status tone="warn" label="flapping" />
                 {:else}<Presence state={device.state} />{/if}
               </td>
