@@ -329,6 +329,7 @@ mod tests {
             app: None,
             users: users.collect(),
             catalogued: RwLock::default(),
+            replaced: Mutex::default(),
         }
     }
 

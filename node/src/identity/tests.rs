@@ -19,7 +19,7 @@ use umbel_http::Identify;
 use umbel_pki::{Authority, CLOCK_SKEW, load_certificates};
 
 use umbel_actors::ports::BoxFuture;
-use umbel_mqtt::authenticate::{Authenticator as _, Known, Standing};
+use umbel_mqtt::authenticate::{Authenticator, Known, Standing};
 
 use super::*;
 
