@@ -24,8 +24,12 @@ fn issue(ca: &Signer) -> (CertificateDer<'static>, String) {
         .issue_device(&DeviceId::parse("door").unwrap(), DAY, now())
         .unwrap();
     let signed = SignedDer::parse(&leaf.der).unwrap();
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "the method is not generic over both lifetimes"
+    )]
     let fields = yasna::parse_der(&signed.content, |all| {
-        all.collect_sequence_of(yasna::BERReader::read_der)
+        all.collect_sequence_of(|one| one.read_der())
     });
     let content = sequence(&fields.unwrap()[1..7].concat());
     let signature = ca.issuer().key().sign(&content).unwrap();
