@@ -61,7 +61,7 @@ fn a_revoked_device_is_out_of_every_node_and_a_node_that_was_away_lets_it_in_no_
         let done = revoke(&cluster, 0, &["--device", "cam-1"]);
         (done.code == Some(0)).then_some(done)
     });
-    assert!(done.error.contains("thrown out: cam-1"), "{done:?}");
+    assert!(done.error.contains("disconnected: cam-1"), "{done:?}");
     assert!(epoch(&cluster, "cam-1").is_none());
     let again = revoke(&cluster, 0, &["--device", "cam-1"]);
     assert_eq!(

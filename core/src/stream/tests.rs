@@ -319,7 +319,7 @@ fn senml_is_resolved_against_its_base_fields() {
         ),
         (
             r#"[{"n":"a","v":1,"x_":1}]"#,
-            "`x_` is a must-understand field",
+            "`x_` is a must-understand field that is not supported",
         ),
         (
             r#"[{"n":"a","v":"x"}]"#,

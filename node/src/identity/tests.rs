@@ -265,7 +265,7 @@ async fn a_client_without_a_name_of_its_own_gets_the_one_of_its_certificate() {
         assert!(identity.policy.may_connect(&identity.client));
     }
     let why = refusal(house.connect("own", "kettle", &lamp).await);
-    assert!(why.contains("that of lamp"), "{why}");
+    assert!(why.contains("belongs to lamp"), "{why}");
     // A shared certificate names nobody.
     let cameras = house.issue("cameras", NOW);
     let nameless = house.connect("fleet", "", &cameras).await;
@@ -373,7 +373,7 @@ async fn a_certificate_that_names_no_device_is_whose_somebody_said() {
     house.access.attach(Arc::new(Listed("lamp")));
     assert!(house.connect("own", "lamp", &chain).await.is_ok());
     let why = refusal(house.connect("own", "kettle", &chain).await);
-    assert!(why.contains("that of lamp"), "{why}");
+    assert!(why.contains("belongs to lamp"), "{why}");
 }
 
 /// Says what a certificate has, and counts who asks.

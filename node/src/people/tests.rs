@@ -219,6 +219,8 @@ async fn who_logs_in_is_known_until_the_session_ends() {
 async fn a_session_ends_everywhere_with_its_user_with_the_password_and_when_somebody_says_so() {
     let house = House::new();
     let spec = user(r#""admin""#);
+    // Otherwise Anna is the last administrator, who cannot be disabled.
+    house.put(Kind::User, "ben", &spec).await.unwrap();
     house.put(Kind::User, "anna", &spec).await.unwrap();
     let endings: [(&str, Verb); 3] = [
         ("kept out", Verb::Merge(r#"{"disabled":true}"#.to_owned())),

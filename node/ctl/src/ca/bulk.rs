@@ -228,7 +228,7 @@ mod tests {
             "6 the device is in the list twice",
             "7 ",
             "8 unknown field `name`",
-            "9 it is no certificate signing request",
+            "9 it is not a certificate signing request",
             "10 the row has neither `id` nor `csr`",
         ];
         assert_eq!(shown.len(), begins.len(), "{shown:?}");

@@ -185,7 +185,7 @@ pub(super) async fn run(
             } else {
                 change(client, which.id.as_deref(), "revoke").await?
             };
-            Ok(thrown_out(&done, style))
+            Ok(revoked(&done, (until, block), style))
         },
         CertificateCommand::Deactivate { id } => {
             let done = change(client, Some(&id), "deactivate").await?;
@@ -374,6 +374,16 @@ fn revocation(until: Option<Timestamp>, block: bool) -> Value {
     json!({ "until": until.map(Timestamp::rfc3339) })
 }
 
+fn revoked(done: &Value, (until, block): (Option<Timestamp>, bool), style: Style) -> Printed {
+    let mut printed = thrown_out(done, style);
+    let end = until.map(|until| format!("until {}", until.rfc3339()));
+    let end = end.or_else(|| block.then(|| "as long as its certificates are valid".to_owned()));
+    if let Some(end) = end.filter(|_| !style.is_json) {
+        printed.out = format!("the device is blocked {end}\n");
+    }
+    printed
+}
+
 /// What came of a change: what it was done to, and who went.
 fn thrown_out(done: &Value, style: Style) -> Printed {
     let names = |member: &str| -> Vec<String> {
@@ -386,7 +396,7 @@ fn thrown_out(done: &Value, style: Style) -> Printed {
         .collect();
     let (gone, left) = (names("disconnected"), names("remaining"));
     if !gone.is_empty() {
-        lines.push(format!("thrown out: {}", gone.join(", ")));
+        lines.push(format!("disconnected: {}", gone.join(", ")));
     }
     if !left.is_empty() {
         let left = left.join(", ");

@@ -66,6 +66,9 @@ pub(crate) struct StreamSpec {
     /// A JSON pointer to the time of the measurement: RFC 3339, or Unix time in any unit from seconds to nanoseconds.
     #[schema(required = false, example = "/timestamp")]
     time_pointer: String,
+    /// The IANA time zone of timestamps without an offset. Default: UTC.
+    #[schema(required = false, example = "Europe/Berlin")]
+    time_zone: String,
     /// For `hex` and `base64`: a JSON pointer to the frame, if the payload is JSON.
     #[schema(required = false, example = "/data")]
     frame_pointer: String,
