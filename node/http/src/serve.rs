@@ -46,8 +46,8 @@ use seats::Seats;
 const ALPN: [&[u8]; 2] = [b"x-amzn-http-ca", b"http/1.1"];
 /// A fresh accept after one that failed, for example for want of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long a new connection waits for the slot of an evicted one.
-const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a new connection waits for the slot of an evicted one, before another is evicted.
+const EVICTION_TIMEOUT: Duration = Duration::from_millis(100);
 /// hyper cannot do with a smaller buffer.
 const BUFFER_BYTES_MIN: usize = 8192;
 
@@ -279,13 +279,17 @@ async fn accept(listener: TcpListener, door: Arc<Door>, slots: Arc<Semaphore>) {
 
 /// A slot for a new connection. A full listener takes it from a caller that is above its quota.
 async fn slot(slots: &Arc<Semaphore>, seats: &Seats, quota: usize) -> Option<OwnedSemaphorePermit> {
-    let free = Arc::clone(slots).try_acquire_owned().ok();
-    if free.is_some() || !seats.evict(quota) {
-        return free;
+    loop {
+        let free = Arc::clone(slots).try_acquire_owned().ok();
+        if free.is_some() || !seats.evict(quota).await {
+            return free;
+        }
+        let freed = timeout(EVICTION_TIMEOUT, Arc::clone(slots).acquire_owned());
+        if let Ok(slot) = freed.await {
+            umbel_actors::metrics::quota_exceeded(Quota::Connections);
+            return slot.ok();
+        }
     }
-    umbel_actors::metrics::quota_exceeded(Quota::Connections);
-    let freed = timeout(EVICTION_TIMEOUT, Arc::clone(slots).acquire_owned());
-    freed.await.ok()?.ok()
 }
 
 async fn connection(door: &Door, stream: TcpStream, address: SocketAddr, seat: &Seat) {

@@ -7,7 +7,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::{sync::Notify, time::Instant};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep_until},
+};
 
 /// A younger connection is never closed. Otherwise, in a storm of connects from one address, no handshake would finish.
 const AGE_MIN: Duration = Duration::from_secs(1);
@@ -49,22 +52,32 @@ impl Seats {
         }))
     }
 
-    /// Closes the oldest connection of a caller that has more than `quota`. Returns whether there was one.
-    pub(super) fn evict(&self, quota: usize) -> bool {
-        let mut all = self.0.lock();
+    /// Closes the oldest connection of a caller that has more than `quota`. Returns whether there was one. If that connection
+    /// is too young, this waits: new connections then queue in the kernel instead of being refused.
+    pub(super) async fn evict(&self, quota: usize) -> bool {
+        let Some((number, since)) = self.oldest_above(quota) else {
+            return false;
+        };
+        if since.elapsed() < AGE_MIN {
+            sleep_until(since + AGE_MIN).await;
+        }
+        // It may have closed meanwhile, or turned out to belong to another caller.
+        let victim = self.oldest_above(quota).filter(|(now, _)| *now == number);
+        if let Some(entry) = victim.and_then(|_| self.0.lock().remove(&number)) {
+            entry.evicted.notify_one();
+        }
+        true
+    }
+
+    fn oldest_above(&self, quota: usize) -> Option<(u64, Instant)> {
+        let all = self.0.lock();
         let mut counts = HashMap::<&str, usize>::new();
         for entry in all.values() {
             *counts.entry(&entry.caller).or_default() += 1;
         }
         let is_over = |entry: &Entry| counts.get(&*entry.caller).is_some_and(|n| *n > quota);
         let oldest = all.iter().find(|(_, entry)| is_over(entry));
-        let oldest = oldest.filter(|(_, entry)| entry.since.elapsed() >= AGE_MIN);
-        let number = oldest.map(|(number, _)| *number);
-        let entry = number.and_then(|number| all.remove(&number));
-        entry.is_some_and(|entry| {
-            entry.evicted.notify_one();
-            true
-        })
+        oldest.map(|(number, entry)| (*number, entry.since))
     }
 }
 
@@ -98,9 +111,9 @@ mod tests {
         let seats = Seats::default();
         let all = [0, 1, 2, 3].map(|number| seats.add(number, "address"));
         all[0].assign(&"anna".into());
-        assert!(!seats.evict(2), "new connections get time for a handshake");
-        tokio::time::advance(AGE_MIN).await;
-        assert!(seats.evict(2) && !seats.evict(2));
+        let began = Instant::now();
+        assert!(seats.evict(2).await && !seats.evict(2).await);
+        assert!(began.elapsed() >= AGE_MIN, "time for a handshake");
         let evicted = all.map(|seat| seat.evicted().now_or_never().is_some());
         assert_eq!(evicted, [false, true, false, false]);
     }
