@@ -24,6 +24,9 @@ fn a_list_goes_on_where_its_killed_owner_left_it() {
         list,
         r#"{"additions":[{"user_id":"a"},{"user_id":"b"}]}"#,
     );
+    eventually("the device has version 2", || {
+        node.get("/api/v1/enrollments/sync?list=badges&device_id=door")
+    });
     write(node, "POST", list, r#"{"removals":["a"]}"#);
     cluster.node_mut(owner).kill();
     let node = cluster.node(others[1]);

@@ -144,7 +144,8 @@ pub fn compare(page: &str) -> (usize, BTreeSet<String>) {
                 if ["job", "instance"].contains(&label.as_str()) {
                     continue;
                 }
-                let wanted = if is_exact {
+                // A rule has series only for groups with devices.
+                let wanted = if is_exact && label != "rule" {
                     format!("{label}=\"{value}\"")
                 } else {
                     format!("{label}=\"")

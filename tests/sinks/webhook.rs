@@ -316,7 +316,7 @@ fn a_secret_is_never_shown_or_stored_plain_and_goes_nowhere_else() {
     ] {
         let refused = api.send("PATCH", "sinks/hook", &change);
         assert!(
-            refused.text().contains("give `authorization` again"),
+            refused.text().contains("set `authorization` again"),
             "{}",
             refused.text()
         );

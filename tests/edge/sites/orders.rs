@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use umbel_tests::Member;
 
-use super::{Pair, get, write};
+use super::{Pair, done, get, write};
 
 fn joined() -> Pair {
     let pair = Pair::start();
@@ -54,9 +54,14 @@ fn the_cloud_judges_a_sites_box_by_the_content_of_the_list() {
     let pair = joined();
     let (site, cloud) = (pair.site(), pair.cloud());
     // The site counts three versions, and the cloud two.
-    for (person, gate) in [("a", 1), ("a", 2), ("b", 3)] {
+    for (person, number) in [("a", 0.1), ("a", 0.2), ("b", 0.3)] {
         let path = format!("sites/hq/enrollments/{person}");
-        write(site, "PUT", &path, &json!({"data": {"gate": gate}}));
+        write(
+            site,
+            "PUT",
+            &path,
+            &json!({"embedding": vec![number; 128], "model": "ArcFace"}),
+        );
     }
     get(site, "enrollments/sync?device_id=box");
     pair.sync();
@@ -81,19 +86,14 @@ fn a_new_machine_corrects_presence_and_keeps_the_old_ca_trusted() {
     post(pair.site(), "/api/v1/devices/box/heartbeat", &json!({}));
     pair.sync();
     assert_eq!(get(pair.cloud(), "devices/box")["state"], "online");
-    let old = get(pair.cloud(), "authorities/site-link-hq")["spec"]["certificate"].clone();
-    assert!(old.is_string());
+    let shown = done(pair.cloud(), "umbel ctl get authority site-link-hq -o json");
+    let old = serde_json::from_str::<Value>(&shown).unwrap()["spec"]["certificate"].to_string();
+    assert!(old.contains("BEGIN CERTIFICATE"));
 
     pair.site = umbel_tests::Cluster::with(super::plan(1));
     super::has_authority(pair.site());
     pair.join("");
-    let trusts = |node: &Member| {
-        let all = get(node, "authorities")["items"].clone();
-        all.as_array()
-            .unwrap()
-            .iter()
-            .any(|one| one["spec"]["certificate"] == old)
-    };
+    let trusts = |node: &Member| done(node, "umbel ctl get authorities -o json").contains(&old);
     umbel_tests::eventually("the cloud shows the device as offline", || {
         pair.sync();
         let is_offline = get(pair.cloud(), "devices/box")["state"] == "offline";

@@ -9,7 +9,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Deletes the older events of cameras, with their pictures and recordings. */
+        /** Delete old camera events with their pictures and recordings. */
         post: operations["cleanUpCameraEvents"];
         delete?: never;
         options?: never;
@@ -24,7 +24,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The cameras, in the order of their ids. */
+        /**
+         * List cameras.
+         * @description Sorted by ID.
+         */
         get: operations["listCameras"];
         put?: never;
         post?: never;
@@ -43,7 +46,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Sets the mode. It is sent again whenever the camera connects. */
+        /**
+         * Set the mode of a camera.
+         * @description Umbel resends the mode whenever the camera connects.
+         */
         post: operations["setCameraMode"];
         delete?: never;
         options?: never;
@@ -60,7 +66,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Has a camera start anew. */
+        /** Reboot a camera. */
         post: operations["rebootCamera"];
         delete?: never;
         options?: never;
@@ -75,10 +81,13 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The settings of a camera. */
+        /** Get the settings of a camera. */
         get: operations["getCameraSettings"];
         put?: never;
-        /** Changes some settings and keeps the others. The camera gets all of them, now and whenever it connects. */
+        /**
+         * Update the settings of a camera.
+         * @description Omitted settings keep their values. Umbel sends all settings now and whenever the camera connects.
+         */
         post: operations["changeCameraSettings"];
         delete?: never;
         options?: never;
@@ -93,7 +102,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The events of cameras, the newest first, also those that have not ended. */
+        /**
+         * List camera events.
+         * @description Newest first. Includes events that have not ended.
+         */
         get: operations["listCameraEvents"];
         put?: never;
         post?: never;
@@ -110,7 +122,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The AES-128 key of a recording. */
+        /** Get the AES-128 key of a recording. */
         get: operations["getCameraKey"];
         put?: never;
         post?: never;
@@ -127,7 +139,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The recording of an event as an HLS playlist, in the best resolution that came. */
+        /**
+         * Get the recording of a camera event as an HLS playlist.
+         * @description The playlist uses the highest resolution that was uploaded.
+         */
         get: operations["getCameraPlaylist"];
         put?: never;
         post?: never;
@@ -144,7 +159,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** A segment of a recording, encrypted in CBC mode with an IV of zeros. */
+        /**
+         * Get a segment of a recording.
+         * @description The segment is encrypted in CBC mode with an all-zero IV.
+         */
         get: operations["getCameraSegment"];
         put?: never;
         post?: never;
@@ -161,7 +179,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The picture of an event. */
+        /** Get the thumbnail of a camera event. */
         get: operations["getCameraThumbnail"];
         put?: never;
         post?: never;
@@ -178,10 +196,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listAlertRules"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createAlertRule"];
         delete?: never;
         options?: never;
@@ -196,16 +220,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getAlertRule"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putAlertRule"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteAlertRule"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchAlertRule"];
         trace?: never;
     };
@@ -216,7 +243,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listAlertRuleRevisions"];
         put?: never;
         post?: never;
@@ -233,7 +260,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The alerts that are open and then those that resolved lately, the newest first. */
+        /**
+         * List alerts.
+         * @description Open alerts come first, then recently resolved ones, each newest first.
+         */
         get: operations["listAlerts"];
         put?: never;
         post?: never;
@@ -250,7 +280,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One alert, with its timeline. */
+        /** Get an alert and its timeline. */
         get: operations["getAlert"];
         put?: never;
         post?: never;
@@ -269,7 +299,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Says that somebody sees to an alert: no channel is reminded of it any more. */
+        /**
+         * Acknowledge an alert.
+         * @description Channels receive no more reminders about it.
+         */
         post: operations["acknowledgeAlert"];
         delete?: never;
         options?: never;
@@ -286,9 +319,15 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Keeps the rule and group of an alert quiet for some time, by a silence called `alert-{alert}`. */
+        /**
+         * Silence an alert.
+         * @description Creates a temporary silence named `alert-{alert}` for the rule and group of the alert.
+         */
         post: operations["silenceAlert"];
-        /** Ends the silence of an alert, if that is for its rule and group and for nothing else. */
+        /**
+         * End the silence of an alert.
+         * @description The silence must cover only the rule and group of this alert.
+         */
         delete: operations["unsilenceAlert"];
         options?: never;
         head?: never;
@@ -303,8 +342,9 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Who changed what, and who was refused, the latest first. With `Accept: application/x-ndjson` everything that fits comes as
-         *     one stream, an entry a line; shards that could not be read are named in its last line, `{"missing_shards":[…]}`.
+         * List audit log entries.
+         * @description Lists changes and denied requests, newest first. With `Accept: application/x-ndjson`, the response streams all matching
+         *     entries, one per line. The last line then lists any unreadable shards as `{"missing_shards":[…]}`.
          */
         get: operations["listAudit"];
         put?: never;
@@ -322,10 +362,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listAuthorities"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createAuthority"];
         delete?: never;
         options?: never;
@@ -340,16 +386,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getAuthority"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putAuthority"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteAuthority"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchAuthority"];
         trace?: never;
     };
@@ -360,7 +409,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Who of an authority's devices is refused: a certificate revocation list (RFC 5280), good for a week. */
+        /**
+         * Get the certificate revocation list (CRL) of a CA.
+         * @description The CRL follows RFC 5280 and is valid for one week.
+         */
         get: operations["getAuthorityCrl"];
         put?: never;
         post?: never;
@@ -377,7 +429,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listAuthorityRevisions"];
         put?: never;
         post?: never;
@@ -395,12 +447,16 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Certificates that are known, in the order of their ids. One that nobody spoke of may be good all the same. A page may hold
-         *     fewer than `limit` and still have a `next`.
+         * List registered certificates.
+         * @description Sorted by ID. A certificate can be valid without being registered. A page can have fewer than `limit` items and still have a
+         *     `next` cursor.
          */
         get: operations["listCertificates"];
         put?: never;
-        /** Has a certificate be known that was made elsewhere, or shown by a device. The same again changes nothing. */
+        /**
+         * Register a certificate.
+         * @description Use this for a certificate that was issued elsewhere or presented by a device. Idempotent.
+         */
         post: operations["registerCertificate"];
         delete?: never;
         options?: never;
@@ -415,7 +471,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** How many certificates end in which month. */
+        /** Count certificates by month of expiry. */
         get: operations["countCertificateEnds"];
         put?: never;
         post?: never;
@@ -432,11 +488,14 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One certificate. */
+        /** Get a certificate. */
         get: operations["getCertificate"];
         put?: never;
         post?: never;
-        /** Forgets a certificate that is not active. Until its end it stays refused. */
+        /**
+         * Delete a certificate that is not active.
+         * @description Umbel continues to reject the certificate until it expires.
+         */
         delete: operations["deleteCertificate"];
         options?: never;
         head?: never;
@@ -452,7 +511,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Has a certificate let its device in, for the first time or again. */
+        /** Activate or reactivate a certificate. */
         post: operations["activateCertificate"];
         delete?: never;
         options?: never;
@@ -469,7 +528,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Refuses a certificate until it is activated again, and ends the connections that it opened. */
+        /**
+         * Deactivate a certificate.
+         * @description Closes the connections that use the certificate, and rejects it until you activate it again.
+         */
         post: operations["deactivateCertificate"];
         delete?: never;
         options?: never;
@@ -486,12 +548,15 @@ export interface paths {
         };
         get?: never;
         /**
-         * Gives a policy to a certificate: its device may do what its policies allow together, and nothing else. Connections that it
-         *     opened go on under them.
+         * Attach a policy to a certificate.
+         * @description The device has only the combined permissions of the attached policies. They also apply to open connections.
          */
         put: operations["attachPolicy"];
         post?: never;
-        /** Takes a policy from a certificate. Without any its device may do what all devices may. */
+        /**
+         * Detach a policy from a certificate.
+         * @description If no policy remains, the device has the default permissions of devices.
+         */
         delete: operations["detachPolicy"];
         options?: never;
         head?: never;
@@ -507,7 +572,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Refuses a certificate for ever, on all nodes within a second, and ends the connections that it opened. */
+        /**
+         * Revoke a certificate permanently.
+         * @description All nodes reject the certificate within a second and close the connections that use it.
+         */
         post: operations["revokeCertificate"];
         delete?: never;
         options?: never;
@@ -522,10 +590,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listChannels"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createChannel"];
         delete?: never;
         options?: never;
@@ -540,16 +614,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getChannel"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putChannel"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteChannel"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchChannel"];
         trace?: never;
     };
@@ -560,7 +637,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listChannelRevisions"];
         put?: never;
         post?: never;
@@ -579,7 +656,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Sends a test message through a channel, once, from the node that is asked. Whether it arrived stands in `status`. */
+        /**
+         * Send a test message through a channel.
+         * @description The node that receives the request makes one attempt. `status` shows whether the message was delivered.
+         */
         post: operations["testChannel"];
         delete?: never;
         options?: never;
@@ -594,7 +674,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Clients in id order. A page may hold fewer than `limit` and still have a `next`. */
+        /**
+         * List MQTT clients.
+         * @description Sorted by ID. A page can have fewer than `limit` items and still have a `next` cursor.
+         */
         get: operations["listClients"];
         put?: never;
         post?: never;
@@ -611,13 +694,14 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One client. */
+        /** Get an MQTT client. */
         get: operations["getClient"];
         put?: never;
         post?: never;
         /**
-         * Ends the client's connection. Its session stays unless `clean_session`, its will is published unless
-         *     `prevent_will`; a client that wants to will connect again.
+         * Disconnect an MQTT client.
+         * @description Umbel keeps the session unless you set `clean_session`, and publishes the will unless you set `prevent_will`. The client can
+         *     reconnect.
          */
         delete: operations["kickClient"];
         options?: never;
@@ -632,7 +716,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The cluster in a few numbers. */
+        /** Get a summary of the cluster. */
         get: operations["getCluster"];
         put?: never;
         post?: never;
@@ -649,10 +733,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Everything the cluster holds, as `umbel restore` reads it. The connection breaks if it cannot be brought to its end. */
+        /**
+         * Download a backup of the cluster.
+         * @description `umbel restore` reads this format. If the backup cannot be completed, the server aborts the connection.
+         */
         get: operations["backup"];
         put?: never;
-        /** The same with what opens the keys of authorities, under a passphrase. */
+        /**
+         * Download a backup that can restore CA keys.
+         * @description The backup also contains the key that decrypts the CA keys, protected by a passphrase.
+         */
         post: operations["backupWithKeys"];
         delete?: never;
         options?: never;
@@ -667,7 +757,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** How far the devices of the cluster are with their configurations. */
+        /** Get the progress of configuration delivery. */
         get: operations["getConfigurationProgress"];
         put?: never;
         post?: never;
@@ -687,8 +777,9 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Seals gossip between nodes with a new key. All nodes get it at once, seal with it 10 seconds later, and refuse the old one
-         *     after 10 more: `gossip_key.rotating` of the cluster says how far it is. It goes on by itself.
+         * Rotate the gossip encryption key.
+         * @description All nodes receive the new key immediately, encrypt with it after 10 seconds, and reject the old key after 10 more. The
+         *     rotation runs in the background. `gossip_key.rotating` in the cluster summary shows whether it is still running.
          */
         post: operations["rotateGossipKey"];
         delete?: never;
@@ -704,7 +795,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Every node, those in trouble first. */
+        /**
+         * List nodes.
+         * @description Unhealthy nodes come first.
+         */
         get: operations["listNodes"];
         put?: never;
         post?: never;
@@ -724,8 +818,9 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Moves shards and then clients away from a node, which keeps its copies. It goes on by itself; look at the node to see how
-         *     far it is. For a restart no drain is needed: SIGTERM hands everything over.
+         * Drain a node.
+         * @description Moves shard ownership and then clients to other nodes. The node keeps its replicas. The drain runs in the background, and the
+         *     node's state shows the progress. A restart needs no drain, because a node hands everything over on SIGTERM.
          */
         post: operations["drainNode"];
         delete?: never;
@@ -743,7 +838,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Takes a drained node out of the cluster for ever. Its copies go to other nodes first: it is listed until they have them. */
+        /**
+         * Remove a drained node permanently.
+         * @description The node stays in the list until its replicas have moved to other nodes.
+         */
         post: operations["removeNode"];
         delete?: never;
         options?: never;
@@ -760,7 +858,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Lets a drained node have shards and clients again. */
+        /** Return a drained node to service. */
         post: operations["undrainNode"];
         delete?: never;
         options?: never;
@@ -777,7 +875,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Says how long a node may be away before other nodes get its copies. */
+        /**
+         * Set the delay before an unreachable node is replaced.
+         * @description After this delay, the node's replicas move to other nodes.
+         */
         post: operations["setReplaceAfter"];
         delete?: never;
         options?: never;
@@ -792,7 +893,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Every shard, those in trouble first. */
+        /**
+         * List shards.
+         * @description Unhealthy shards come first.
+         */
         get: operations["listShards"];
         put?: never;
         post?: never;
@@ -811,7 +915,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Makes another of its replicas the owner of a shard. */
+        /** Transfer the ownership of a shard to another replica. */
         post: operations["transferShard"];
         delete?: never;
         options?: never;
@@ -828,7 +932,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Makes a token with which one new node may join. It is shown this one time. */
+        /**
+         * Create a join token.
+         * @description One new node can join with the token. Only this response contains it.
+         */
         post: operations["createJoinToken"];
         delete?: never;
         options?: never;
@@ -843,10 +950,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listCommands"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createCommand"];
         delete?: never;
         options?: never;
@@ -861,16 +974,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getCommand"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putCommand"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteCommand"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchCommand"];
         trace?: never;
     };
@@ -881,7 +997,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listCommandRevisions"];
         put?: never;
         post?: never;
@@ -898,10 +1014,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listConfigurations"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createConfiguration"];
         delete?: never;
         options?: never;
@@ -916,16 +1038,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getConfiguration"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putConfiguration"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteConfiguration"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchConfiguration"];
         trace?: never;
     };
@@ -936,7 +1061,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listConfigurationRevisions"];
         put?: never;
         post?: never;
@@ -954,14 +1079,17 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * All tables as JSON, or one as CSV. An answer that cannot be finished breaks off. Claiming codes are shown only to somebody
-         *     who may change them.
+         * Export controller metadata.
+         * @description Returns all tables as JSON, or one table as CSV. If the export cannot be completed, the server aborts the response. Claiming
+         *     codes are included only if the caller has permission to change them.
          */
         get: operations["exportControllerMetadata"];
         put?: never;
         /**
-         * Adds rows, or replaces those with the same ids; others stay. With one fault nothing is changed, and `errors` names table, row
-         *     and column. The same again changes nothing, and finishes an import that broke off. At most 20,000 rows and 8 MiB.
+         * Import controller metadata.
+         * @description Adds rows and replaces rows with the same ID. Other rows are kept. If any row is invalid, nothing changes, and `errors` names
+         *     the table, row and column. The import is idempotent, so repeat it to complete an interrupted one. The limits are 20,000 rows
+         *     and 8 MiB.
          */
         post: operations["importControllerMetadata"];
         delete?: never;
@@ -977,7 +1105,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The rows of a table. Those of one controller or template are on one page, so that may have more than `limit`. */
+        /**
+         * List the rows of a metadata table.
+         * @description The rows of one controller or template stay on one page, so a page can have more than `limit` rows.
+         */
         get: operations["listMetadataRows"];
         put?: never;
         post?: never;
@@ -994,14 +1125,18 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One row. */
+        /** Get a metadata row. */
         get: operations["getMetadataRow"];
-        /** Makes a row, or replaces it: columns that are left out become null. The next frame is decoded by it, on every node. */
+        /**
+         * Create or replace a metadata row.
+         * @description Omitted columns become null. All nodes use the row from the next frame on.
+         */
         put: operations["putMetadataRow"];
         post?: never;
         /**
-         * Deletes a row with what belongs to it: the data points of a template, the connectors of a controller, the pins of a connector.
-         *     A sensor leaves its pins empty, and goes from the registry.
+         * Delete a metadata row and its dependent rows.
+         * @description Also deletes the data points of a template, the connectors of a controller or the pins of a connector. Deleting a sensor
+         *     clears its pins and removes it from the registry.
          */
         delete: operations["deleteMetadataRow"];
         options?: never;
@@ -1016,7 +1151,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Who was told what, and whether it arrived; the newest first. */
+        /**
+         * List notification deliveries.
+         * @description Newest first.
+         */
         get: operations["listDeliveries"];
         put?: never;
         post?: never;
@@ -1033,7 +1171,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Events of all devices, the latest first. */
+        /**
+         * List the events of all devices.
+         * @description Newest first.
+         */
         get: operations["listDeviceEvents"];
         put?: never;
         post?: never;
@@ -1050,7 +1191,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Devices in id order. A page may hold fewer than `limit` and still have a `next`. */
+        /**
+         * List devices.
+         * @description Sorted by ID. A page can have fewer than `limit` items and still have a `next` cursor.
+         */
         get: operations["listDevices"];
         put?: never;
         post?: never;
@@ -1067,7 +1211,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** How many devices there are. */
+        /** Count devices. */
         get: operations["countDevices"];
         put?: never;
         post?: never;
@@ -1084,7 +1228,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** How many devices have each value of a field, those values first that most have. */
+        /**
+         * Count devices by the value of a field.
+         * @description The most frequent value comes first.
+         */
         get: operations["countDevicesBy"];
         put?: never;
         post?: never;
@@ -1104,8 +1251,9 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Gives a device a certificate: a new one that shows a certificate for bootstrap, or a token, once; one that shows its own,
-         *     again and again.
+         * Issue a certificate to a device.
+         * @description A new device authenticates with a bootstrap certificate or a token, and can register once. A device that presents its own
+         *     certificate can renew it any number of times.
          */
         post: operations["registerDevice"];
         delete?: never;
@@ -1121,20 +1269,27 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One device with all that is known about its presence. */
+        /** Get a device and its presence. */
         get: operations["getDevice"];
-        /** Creates a device before it first connects, or replaces its attributes. */
+        /**
+         * Create a device or replace its attributes.
+         * @description You can create a device before it first connects.
+         */
         put: operations["putDevice"];
         post?: never;
         /**
-         * Forgets a device: its record, session and attributes; a connection is ended. It may come back, unless only listed
-         *     devices are admitted. Its shadows stay, as with AWS, and wait for it; with `shadows=true` they are deleted, too, also
-         *     those that a device left which was deleted before.
+         * Delete a device.
+         * @description Deletes its record, session and attributes, and disconnects it. The device can reconnect unless admission is limited to
+         *     registered devices. As in AWS, its shadows are kept by default. `shadows=true` deletes them too, even if the device was
+         *     deleted earlier. `retained=true` does the same for its retained messages.
          */
         delete: operations["deleteDevice"];
         options?: never;
         head?: never;
-        /** Merges into the attributes (RFC 7396): `null` removes, arrays are replaced whole. */
+        /**
+         * Update the attributes of a device.
+         * @description The body is a JSON merge patch (RFC 7396): `null` removes a field, and an array replaces the whole array.
+         */
         patch: operations["patchDevice"];
         trace?: never;
     };
@@ -1145,7 +1300,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The certificates that are known of a device. */
+        /** List the registered certificates of a device. */
         get: operations["listDeviceCertificates"];
         put?: never;
         post?: never;
@@ -1164,7 +1319,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Lets a device in again with those of its certificates that are not revoked themselves. */
+        /**
+         * Readmit a device.
+         * @description The device can connect again with any certificate that is not itself revoked.
+         */
         post: operations["readmitDevice"];
         delete?: never;
         options?: never;
@@ -1182,8 +1340,9 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Revokes all certificates of a device that are known, with the one it is connected with. With `until`, all others are refused,
-         *     too, if they were made before now: for a stolen device whose certificate nobody has.
+         * Revoke all certificates of a device.
+         * @description Revokes its registered certificates and the certificate of its current connection. With `until`, Umbel also rejects all other
+         *     certificates issued for the device before now. Use this for a stolen device whose certificate you do not have.
          */
         post: operations["revokeDevice"];
         delete?: never;
@@ -1199,10 +1358,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The commands that were sent to this device alone, in the order of their ids. They are kept for seven days. */
+        /**
+         * List the commands sent to a device.
+         * @description Sorted by ID. Commands from rollouts are not included. Commands are kept for seven days.
+         */
         get: operations["listDeviceCommands"];
         put?: never;
-        /** Sends a command: now if the device is connected, else when it comes. */
+        /**
+         * Send a command to a device.
+         * @description If the device is offline, Umbel sends the command when it connects.
+         */
         post: operations["sendCommand"];
         delete?: never;
         options?: never;
@@ -1217,7 +1382,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What became of a command. */
+        /** Get the execution of a command. */
         get: operations["getDeviceCommand"];
         put?: never;
         post?: never;
@@ -1236,7 +1401,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Calls a command off. A device that has it already is not told. */
+        /**
+         * Cancel a command.
+         * @description Umbel does not notify a device that has already received the command.
+         */
         post: operations["cancelDeviceCommand"];
         delete?: never;
         options?: never;
@@ -1251,7 +1419,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What a device should run, unless it has that. */
+        /**
+         * Get the desired configuration of a device.
+         * @description Returns 304 if the device already has it.
+         */
         get: operations["getDeviceConfiguration"];
         put?: never;
         post?: never;
@@ -1268,7 +1439,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** How far a device is with a list of its site, and what it lacks. */
+        /**
+         * Get the enrollment sync status of a device.
+         * @description Includes the changes to its site's list that the device has not received.
+         */
         get: operations["getDeviceEnrollmentStatus"];
         put?: never;
         post?: never;
@@ -1285,7 +1459,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** How many events a device has had lately. */
+        /** Count the recent events of a device. */
         get: operations["countEventsOfDevice"];
         put?: never;
         post?: never;
@@ -1302,12 +1476,13 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Events of a device. */
+        /** List the events of a device. */
         get: operations["listEventsOfDevice"];
         put?: never;
         /**
-         * Stores events, and answers when they are replicated. After 429, 503 or 504 the same request can be sent again. A device may
-         *     show its own certificate.
+         * Submit events of a device.
+         * @description Responds after the events are replicated. You can safely retry after 429, 503 or 504. A device can authenticate with its own
+         *     certificate.
          */
         post: operations["postDeviceEvents"];
         delete?: never;
@@ -1323,11 +1498,11 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One event. */
+        /** Get an event. */
         get: operations["getDeviceEvent"];
         put?: never;
         post?: never;
-        /** Deletes an event with its files. */
+        /** Delete an event and its attachments. */
         delete: operations["deleteDeviceEvent"];
         options?: never;
         head?: never;
@@ -1342,11 +1517,15 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * A picture or a recording, through any node. `Range` asks for a part. What a browser might run is served as
+         * Download an attachment.
+         * @description Any node can serve it. Supports `Range` requests. Content that a browser could execute is served as
          *     `application/octet-stream`.
          */
         get: operations["getAttachment"];
-        /** Adds a file to an event, which need not have come yet. If it has one of this name, that one stays. */
+        /**
+         * Upload an attachment.
+         * @description The attachment can arrive before its event. An existing attachment with the same name is not replaced.
+         */
         put: operations["putAttachment"];
         post?: never;
         delete?: never;
@@ -1362,7 +1541,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What became of rollouts on this device, the oldest first. */
+        /**
+         * List the rollout executions of a device.
+         * @description Oldest first.
+         */
         get: operations["listDeviceExecutions"];
         put?: never;
         post?: never;
@@ -1382,9 +1564,12 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Says that a device is there which does not speak MQTT. It is online from the first heartbeat until three of them did not
-         *     come; while it has an MQTT connection, that alone decides. The device may show its own certificate, and who is on the
-         *     machine of the node may be any device. Whoever else speaks for a device speaks for one that is known.
+         * Send a heartbeat for a device without MQTT.
+         * @description The device is online from its first heartbeat until it misses three. While it has an MQTT connection, only that connection
+         *     determines its presence.
+         *
+         *     A device can authenticate with its own certificate. A local caller on the node's machine can act as any device. Other callers
+         *     can send heartbeats only for known devices.
          */
         post: operations["sendHeartbeat"];
         delete?: never;
@@ -1400,7 +1585,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The heartbeats of a device with their numbers, the oldest first: those of the last 24 hours unless it is said. */
+        /**
+         * List the heartbeats of a device with their metrics.
+         * @description Oldest first. The default range is the last 24 hours.
+         */
         get: operations["listHeartbeats"];
         put?: never;
         post?: never;
@@ -1418,8 +1606,9 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * For each day in UTC, how many heartbeats a device sent, and average, minimum and maximum of its metrics: the last 30 days
-         *     unless it is said.
+         * Get daily heartbeat statistics of a device.
+         * @description Each day has the number of heartbeats and the average, minimum and maximum of each metric. The default range is the last 30
+         *     days.
          */
         get: operations["listHeartbeatDays"];
         put?: never;
@@ -1438,9 +1627,12 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * A metric of a device over time, the last 24 hours unless it is said. Without `step`: each sample, some 10,000 a page. Where
-         *     samples are not kept any more, steps have hourly values. History outlives its device; who has rights for some devices only
-         *     does not see that of an earlier device of the same name.
+         * Get the history of one metric of a device.
+         * @description The default range is the last 24 hours. Without `step`, the response has single samples, about 10,000 per page. Where the
+         *     samples have expired, steps use hourly values.
+         *
+         *     History remains after a device is deleted. A caller with a device scope cannot see the history of an earlier device with the
+         *     same ID.
          */
         get: operations["getDeviceHistory"];
         put?: never;
@@ -1458,7 +1650,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The metrics of which a device has samples, in the last 7 days unless it is said. */
+        /**
+         * List the metrics in the history of a device.
+         * @description The default range is the last 7 days.
+         */
         get: operations["listDeviceHistoryMetrics"];
         put?: never;
         post?: never;
@@ -1475,7 +1670,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The latest value of each metric of a device. It need not be registered if it has any. */
+        /**
+         * Get the latest value of each metric of a device.
+         * @description A device that has values does not have to be registered.
+         */
         get: operations["getLatestValues"];
         put?: never;
         post?: never;
@@ -1492,7 +1690,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Whether a device was there at some time, why, and since when. */
+        /**
+         * Get the presence of a device at a given time.
+         * @description Returns the state, its reason and when it began.
+         */
         get: operations["getPastPresence"];
         put?: never;
         post?: never;
@@ -1509,7 +1710,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The profile of a device, with its commands. */
+        /** Get the profile of a device and its commands. */
         get: operations["getDeviceProfile"];
         put?: never;
         post?: never;
@@ -1526,7 +1727,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The names of a device's shadows. A device nobody knows has none. */
+        /**
+         * List the shadow names of a device.
+         * @description The list is empty for an unknown device.
+         */
         get: operations["listShadows"];
         put?: never;
         post?: never;
@@ -1543,16 +1747,25 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One shadow, with the difference between what it is and should be. */
+        /** Get a shadow and its delta. */
         get: operations["getShadow"];
-        /** Replaces both sections. What is not in the body is removed. */
+        /**
+         * Replace a shadow.
+         * @description Replaces both `desired` and `reported`. Fields that the body omits are removed.
+         */
         put: operations["putShadow"];
         post?: never;
-        /** Deletes a shadow. Its version goes on counting if it is created again within 48 hours. */
+        /**
+         * Delete a shadow.
+         * @description If the shadow is created again within 48 hours, its version number continues.
+         */
         delete: operations["deleteShadow"];
         options?: never;
         head?: never;
-        /** Merges into one or both sections, and creates the shadow if there is none. */
+        /**
+         * Update a shadow.
+         * @description Merges the body into `desired`, `reported` or both. Creates the shadow if it does not exist.
+         */
         patch: operations["patchShadow"];
         trace?: never;
     };
@@ -1564,8 +1777,9 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * What happened to a device, the latest first: presence with its reasons, configurations, commands and rollouts, errors, changes
-         *     of the registry, and the events of streams.
+         * Get the timeline of a device.
+         * @description Lists presence changes with their reasons, configurations, commands, rollouts, errors, registry changes and stream events,
+         *     newest first.
          */
         get: operations["getDeviceTimeline"];
         put?: never;
@@ -1583,12 +1797,18 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What was recorded of a device. */
+        /** Get the trace of a device. */
         get: operations["readTrace"];
         put?: never;
-        /** Starts a trace in place of the one before. The device need not be known: it may be one that is never let in. */
+        /**
+         * Start a trace of a device.
+         * @description Replaces the previous trace. The device does not have to be registered, so you can trace one that is always rejected.
+         */
         post: operations["startTrace"];
-        /** Ends a trace before its time. What was recorded can still be read. */
+        /**
+         * Stop a trace early.
+         * @description The recorded entries remain readable.
+         */
         delete: operations["stopTrace"];
         options?: never;
         head?: never;
@@ -1602,7 +1822,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The connectors and pins of an F2 controller, with the latest values of its sensors. */
+        /**
+         * Get the wiring of an F2 controller.
+         * @description Returns its connectors and pins, with the latest values of its sensors.
+         */
         get: operations["getWiring"];
         put?: never;
         post?: never;
@@ -1621,7 +1844,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Gives an entry a new version at every site that has it, and asks the devices there to sync. */
+        /**
+         * Publish an enrollment entry again.
+         * @description Gives the entry a new version at every site that has it, and asks the devices there to sync.
+         */
         post: operations["publishEnrollment"];
         delete?: never;
         options?: never;
@@ -1636,7 +1862,11 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What a device lacks of a list of its site. Whoever asks speaks as the device: it is noted as its last sync. */
+        /**
+         * Sync an enrollment list to a device.
+         * @description Returns the changes to its site's list that the device does not have. Umbel records every request as the device's last sync,
+         *     regardless of the caller.
+         */
         get: operations["syncEnrollments"];
         put?: never;
         post?: never;
@@ -1654,12 +1884,16 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Events as they happen, named after the kind of change, and `lagged` where some were lost. The stream ends when whoever reads
-         *     it has no right to it any more.
+         * Stream change events.
+         * @description Each event is named after the kind of change. A `lagged` event marks lost events. The stream ends when the caller loses
+         *     permission to read it.
          */
         get: operations["streamEvents"];
         put?: never;
-        /** Takes the events of a face-recognition box, with their pictures: at most 3 MiB. Also as `/data/events` and `/events`. */
+        /**
+         * Submit events from a face-recognition device.
+         * @description The events can include pictures. The limit is 3 MiB. Also available as `/data/events` and `/events`.
+         */
         post: operations["postFaceEvents"];
         delete?: never;
         options?: never;
@@ -1675,8 +1909,9 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Says at most once a second what changed, and every five seconds that nothing did. It costs the same however much happens.
-         *     After a break, read again what you show. The stream ends when whoever reads it has no right to it any more.
+         * Stream a digest of changes.
+         * @description Sends at most one digest per second, and one every five seconds if nothing changes. The cost does not depend on the rate of
+         *     changes. Reload your data after an interruption. The stream ends when the caller loses permission to read it.
          */
         get: operations["streamDigests"];
         put?: never;
@@ -1697,8 +1932,9 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Takes a clip or a picture for an event that may come before or after: inside a message, or as the body itself, with the type
-         *     `image/jpeg` or `video/mp4`. Also as `/v1/images`, `/data/events/video` and `/media`.
+         * Upload a picture or a clip for a face-recognition event.
+         * @description The file can arrive before or after its event. Send it inside a message, or as the raw body with the content type `image/jpeg`
+         *     or `video/mp4`. Also available as `/v1/images`, `/data/events/video` and `/media`.
          */
         post: operations["postFaceMedia"];
         delete?: never;
@@ -1714,7 +1950,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** How many devices are in which state: all, by site and by region. The numbers are up to two seconds old. */
+        /**
+         * Count devices by state.
+         * @description Returns totals and counts per site and region. The counts are up to two seconds old.
+         */
         get: operations["getFleet"];
         put?: never;
         post?: never;
@@ -1731,10 +1970,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listGroups"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createGroup"];
         delete?: never;
         options?: never;
@@ -1749,16 +1994,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getGroup"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putGroup"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteGroup"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchGroup"];
         trace?: never;
     };
@@ -1769,7 +2017,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listGroupRevisions"];
         put?: never;
         post?: never;
@@ -1787,8 +2035,9 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * A metric over time, of all samples of the devices that a filter chooses now: a site, or a query. The last 24 hours in at most
-         *     500 steps, unless it is said.
+         * Get the history of a metric across devices.
+         * @description Aggregates all samples of the devices that currently match a filter, such as a site or a query. The default is the last 24
+         *     hours in at most 500 steps.
          */
         get: operations["getFleetHistory"];
         put?: never;
@@ -1807,9 +2056,12 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Samples as CSV or NDJSON, in the order of device and time: the last 24 hours unless it is said; with `step`, their averages,
-         *     minima, maxima and counts. If nodes are missing, the header `Umbel-Incomplete-Nodes` names them, and so does a last line of
-         *     NDJSON. If one goes missing during an export of CSV, the connection breaks.
+         * Export history as CSV or NDJSON.
+         * @description Samples are sorted by device and time. The default range is the last 24 hours. With `step`, the export has the average,
+         *     minimum, maximum and count of each step.
+         *
+         *     The `Umbel-Incomplete-Nodes` header lists unreachable nodes, and so does the last line of NDJSON. If a node becomes
+         *     unreachable during a CSV export, the server aborts the connection.
          */
         get: operations["exportHistory"];
         put?: never;
@@ -1827,7 +2079,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The metrics of the first 1,000 devices that a filter chooses, in the last 24 hours unless it is said. */
+        /**
+         * List the metrics in the history of several devices.
+         * @description Covers the first 1,000 devices that match the filter. The default range is the last 24 hours.
+         */
         get: operations["listFleetHistoryMetrics"];
         put?: never;
         post?: never;
@@ -1844,7 +2099,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** How many devices were offline over time, and how many went and came back: in the last 24 hours unless it is said. */
+        /**
+         * Count offline devices over time.
+         * @description Also counts how often devices went offline and came back. The default range is the last 24 hours.
+         */
         get: operations["getOutages"];
         put?: never;
         post?: never;
@@ -1862,8 +2120,9 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * How devices were at some time, in id order: those that there are now, and that there were then. A page may hold fewer than
-         *     `limit` and still have a `next`.
+         * List the presence of devices at a given time.
+         * @description Lists the devices that exist now and also existed then, sorted by ID. A page can have fewer than `limit` items and still have
+         *     a `next` cursor.
          */
         get: operations["listPastPresence"];
         put?: never;
@@ -1881,12 +2140,13 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** How people can log in here. */
+        /** List the available login methods. */
         get: operations["getLoginMethods"];
         put?: never;
         /**
-         * Begins a session. Its cookie says from now on who asks; a request that changes something brings `csrf` in the header
-         *     `X-CSRF-Token`. After wrong tries an account and an address have to wait, longer each time.
+         * Log in with a password.
+         * @description Starts a session and sets its cookie, which authenticates later requests. A request that changes something must also send
+         *     `csrf` in the `X-CSRF-Token` header. After failed attempts, the account and the client address must wait, longer each time.
          */
         post: operations["login"];
         delete?: never;
@@ -1904,7 +2164,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Begins a session with the link that `umbel dev` prints. A link works once, within an hour, on the node that it names. */
+        /**
+         * Log in with the link that `umbel dev` prints.
+         * @description A link works once, within one hour, and only on the node that it names.
+         */
         post: operations["loginByLink"];
         delete?: never;
         options?: never;
@@ -1919,7 +2182,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Sends a browser to the identity provider. */
+        /**
+         * Start an OpenID Connect login.
+         * @description Redirects the browser to the identity provider.
+         */
         get: operations["authorize"];
         put?: never;
         post?: never;
@@ -1936,7 +2202,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Takes a browser back from the identity provider, and begins a session. */
+        /**
+         * Complete an OpenID Connect login.
+         * @description The identity provider redirects the browser here. Starts a session.
+         */
         get: operations["callback"];
         put?: never;
         post?: never;
@@ -1955,7 +2224,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Ends the session of this request. Who came in by something else stays who they are. */
+        /**
+         * Log out.
+         * @description Ends the session of this request. Other credentials, such as API tokens, remain valid.
+         */
         post: operations["logout"];
         delete?: never;
         options?: never;
@@ -1971,11 +2243,15 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Where devices are, in clusters with their numbers by state. A device without a position stands at that of its site.
-         * @description Numbers are little-endian. First `u8` format (1), `u8` level, `u16` shards or nodes whose part is missing, `u32` devices that
-         *     are nowhere. Then for each cluster: `i32` latitude and longitude of its centre and south, west, north, east of its devices,
-         *     in ten-millionths of a degree; `u32` devices that are never seen, online, stale, offline; `u8` length of the id that follows,
-         *     which only a cluster of one device has.
+         * Get device positions as map clusters.
+         * @description Each cluster has its device counts by state. A device without a position is placed at its site.
+         *
+         *     The response is binary and little-endian. The header has a `u8` format (1), a `u8` level, a `u16` count of missing shards or
+         *     nodes, and a `u32` count of devices without any position.
+         *
+         *     Each cluster starts with six `i32` values in ten-millionths of a degree: the latitude and longitude of its centre, and the
+         *     south, west, north and east bounds of its devices. Four `u32` device counts follow: never seen, online, stale and offline. The
+         *     cluster ends with a `u8` ID length and the device ID. Only a cluster of one device has an ID.
          */
         get: operations["mapDevices"];
         put?: never;
@@ -1993,7 +2269,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Who asks, how they proved it, and what they may do. */
+        /** Get the caller's identity, authentication method and permissions. */
         get: operations["getMe"];
         put?: never;
         post?: never;
@@ -2011,7 +2287,10 @@ export interface paths {
             cookie?: never;
         };
         get?: never;
-        /** Gives whoever asks another password. Their other sessions end. */
+        /**
+         * Change your password.
+         * @description Ends your other sessions.
+         */
         put: operations["changePassword"];
         post?: never;
         delete?: never;
@@ -2028,12 +2307,13 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Messages of a topic filter as they are published, at QoS 0, beginning with those that are retained. Beyond 200 in a second
-         *     they are only counted, in an event `skipped`. The stream ends when whoever reads it has no right to it any more.
+         * Stream the messages that match a topic filter.
+         * @description Sends retained messages first, then live messages at QoS 0. Messages beyond 200 per second are only counted, in a `skipped`
+         *     event. The stream ends when the caller loses permission to read it.
          */
         get: operations["watchMessages"];
         put?: never;
-        /** Publishes a message as an MQTT client would. */
+        /** Publish an MQTT message. */
         post: operations["publishMessage"];
         delete?: never;
         options?: never;
@@ -2052,8 +2332,9 @@ export interface paths {
         put?: never;
         post?: never;
         /**
-         * The same, and takes the person off every enrolment list, so that devices forget the face with their next sync. Needs the right
-         *     to delete `enrollments`, too.
+         * Delete the events and enrollments of a person.
+         * @description Deletes the events with their attachments, and removes the person from every enrollment list. Devices remove the face at their
+         *     next sync. Also requires permission to delete `enrollments`.
          */
         delete: operations["deletePerson"];
         options?: never;
@@ -2071,7 +2352,10 @@ export interface paths {
         get?: never;
         put?: never;
         post?: never;
-        /** Deletes the events about a person with their files, on all devices that the right is for. */
+        /**
+         * Delete the events of a person.
+         * @description Deletes the events and their attachments on all devices in the caller's device scope.
+         */
         delete: operations["deleteEventsOfPerson"];
         options?: never;
         head?: never;
@@ -2085,10 +2369,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listPolicies"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createPolicy"];
         delete?: never;
         options?: never;
@@ -2103,16 +2393,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getPolicy"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putPolicy"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deletePolicy"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchPolicy"];
         trace?: never;
     };
@@ -2123,7 +2416,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listPolicyRevisions"];
         put?: never;
         post?: never;
@@ -2140,10 +2433,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listProfiles"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createProfile"];
         delete?: never;
         options?: never;
@@ -2158,16 +2457,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getProfile"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putProfile"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteProfile"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchProfile"];
         trace?: never;
     };
@@ -2178,7 +2480,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listProfileRevisions"];
         put?: never;
         post?: never;
@@ -2197,7 +2499,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Says what a profile makes of a message. One that comes with the program need not be applied. Nothing is published or kept. */
+        /**
+         * Test a profile with a message.
+         * @description You can test a built-in profile without applying it. Nothing is published or stored.
+         */
         post: operations["testProfile"];
         delete?: never;
         options?: never;
@@ -2213,8 +2518,9 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Who asked for a certificate, at which door, and why they got none; the latest first. Rights for some devices show the entries
-         *     of these.
+         * List provisioning attempts.
+         * @description Each entry has the requester, the provisioning method and the reason for a rejection. Newest first. A caller with a device
+         *     scope sees only the entries of those devices.
          */
         get: operations["listProvisioningLog"];
         put?: never;
@@ -2232,7 +2538,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** All quarantined devices, with the reason. Few: a device gets here by a bug of ours. */
+        /**
+         * List quarantined devices with the reasons.
+         * @description Quarantine is rare, and is caused by a bug in Umbel.
+         */
         get: operations["listQuarantine"];
         put?: never;
         post?: never;
@@ -2252,7 +2561,10 @@ export interface paths {
         get?: never;
         put?: never;
         post?: never;
-        /** Releases a device: its actor is started again with the next request for it. */
+        /**
+         * Release a device from quarantine.
+         * @description The next request for the device restarts its actor.
+         */
         delete: operations["releaseFromQuarantine"];
         options?: never;
         head?: never;
@@ -2266,7 +2578,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Retained messages, for those whose rights reach to all devices. */
+        /**
+         * List retained messages.
+         * @description Requires permission for all devices.
+         */
         get: operations["listRetainedMessages"];
         put?: never;
         post?: never;
@@ -2283,10 +2598,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listRoles"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createRole"];
         delete?: never;
         options?: never;
@@ -2301,16 +2622,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getRole"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putRole"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteRole"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchRole"];
         trace?: never;
     };
@@ -2321,7 +2645,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listRoleRevisions"];
         put?: never;
         post?: never;
@@ -2338,7 +2662,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** How far the rollouts are that have not ended; or all. */
+        /**
+         * List the statuses of rollouts.
+         * @description By default, the list has only unfinished rollouts.
+         */
         get: operations["listRolloutStatuses"];
         put?: never;
         post?: never;
@@ -2355,10 +2682,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listRollouts"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createRollout"];
         delete?: never;
         options?: never;
@@ -2373,16 +2706,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getRollout"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putRollout"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteRollout"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchRollout"];
         trace?: never;
     };
@@ -2395,7 +2731,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Cancels what devices have not got yet. */
+        /**
+         * Abort a rollout.
+         * @description Cancels the executions that devices have not received yet.
+         */
         post: operations["abortRollout"];
         delete?: never;
         options?: never;
@@ -2412,7 +2751,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Begins the next stage, whatever its gate says. This is how a person approves. */
+        /**
+         * Start the next stage of a rollout, regardless of its gate.
+         * @description Use this to approve a stage manually.
+         */
         post: operations["advanceRollout"];
         delete?: never;
         options?: never;
@@ -2427,7 +2769,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What became of a rollout on each device, in the order of their ids. */
+        /**
+         * List the executions of a rollout.
+         * @description Sorted by device ID.
+         */
         get: operations["listRolloutExecutions"];
         put?: never;
         post?: never;
@@ -2446,7 +2791,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Releases no more devices. Those that were released go on. */
+        /**
+         * Pause a rollout.
+         * @description The rollout releases no more devices. Devices that were already released continue.
+         */
         post: operations["pauseRollout"];
         delete?: never;
         options?: never;
@@ -2463,7 +2811,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Goes on. A gate that paused it is judged again. */
+        /**
+         * Resume a paused rollout.
+         * @description If a gate paused the rollout, Umbel evaluates the gate again.
+         */
         post: operations["resumeRollout"];
         delete?: never;
         options?: never;
@@ -2478,7 +2829,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listRolloutRevisions"];
         put?: never;
         post?: never;
@@ -2497,7 +2848,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Gives each device back the configuration, shadow or record that it had. */
+        /**
+         * Roll back a rollout.
+         * @description Restores the previous configuration, shadow or record of each device.
+         */
         post: operations["rollBackRollout"];
         delete?: never;
         options?: never;
@@ -2514,7 +2868,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Starts a draft, or a scheduled rollout before its time. */
+        /** Start a draft rollout, or start a scheduled rollout early. */
         post: operations["startRollout"];
         delete?: never;
         options?: never;
@@ -2529,7 +2883,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** How far a rollout is, and why. */
+        /** Get the status of a rollout. */
         get: operations["getRolloutStatus"];
         put?: never;
         post?: never;
@@ -2546,7 +2900,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Where whoever asks is logged in. */
+        /** List your login sessions. */
         get: operations["listSessions"];
         put?: never;
         post?: never;
@@ -2566,7 +2920,10 @@ export interface paths {
         get?: never;
         put?: never;
         post?: never;
-        /** Ends one of them, on every node within a moment. */
+        /**
+         * End one of your login sessions.
+         * @description Takes effect on all nodes almost immediately.
+         */
         delete: operations["endSession"];
         options?: never;
         head?: never;
@@ -2580,10 +2937,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listSettings"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createSetting"];
         delete?: never;
         options?: never;
@@ -2598,16 +2961,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getSetting"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putSetting"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteSetting"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchSetting"];
         trace?: never;
     };
@@ -2618,7 +2984,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listSettingRevisions"];
         put?: never;
         post?: never;
@@ -2635,10 +3001,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listSilences"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createSilence"];
         delete?: never;
         options?: never;
@@ -2653,16 +3025,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getSilence"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putSilence"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteSilence"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchSilence"];
         trace?: never;
     };
@@ -2673,7 +3048,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listSilenceRevisions"];
         put?: never;
         post?: never;
@@ -2690,10 +3065,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listSinks"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createSink"];
         delete?: never;
         options?: never;
@@ -2708,16 +3089,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getSink"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putSink"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteSink"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchSink"];
         trace?: never;
     };
@@ -2728,11 +3112,14 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The oldest records that the server of a sink did not take. */
+        /**
+         * List the oldest dead letters of a sink.
+         * @description A dead letter is a record that the destination rejected.
+         */
         get: operations["listDeadLetters"];
         put?: never;
         post?: never;
-        /** Deletes all dead letters of a sink. */
+        /** Delete all dead letters of a sink. */
         delete: operations["deleteDeadLetters"];
         options?: never;
         head?: never;
@@ -2748,7 +3135,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Sends all dead letters of a sink again, behind what waits. */
+        /**
+         * Retry all dead letters of a sink.
+         * @description They are queued behind the records that are already waiting.
+         */
         post: operations["retryDeadLetters"];
         delete?: never;
         options?: never;
@@ -2763,7 +3153,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listSinkRevisions"];
         put?: never;
         post?: never;
@@ -2780,10 +3170,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The sites that are linked with this cluster; or the link of the site that it is. */
+        /**
+         * List site links.
+         * @description The cloud lists its linked sites. An edge site lists its own link.
+         */
         get: operations["listSiteLinks"];
         put?: never;
-        /** Makes this cluster the site that a token of the cloud is for, and begins the first exchange. */
+        /**
+         * Join the cloud as an edge site.
+         * @description This cluster becomes the site that the cloud's token names, and starts the first sync.
+         */
         post: operations["joinCloud"];
         delete?: never;
         options?: never;
@@ -2798,10 +3194,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listSites"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createSite"];
         delete?: never;
         options?: never;
@@ -2816,16 +3218,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getSite"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putSite"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteSite"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchSite"];
         trace?: never;
     };
@@ -2836,7 +3241,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What was lost where both ends changed the same, and why. It stays when the link ends. */
+        /**
+         * List the sync conflicts of a site.
+         * @description Shows which writes were discarded, and why, when both sides changed the same data. Conflicts remain after the link is deleted.
+         */
         get: operations["listSiteConflicts"];
         put?: never;
         post?: never;
@@ -2853,7 +3261,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** How far each device of a site is with a list. */
+        /** List the enrollment sync status of the devices of a site. */
         get: operations["listEnrollmentStatus"];
         put?: never;
         post?: never;
@@ -2870,10 +3278,13 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The entries of a list in the order of ids, without what they hold. */
+        /**
+         * List the entries of an enrollment list.
+         * @description Sorted by ID. The content of the entries is omitted.
+         */
         get: operations["listEnrollments"];
         put?: never;
-        /** Changes many entries: all, or none. */
+        /** Change several enrollment entries atomically. */
         post: operations["changeEnrollments"];
         delete?: never;
         options?: never;
@@ -2888,12 +3299,18 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One entry with all that it holds. */
+        /** Get an enrollment entry with its content. */
         get: operations["getEnrollment"];
-        /** Adds or replaces an entry. The same again changes nothing. */
+        /**
+         * Add or replace an enrollment entry.
+         * @description Idempotent.
+         */
         put: operations["putEnrollment"];
         post?: never;
-        /** Removes an entry. Devices drop it with their next sync. */
+        /**
+         * Remove an enrollment entry.
+         * @description Devices remove it at their next sync.
+         */
         delete: operations["deleteEnrollment"];
         options?: never;
         head?: never;
@@ -2907,18 +3324,22 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The link of a site. */
+        /** Get the link of a site. */
         get: operations["getSiteLink"];
         put?: never;
         post?: never;
         /**
-         * Ends a link at this end. In the cloud that throws the site out: its secret and its certificates open nothing any more. Devices,
-         *     shadows and conflicts stay.
+         * Delete a site link on this side.
+         * @description In the cloud, this revokes the site's access: its secret and certificates stop working. Devices, shadows and conflicts are
+         *     kept.
          */
         delete: operations["deleteSiteLink"];
         options?: never;
         head?: never;
-        /** At the site: how often it dials. An exchange tells the cloud. */
+        /**
+         * Change how often a site syncs.
+         * @description Call this at the site. The cloud learns of the change through a sync.
+         */
         patch: operations["changeSiteLink"];
         trace?: never;
     };
@@ -2931,7 +3352,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** At the site: an exchange now. The `state` of the link is `failing` if it failed. */
+        /**
+         * Sync a site now.
+         * @description Call this at the site. If the sync fails, the `state` of the link is `failing`.
+         */
         post: operations["syncSite"];
         delete?: never;
         options?: never;
@@ -2948,7 +3372,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** In the cloud: a token with which a cluster becomes this site, in the place of one that joined before. */
+        /**
+         * Create a token with which a cluster joins as this site.
+         * @description Call this in the cloud. The cluster that joins replaces any cluster that joined as this site before.
+         */
         post: operations["createSiteToken"];
         delete?: never;
         options?: never;
@@ -2963,7 +3390,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listSiteRevisions"];
         put?: never;
         post?: never;
@@ -2980,7 +3407,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The zones that a site defines or its devices name, and how many devices are in each. */
+        /**
+         * List the zones of a site with their device counts.
+         * @description Includes the zones that the site defines and the zones that its devices refer to.
+         */
         get: operations["listZones"];
         put?: never;
         post?: never;
@@ -2997,7 +3427,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The sessions for which most messages wait. */
+        /** List the sessions with the longest message queues. */
         get: operations["listSlowConsumers"];
         put?: never;
         post?: never;
@@ -3014,7 +3444,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** How each stream is doing, summed over all nodes, with a sample of what went wrong last. */
+        /**
+         * List the statuses of streams.
+         * @description Counts are summed over all nodes. Each status includes the most recent failure.
+         */
         get: operations["listStreamStatuses"];
         put?: never;
         post?: never;
@@ -3031,10 +3464,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listStreams"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createStream"];
         delete?: never;
         options?: never;
@@ -3049,16 +3488,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getStream"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putStream"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteStream"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchStream"];
         trace?: never;
     };
@@ -3069,7 +3511,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listStreamRevisions"];
         put?: never;
         post?: never;
@@ -3088,7 +3530,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Says what a stream makes of a message, also if it is disabled. Nothing is published or kept. */
+        /**
+         * Test a stream with a message.
+         * @description Also works for a disabled stream. Nothing is published or stored.
+         */
         post: operations["testStream"];
         delete?: never;
         options?: never;
@@ -3103,10 +3548,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listTemplates"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createTemplate"];
         delete?: never;
         options?: never;
@@ -3121,16 +3572,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getTemplate"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putTemplate"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteTemplate"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchTemplate"];
         trace?: never;
     };
@@ -3141,7 +3595,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listTemplateRevisions"];
         put?: never;
         post?: never;
@@ -3160,7 +3614,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Says what a device with these parameters would become by a template, or everything that is in its way. Nothing is made. */
+        /**
+         * Test a provisioning template.
+         * @description Returns the device that these parameters would produce, or all reasons for rejecting it. Creates nothing.
+         */
         post: operations["testTemplate"];
         delete?: never;
         options?: never;
@@ -3175,10 +3632,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listTokens"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createToken"];
         delete?: never;
         options?: never;
@@ -3193,16 +3656,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getToken"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putToken"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteToken"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchToken"];
         trace?: never;
     };
@@ -3213,7 +3679,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listTokenRevisions"];
         put?: never;
         post?: never;
@@ -3230,10 +3696,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listTypes"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createType"];
         delete?: never;
         options?: never;
@@ -3248,16 +3720,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getType"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putType"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteType"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchType"];
         trace?: never;
     };
@@ -3268,7 +3743,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listTypeRevisions"];
         put?: never;
         post?: never;
@@ -3285,7 +3760,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Where everybody is logged in, in the order of the sessions' ids. */
+        /**
+         * List the login sessions of all users.
+         * @description Sorted by session ID.
+         */
         get: operations["listUserSessions"];
         put?: never;
         post?: never;
@@ -3305,7 +3783,10 @@ export interface paths {
         get?: never;
         put?: never;
         post?: never;
-        /** Ends anybody's session, on every node and for open event streams within a second. */
+        /**
+         * End a login session of any user.
+         * @description Takes effect within a second on all nodes and for open event streams.
+         */
         delete: operations["endUserSession"];
         options?: never;
         head?: never;
@@ -3319,10 +3800,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The resources of this kind, in the order of their names. */
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
         get: operations["listUsers"];
         put?: never;
-        /** Makes one that must not be there yet. */
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
         post: operations["createUser"];
         delete?: never;
         options?: never;
@@ -3337,16 +3824,19 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** One of them. */
+        /** Get a resource. */
         get: operations["getUser"];
-        /** Makes it so, whether it was there or not. */
+        /** Create or replace a resource. */
         put: operations["putUser"];
         post?: never;
-        /** Takes it away, unless another resource needs it. */
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
         delete: operations["deleteUser"];
         options?: never;
         head?: never;
-        /** Merges into what it says. */
+        /** Update a resource with a JSON merge patch. */
         patch: operations["patchUser"];
         trace?: never;
     };
@@ -3357,7 +3847,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** What it was before, as far as that is kept. */
+        /** List the stored revisions of a resource. */
         get: operations["listUserRevisions"];
         put?: never;
         post?: never;
@@ -3374,7 +3864,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** The process answers. Depends on nothing, so that a slow disk never gets a node killed. */
+        /**
+         * Check that the process is alive.
+         * @description The check has no dependencies, so a slow disk never causes a node to be killed.
+         */
         get: operations["livez"];
         put?: never;
         post?: never;
@@ -3391,7 +3884,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Metrics in the Prometheus text format. */
+        /** Get the node's metrics in the Prometheus text format. */
         get: operations["metrics"];
         put?: never;
         post?: never;
@@ -3408,7 +3901,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Whether this node can serve. Names the checks that fail, with `?verbose` all of them. */
+        /**
+         * Check that the node is ready to serve.
+         * @description Lists the failing checks, or all checks with `?verbose`.
+         */
         get: operations["readyz"];
         put?: never;
         post?: never;
@@ -3422,266 +3918,269 @@ export interface paths {
 export type webhooks = Record<string, never>;
 export interface components {
     schemas: {
-        /** @description A heartbeat is noted. */
+        /** @description The acknowledgement of a heartbeat. */
         Acknowledged: {
-            /** @description `true`. */
+            /** @description Always `true`. */
             ack: boolean;
-            /** @description Whether that shadow wants something that the device has not reported yet. */
+            /** @description Whether the shadow `config` has desired values that the device has not reported yet. */
             config_update_available: boolean;
-            /** @description The version of the configuration that the device should have: `config_version` in `desired` of its shadow `config`. */
+            /** @description The desired configuration version: `config_version` in the `desired` section of the shadow `config`. */
             config_version?: string | null;
-            /** @description Why what the device said besides is not shown, if it is not. */
+            /** @description Why the body of the heartbeat was truncated or not stored. Omitted if it was stored in full. */
             not_kept?: string | null;
-            /** @description The time here, for devices without a clock of their own. */
+            /** @description The server time, for devices without a clock. */
             server_time: components["schemas"]["Moment"];
         };
-        /** @description What somebody says who sees to an alert. */
+        /** @description The acknowledgement of an alert. */
         Acknowledgement: {
-            /** @description For its timeline, which keeps 400 characters. */
+            /** @description A comment for the alert's timeline. The timeline keeps 400 characters. */
             comment?: string | null;
         };
-        /** @description One cause that somebody should know of. */
+        /** @description An alert: one problem that needs attention. */
         Alert: {
-            /** @description Who sees to it. */
+            /** @description Who acknowledged the alert. */
             acknowledged_by?: string | null;
-            /** @description What `group` is a value of: a field of devices, `rollout`, `stream`, `sink` or `site`. */
+            /** @description What the alert is grouped by: a device field, `rollout`, `stream`, `sink` or `site`. */
             by?: string | null;
-            /** @description `ours` if the cluster is at fault, `theirs` if the devices or their networks are. */
+            /** @description `ours` if the cluster caused the problem, `theirs` if the devices or their networks did. */
             cause?: string | null;
-            /** @description How that is known. */
+            /** @description The evidence for `cause`. */
             cause_detail?: string | null;
             /**
              * Format: int64
-             * @description How many are concerned.
+             * @description The number affected.
              */
             count?: number | null;
-            /** @description What its rule says. */
+            /** @description The description of the rule. */
             description?: string | null;
-            /** @description Up to ten devices that are concerned. */
+            /** @description Up to 10 affected devices. */
             examples: string[];
             fired_at?: null | components["schemas"]["Moment"];
-            /** @description Which region, site, rollout or the like. */
+            /** @description The value of `by`, such as the name of a region, site or rollout. */
             group?: string | null;
             /**
              * Format: int64
-             * @description Its number.
+             * @description The alert ID.
              */
             id: number;
-            /** @description Whether the last evaluation could not see everything. It does not resolve meanwhile. */
+            /** @description Whether data is missing: a shard did not answer, or a device of the alert has sent no recent value. */
             incomplete: boolean;
             /**
              * Format: int64
-             * @description Of how many.
+             * @description The total that `count` is a part of.
              */
             population?: number | null;
-            /** @description For `GET /api/v1/devices?q=`: those that are concerned. Of `absent` and `certificate` it names the examples. */
+            /**
+             * @description A query for `GET /api/v1/devices?q=` that finds the affected devices. For `absent` and `certificate` rules, it matches
+             *     only the examples.
+             */
             query?: string | null;
             resolved_at?: null | components["schemas"]["Moment"];
-            /** @description Its rule. */
+            /** @description The alert rule. */
             rule: string;
             /** @description `info`, `warning` or `critical`. */
             severity: string;
-            /** @description The silence that keeps it quiet. */
+            /** @description The silence that suppresses its notifications. */
             silenced_by?: string | null;
-            /** @description Since when its condition holds. */
+            /** @description When the condition became true. */
             since: components["schemas"]["Moment"];
             /** @description `pending`, `firing`, `acknowledged`, `silenced` or `resolved`. */
             state: string;
-            /** @description What was found last, in one line. */
+            /** @description A one-line summary of the latest finding. */
             summary: string;
-            /** @description What happened, the oldest first. */
+            /** @description The history of the alert, oldest first. */
             timeline: components["schemas"]["AlertStep"][];
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         AlertRuleDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["AlertRuleSpec"];
         };
         /** @description A resource. */
         AlertRuleResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["AlertRuleSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         AlertRuleResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["AlertRuleResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         AlertRuleRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["AlertRuleResource"][];
         };
-        /** @description What somebody wants to be told of. A member that does not belong to the `type` is refused. */
+        /** @description A condition that fires alerts. Fields that do not apply to the `type` are rejected. */
         AlertRuleSpec: {
-            /** @description It fires with more than so many devices, or than such a share; with any, if it is absent. */
+            /** @description Number or percentage of affected devices above which the alert fires. Default: 0. */
             above?: unknown;
             /**
-             * @description The field whose values each have an alert of their own.
+             * @description The field to group by. Each value has its own alert.
              * @example region
              */
             by?: string;
-            /** @description Who is notified; without it every channel but those with `only_named`. */
+            /** @description The channels to notify. Default: all channels except those with `only_named`. */
             channels?: string[];
-            /** @description It resolves with so many, or fewer; with `above`, if it is absent. */
+            /** @description Number or percentage of affected devices at or below which the alert resolves. Default: the value of `above`. */
             clear?: unknown;
-            /** @description For whoever is notified: what it means, and what to do. */
+            /** @description Text for the recipients: what the alert means and what to do. */
             description?: string;
             /**
-             * @description Which devices are counted, as a query; all without it.
+             * @description A query that selects the devices to count. Default: all devices.
              * @example type:camera
              */
             devices?: string;
             /**
-             * @description Whether it is switched off.
+             * @description Whether the rule is disabled.
              * @default false
              */
             disabled?: boolean;
             /**
-             * @description Between two evaluations: 2 s for `offline`, `query` and `rollout`, 1 h for `certificate`, else 15 s.
+             * @description The evaluation interval. Default: 2 s for `offline`, `query` and `rollout`, 1 h for `certificate`, otherwise 15 s.
              * @example 15s
              */
             every?: string;
             /**
-             * @description How long the condition has to hold before an alert fires.
+             * @description How long the condition must be true before an alert fires.
              * @default 0s
              * @example 1m
              */
             for?: string;
             /**
-             * @description Of `query`: the devices that are concerned.
+             * @description For `query`: the query that matches affected devices.
              * @example flapping:true
              */
             match?: string;
             /**
-             * @description Of `metric`: an older value says nothing.
+             * @description For `metric`: older values are ignored.
              * @default 1h
              */
             max_age?: string;
             /**
-             * @description Of `sink` and `site`: how far it may be behind.
+             * @description For `sink` and `site`: the maximum lag.
              * @default 10m
              */
             max_lag?: string;
             /**
-             * @description Of `metric` and `absent`: its name.
+             * @description For `metric` and `absent`: the metric name.
              * @example temperature
              */
             metric?: string;
             /**
              * Format: int32
-             * @description No alert begins in a group with fewer devices.
+             * @description Minimum number of devices that a group must have for an alert to start.
              * @default 1
              */
             min_devices?: number;
             /**
-             * @description How urgent it is.
+             * @description The severity of the alerts.
              * @default warning
              */
             severity?: string;
             /**
-             * @description Of `absent` and `stream`: how long nothing may come.
+             * @description For `absent` and `stream`: the maximum time without data.
              * @example 10m
              */
             silent_for?: string;
             /**
-             * @description Of `stream`: its name.
+             * @description For `stream`: the stream name.
              * @example telemetry
              */
             stream?: string;
             /**
-             * @description What is looked at. The first four count devices.
+             * @description What the rule monitors. The first four types count devices.
              * @example offline
              */
             type: string;
             /**
              * Format: double
-             * @description Of `metric`: a device is concerned with a value above this.
+             * @description For `metric`: a device is affected if its value is above this threshold.
              */
             value_above?: number;
             /**
              * Format: double
-             * @description Of `metric`: or below this.
+             * @description For `metric`: a device is affected if its value is below this threshold.
              */
             value_below?: number;
             /**
              * Format: double
-             * @description Of `metric`: the value at which it is right again.
+             * @description For `metric`: the value at which a device is no longer affected.
              */
             value_clear?: number;
             /**
-             * @description Of `certificate`: how soon they end.
+             * @description For `certificate`: matches certificates that expire within this time.
              * @default 14d
              */
             within?: string;
         };
-        /** @description One step of an alert. */
+        /** @description An entry in the timeline of an alert. */
         AlertStep: {
-            /** @description When. */
+            /** @description The timestamp. */
             at: components["schemas"]["Moment"];
-            /** @description Who did it, if somebody did. */
+            /** @description Who made the change, if it was manual. */
             by?: string | null;
-            /** @description What was found, or said. */
+            /** @description The finding or the comment. */
             detail?: string | null;
-            /** @description The state that it led to. */
+            /** @description The resulting state. */
             state: string;
         };
         /** @description A page of alerts. */
         Alerts: {
             evaluated_at?: null | components["schemas"]["Moment"];
-            /** @description The open ones first, the newest first. */
+            /** @description Open alerts first, then newest first. */
             items: components["schemas"]["Alert"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
-            /** @description Rules that cannot see everything now. */
+            /** @description Rules that currently have incomplete data. */
             problems: components["schemas"]["RuleProblem"][];
         };
-        /** @description The event has an attachment of this name. */
+        /** @description Confirms that the event has an attachment with this name. */
         Attached: {
-            /** @description Its path. */
+            /** @description The URL path of the attachment. */
             url: string;
         };
-        /** @description What a device would say. */
+        /** @description A simulated provisioning request. */
         Attempt: {
             /**
-             * @description The certificate that it comes with, for bootstrap or of its maker, as PEM; what follows it is its authority's.
+             * @description The bootstrap or manufacturer certificate that the device presents, as PEM. Any further certificates are its CA's.
              * @default null
              */
             certificate?: string | null;
             /**
-             * @description What it sends of itself.
+             * @description The parameters that the device sends.
              * @default {}
              * @example {
              *       "SerialNumber": "1"
@@ -3691,182 +4190,182 @@ export interface components {
                 [key: string]: string;
             };
         };
-        /** @description A page of the audit log, the latest entry first. */
+        /** @description A page of the audit log, newest first. */
         AuditEntries: {
             /** @description The entries. */
             items: components["schemas"]["AuditEntry"][];
-            /** @description Shards that nobody could read now: what they hold is not on this page. Ask again when they have an owner. */
+            /** @description Shards that could not be read. Their entries are missing from this page. Retry when they have an owner. */
             missing_shards?: number[];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description What one request changed, or somebody was refused. */
+        /** @description A change made by one request, or a denied request. */
         AuditEntry: {
-            /** @description Where the request came from. */
+            /** @description The client address. */
             address?: string | null;
-            /** @description What changed, as it is since. */
+            /** @description The changed values after the request. */
             after?: Record<string, unknown> | null;
-            /** @description When it was done, by the clock of the node that was asked. */
+            /** @description The time of the request, by the clock of the node that received it. */
             at: components["schemas"]["Moment"];
-            /** @description What changed, as it was. */
+            /** @description The changed values before the request. */
             before?: Record<string, unknown> | null;
             /**
-             * @description Who did it: a person, `token:…`, `device:…`, `local`, or `anonymous`.
+             * @description The actor: a user, `token:…`, `device:…`, `local` or `anonymous`.
              * @example anna
              */
             by: string;
             /**
              * Format: int32
-             * @description Requests it stands for: what somebody is refused within a minute is one entry, which tells the first.
+             * @description Number of requests in this entry. A caller's denied requests within a minute share one entry, which describes the first.
              */
             count: number;
-            /** @description The device it is, or belongs to. */
+            /** @description The device, if the object is a device or belongs to one. */
             device?: string | null;
-            /** @description Its name; no other has it. */
+            /** @description The unique ID of the entry. */
             id: string;
             /**
-             * @description To what: `device`, `shadow`, `client`, `node`, or a kind of the catalog.
+             * @description The kind of object: `device`, `shadow`, `client`, `node` or a resource kind.
              * @example site
              */
             kind: string;
             /**
-             * @description Its name.
+             * @description The name of the object.
              * @example hq
              */
             name?: string | null;
             /**
-             * @description How they proved who they are: `session`, `token`, `certificate`, `local` or `nothing`.
+             * @description The authentication method: `session`, `token`, `certificate`, `local` or `nothing`.
              * @example session
              */
             proof: string;
-            /** @description Which session, token or certificate that was. */
+            /** @description The ID of the session, token or certificate. */
             proof_id?: string | null;
-            /** @description The id of the request, as in its answer and in the server's log. */
+            /** @description The request ID, as in the response and the server log. */
             request_id: string;
             /**
              * Format: int32
-             * @description The status of the answer: 401 and 403 were refused, and of 500 and 504 nobody knows whether it was done.
+             * @description The HTTP status of the response. 401 and 403 mean denied. With 500 and 504, the outcome is unknown.
              */
             status: number;
             /**
-             * @description What was done: `create`, `change`, `delete`, `drain` …
+             * @description The action, such as `create`, `change`, `delete` or `drain`.
              * @example change
              */
             verb: string;
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         AuthorityDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["AuthoritySpec"];
         };
         /** @description A resource. */
         AuthorityResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["AuthoritySpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         AuthorityResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["AuthorityResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         AuthorityRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["AuthorityResource"][];
         };
-        /** @description Who signs certificates of devices. */
+        /** @description A CA that signs device certificates. */
         AuthoritySpec: {
             /**
-             * @description Whether its certificates open nothing but enrolment.
+             * @description Whether the CA's certificates are bootstrap certificates, valid only for provisioning.
              * @default false
              */
             bootstrap?: boolean;
-            /** @description The certificate of the authority, as PEM. */
+            /** @description The CA certificate, as PEM. */
             certificate: string;
-            /** @description For people. */
+            /** @description A free-text description. */
             description?: string;
             /**
-             * @description The keys that are made for devices that ask it for a certificate and have none: `p-256`, `p-384` or `rsa-2048`.
+             * @description The type of key to generate for a device that requests a certificate without a key: `p-256`, `p-384` or `rsa-2048`.
              * @default p-256
              * @example rsa-2048
              */
             device_keys?: string;
             /**
-             * @description Whether nobody new is taken in.
+             * @description Whether the registration of new certificates is disabled.
              * @default false
              */
             inactive?: boolean;
-            /** @description Its private key, as PEM: with it every node signs. Shown as `set`. */
+            /** @description The CA's private key, as PEM. With the key, every node can sign certificates. Shown as `set`. */
             key?: string;
             /**
-             * @description What becomes of certificates that nobody has on record: `admit`, `register` or `refuse`.
+             * @description How to handle unregistered certificates: `admit`, `register` or `refuse`.
              * @default admit
              * @example register
              */
             newcomers?: string;
             /**
-             * @description Whether its certificates are good only for devices that are known to be at `site`.
+             * @description Whether the CA's certificates are valid only for devices that are registered at `site`.
              * @default false
              */
             only_site?: boolean;
             /**
              * Format: int64
-             * @description Newcomers that each node takes in in a minute.
+             * @description Maximum number of new certificates that each node registers per minute.
              * @default 600
              */
             per_minute?: number;
-            /** @description Kept for AWS's tools. */
+            /** @description Stored for compatibility with AWS tools. */
             role_arn?: string;
             /**
-             * @description Whether it is trusted only while `tls.ca` has it.
+             * @description Whether the CA is trusted only while `tls.ca` contains it.
              * @default false
              */
             signs_only?: boolean;
             /**
-             * @description The site whose devices it signs; without one it signs those that no other does.
+             * @description The site whose devices this CA signs for. A CA without a site signs for the devices that no other CA covers.
              * @example hq
              */
             site?: string;
             /**
-             * @description Kept for AWS's tools.
+             * @description Stored for compatibility with AWS tools.
              * @default false
              */
             sni_only?: boolean;
             /**
-             * @description What newcomers get: the name of a template, or a document of AWS as an object or its text. Without it somebody activates
-             *     each.
+             * @description The provisioning template for unregistered certificates: a template name, or an AWS document as an object or a string.
+             *     Without a template, an operator must activate each certificate.
              */
             template?: Record<string, unknown>;
         };
@@ -3874,39 +4373,39 @@ export interface components {
         Camera: {
             /**
              * Format: int64
-             * @description Its events in the last 24 hours.
+             * @description Number of events in the last 24 hours.
              */
             activity_24h: number;
             /** @description `connected` or `disconnected`. */
             connection_status: string;
-            /** @description The same for people. */
+            /** @description The connection status as display text. */
             connection_status_str: string;
             firmware_version?: string | null;
             id: string;
-            /** @description As it said last. */
+            /** @description The IP address that the camera last reported. */
             ip?: string | null;
             /**
              * Format: int64
-             * @description Seconds since 1970.
+             * @description When the camera was last active, in Unix seconds.
              */
             last_seen?: number | null;
-            /** @description Its attribute `name`, or else its id. */
+            /** @description The attribute `name`, or else the camera ID. */
             name: string;
-            /** @description Its attribute `rtsp_url`. */
+            /** @description The attribute `rtsp_url`. */
             rtsp_url?: string | null;
-            /** @description Its mode in lower case, as ordered or reported last: `armed`, `livestreamonly`, `privacy` or `unknown`. */
+            /** @description The last requested or reported mode: `armed`, `livestreamonly`, `privacy` or `unknown`. */
             status: string;
         };
         /** @description A command that was published. */
         CameraCommand: {
-            /** @description For people. */
+            /** @description A human-readable message. */
             message: string;
-            /** @description `true`. */
+            /** @description Always `true`. */
             success: boolean;
-            /** @description Where. */
+            /** @description The topic of the command. */
             topic: string;
         };
-        /** @description Something that a camera saw or heard. Whatever has not come yet is null. */
+        /** @description An event that a camera detected. Fields that have not been received yet are null. */
         CameraEvent: {
             /** @description Such as `MOTION`, `MOTION_SMART` (a person) or `AUDIO_ALL`. */
             activity_type?: string | null;
@@ -3916,67 +4415,67 @@ export interface components {
             confidence?: number | null;
             /** Format: int64 */
             duration_seconds?: number | null;
-            /** @description Like `1m 5s`. */
+            /** @description The duration as text, such as `1m 5s`. */
             duration_str?: string | null;
             end_time?: null | components["schemas"]["Moment"];
             /** Format: int64 */
             end_timestamp?: number | null;
             event_id: string;
-            /** @description As it was uploaded. */
+            /** @description The file name of the upload. */
             recording_filename?: string | null;
             /** @description The same as `recording_url`. */
             recording_path?: string | null;
-            /** @description Its HLS playlist. Null also when it is not kept any more. */
+            /** @description The URL of the HLS playlist. Also null after the recording has expired. */
             recording_url?: string | null;
             start_time: components["schemas"]["Moment"];
             /**
              * Format: int64
-             * @description Seconds since 1970 by the camera's clock; until it says so, when its first file came.
+             * @description The start in Unix seconds, by the camera's clock. Until the camera reports it, the arrival time of the first file.
              */
             start_timestamp: number;
             /** @description The same as `thumbnail_url`. */
             thumbnail_path?: string | null;
-            /** @description Null also when it is not kept any more. */
+            /** @description The URL of the thumbnail. Also null after the thumbnail has expired. */
             thumbnail_url?: string | null;
-            /** @description `completed` once a recording came, else `pending`. */
+            /** @description `completed` after a recording was received, otherwise `pending`. */
             upload_status: string;
         };
-        /** @description What a camera is told when its settings are sent. */
+        /** @description The settings that Umbel sends to a camera. */
         CameraSettings: {
-            /** @description All of them: what was ordered, and defaults for the rest. */
+            /** @description All settings: the requested values, and defaults for the rest. */
             settings: Record<string, unknown>;
-            /** @description `true`. */
+            /** @description Always `true`. */
             success: boolean;
         };
-        /** @description What is known of a certificate. */
+        /** @description The record of a certificate. */
         Certificate: {
-            /** @description When anything of this was said last. */
+            /** @description When the record was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description The common name of its subject. */
+            /** @description The common name of the subject. */
             common_name?: string | null;
-            /** @description The device it is for. */
+            /** @description The device that the certificate belongs to. */
             device?: string | null;
-            /** @description SHA-256 of its DER. */
+            /** @description The SHA-256 hash of the DER encoding. */
             id: string;
-            /** @description The id of the certificate of the authority that signed it. */
+            /** @description The certificate ID of the issuing CA. */
             issuer?: string | null;
             last_used?: null | components["schemas"]["Moment"];
-            /** @description Since when it is known. */
+            /** @description When the certificate was registered. */
             made_at: components["schemas"]["Moment"];
             not_after?: null | components["schemas"]["Moment"];
             not_before?: null | components["schemas"]["Moment"];
-            /** @description Through which door it came: `ca`, `api` … */
+            /** @description How the certificate was registered, such as `ca` or `api`. */
             origin?: string | null;
-            /** @description Itself, as PEM, if somebody has shown it. Lists leave it out. */
+            /** @description The certificate as PEM, if Umbel has received it. Omitted in lists. */
             pem?: string | null;
-            /** @description Policies that are attached to it. */
+            /** @description The attached policies. */
             policies: string[];
             /**
              * Format: int64
-             * @description Rises with each change.
+             * @description The revision. It increases with each change.
              */
             revision: number;
-            /** @description Its serial number in hex. */
+            /** @description The serial number in hex. */
             serial?: string | null;
             /**
              * @description `pending_activation`, `active`, `inactive` or `revoked`.
@@ -3984,9 +4483,9 @@ export interface components {
              */
             status: string;
         };
-        /** @description How many certificates end in which month. */
+        /** @description Certificate counts by month of expiry. */
         CertificateEnds: {
-            /** @description By month, like `2027-03`; months in which none ends are left out. */
+            /** @description Counts by month, such as `2027-03`. Months without an expiry are omitted. */
             months: {
                 [key: string]: number;
             };
@@ -3995,43 +4494,46 @@ export interface components {
         Certificates: {
             /** @description The certificates. */
             items: components["schemas"]["Certificate"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description What came of a change. */
+        /** @description The result of a certificate change. */
         CertificatesChanged: {
-            /** @description The certificates as they are now. */
+            /** @description The certificates after the change. */
             certificates: components["schemas"]["Certificate"][];
-            /** @description Clients that were connected with them, and are not any more. */
+            /** @description The clients that used the certificates and were disconnected. */
             disconnected: string[];
-            /** @description Clients that still are: the node that has them did not answer in time. It ends them as soon as it hears of this. */
+            /**
+             * @description The clients that are still connected because their node did not respond in time. That node disconnects them when it learns
+             *     of the change.
+             */
             remaining: string[];
         };
-        /** @description What changed. */
+        /** @description The change that an event reports. */
         Change: {
             /**
              * Format: int64
-             * @description Of which connection.
+             * @description The epoch of the connection.
              */
             epoch: number;
-            /** @description It came and went too often lately. */
+            /** @description Whether the device recently lost its connection too often. */
             flapping: boolean;
             /** @enum {string} */
             kind: "presence";
-            /** @description Why. */
+            /** @description The reason. */
             reason?: string | null;
             /** @description The new state. */
             state: components["schemas"]["State"];
         } | {
-            /** @description Whether it was deleted. */
+            /** @description Whether the shadow was deleted. */
             deleted: boolean;
             /** @enum {string} */
             kind: "shadow";
-            /** @description Its name, `$classic` for the classic one. */
+            /** @description The shadow name, or `$classic` for the classic shadow. */
             shadow: string;
             /**
              * Format: int64
-             * @description Its version.
+             * @description The shadow version.
              */
             version: number;
         } | {
@@ -4043,29 +4545,29 @@ export interface components {
              */
             revision: number;
         } | {
-            /** @description Its id. */
+            /** @description The certificate ID. */
             certificate: string;
-            /** @description When it ends. */
+            /** @description The expiry time. */
             ends_at: components["schemas"]["Moment"];
             /** @enum {string} */
             kind: "expiring";
         } | {
-            /** @description Else the id of its command. */
+            /** @description The command ID, if the execution has no rollout. */
             command?: string | null;
             /** @enum {string} */
             kind: "execution";
-            /** @description Why. */
+            /** @description The reason. */
             reason?: string | null;
-            /** @description Its rollout, if it has one. */
+            /** @description The rollout, if the execution belongs to one. */
             rollout?: string | null;
-            /** @description The status. */
+            /** @description The new status. */
             status: string;
         } | {
-            /** @description As the device calls it. */
+            /** @description The event ID that the device assigned. */
             id: string;
             /** @enum {string} */
             kind: "event";
-            /** @description Its kind. */
+            /** @description The event kind. */
             name: string;
         } | {
             /** @enum {string} */
@@ -4077,182 +4579,182 @@ export interface components {
             /** @enum {string} */
             kind: "released";
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         ChannelDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["ChannelSpec"];
         };
         /** @description A resource. */
         ChannelResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["ChannelSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         ChannelResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["ChannelResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         ChannelRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["ChannelResource"][];
         };
-        /** @description Where notifications go. A member that does not belong to the `type` is refused; secrets are shown as `set`. */
+        /** @description A destination for notifications. Fields that do not apply to the `type` are rejected. Secrets are shown as `set`. */
         ChannelSpec: {
             /**
-             * @description Whether `http://` may be spoken to another machine.
+             * @description Whether to allow unencrypted `http://` to another machine.
              * @default false
              */
             allow_http?: boolean;
-            /** @description Of `webhook`, secret: the value of the header `Authorization`. */
+            /** @description For `webhook`: the value of the `Authorization` header. Secret. */
             authorization?: string | null;
             /**
-             * @description Of `telegram`: where the Bot API is.
+             * @description For `telegram`: the base URL of the Bot API.
              * @default https://api.telegram.org
              */
             base_url?: string;
-            /** @description The authority that the server is trusted by, as PEM. */
+            /** @description The CA certificate that verifies the server, as PEM. */
             ca?: string;
             /**
-             * @description Of `telegram`: what it is told of cameras. `false` for nothing, or switches for `motion`, `person`, `sound` and
-             *     `connection`; without it all but sound, or nothing with `only_named`.
+             * @description For `telegram`: the camera notifications to send. Use `false` for none, or switches for `motion`, `person`, `sound` and
+             *     `connection`. Default: all except `sound`, or none with `only_named`.
              */
             cameras?: unknown;
-            /** @description Of `telegram`: the number of the chat, or `@name`. */
+            /** @description For `telegram`: the chat ID, or `@name`. */
             chat_id?: unknown;
             /**
-             * @description Where those who read messages reach the console.
+             * @description The URL at which recipients reach the console.
              * @example https://umbel.example.com:8444
              */
             console_url?: string;
-            /** @description For people. */
+            /** @description A free-text description. */
             description?: string;
             /**
-             * @description Whether it is switched off.
+             * @description Whether the rule is disabled.
              * @default false
              */
             disabled?: boolean;
             /**
-             * @description Of `email`: the sender.
+             * @description For `email`: the sender.
              * @example umbel@example.com
              */
             from?: string;
             /**
-             * @description How long a notification waits for others that can go into the same message.
+             * @description How long a notification waits so that others can be batched into the same message.
              * @default 1s
              */
             group_wait?: string;
             /**
-             * @description Of `email`: the mail server.
+             * @description For `email`: the mail server.
              * @example smtp.example.com
              */
             host?: string;
             /**
              * Format: int32
-             * @description Messages in an hour. What comes faster waits, and is sent together.
+             * @description Maximum number of messages per hour. Further notifications are delayed and batched.
              * @default 30
              */
             max_per_hour?: number;
             /**
-             * @description It takes no alerts that are less urgent.
+             * @description The minimum severity of the alerts that the channel receives.
              * @default info
              */
             min_severity?: string;
             /**
-             * @description Whether it takes only the alerts of rules that name it.
+             * @description Whether the channel receives only the alerts of rules that name it.
              * @default false
              */
             only_named?: boolean;
-            /** @description Of `email`, secret: with what. */
+            /** @description For `email`: the password. Secret. */
             password?: string | null;
             /**
              * Format: int32
-             * @description Of `email`: its port; 587, 465 or 25 by `tls`.
+             * @description For `email`: the port. Default: 587, 465 or 25, depending on `tls`.
              */
             port?: number;
             /**
-             * @description After this it is reminded of an alert that nobody acknowledged; or `never`.
+             * @description The interval of reminders for unacknowledged alerts, or `never`.
              * @default 4h
              */
             repeat?: string;
-            /** @description Of `webhook`, secret: what requests are signed with, as Standard Webhooks has it. */
+            /** @description For `webhook`: the key that signs requests, as in Standard Webhooks. Secret. */
             secret?: string | null;
             /**
-             * @description Whether it is told when an alert resolves.
+             * @description Whether to send a notification when an alert resolves.
              * @default true
              */
             send_resolved?: boolean;
             /**
-             * @description Of `email`: how the connection is protected.
+             * @description For `email`: the TLS mode.
              * @default starttls
              */
             tls?: string;
-            /** @description Of `email`: one recipient, or a list of them. */
+            /** @description For `email`: one recipient or a list of recipients. */
             to?: unknown;
-            /** @description Of `telegram`, secret: the token of the bot. */
+            /** @description For `telegram`: the bot token. Secret. */
             token?: string | null;
             /**
-             * @description Of `mqtt`: the topic of this cluster.
+             * @description For `mqtt`: the topic to publish to on this cluster.
              * @example alerts/ops
              */
             topic?: string;
             /**
-             * @description What is at the other end.
+             * @description The type of destination.
              * @example webhook
              */
             type: string;
             /**
-             * @description Of `webhook`: where JSON is posted.
+             * @description For `webhook`: the URL that receives the JSON POST requests.
              * @example https://example.com/hook
              */
             url?: string;
-            /** @description Of `email`: who logs in. */
+            /** @description For `email`: the user name. */
             username?: string;
-            /** @description Of `slack`, secret: the address of the incoming webhook. Of `webhook`: in the place of a `url` that holds a token. */
+            /** @description For `slack`: the URL of the incoming webhook. For `webhook`: use it instead of `url` if the URL contains a token. Secret. */
             webhook_url?: string | null;
         };
-        /** @description One check. */
+        /** @description The result of a readiness check. */
         CheckResult: {
-            /** @description What is wrong, or how well it is. */
+            /** @description The problem, or details of the healthy state. */
             detail: string;
-            /** @description Its stable name. */
+            /** @description The stable name of the check. */
             name: string;
-            /** @description Whether it is well. */
+            /** @description Whether the check passes. */
             ok: boolean;
         };
-        /** @description What went, or would. */
+        /** @description The result of a cleanup or its dry run. */
         CleanedUp: {
             /** Format: int32 */
             days: number;
@@ -4260,83 +4762,83 @@ export interface components {
             deleted_events: number;
             /**
              * Format: int64
-             * @description Their pictures, keys and segments.
+             * @description Number of deleted pictures, keys and segments.
              */
             deleted_files: number;
             dry_run: boolean;
             /** Format: int64 */
             freed_bytes: number;
-            /** @description `true`. */
+            /** @description Always `true`. */
             success: boolean;
         };
-        /** @description Which events are to go. */
+        /** @description Selects the events to delete. */
         Cleanup: {
             /**
              * Format: int32
-             * @description Those that began and came more than so many days ago.
+             * @description Delete events that started and were received more than this number of days ago.
              * @default 28
              */
             days?: number;
             /**
-             * @description Only count them.
+             * @description Count the events without deleting them.
              * @default false
              */
             dry_run?: boolean;
         };
-        /** @description A client of the broker: a device or an application. */
+        /** @description An MQTT client: a device or an app. */
         Client: {
-            /** @description Whether it is connected to this node. */
+            /** @description Whether the client is connected to this node. */
             connected: boolean;
-            /** @description Why, in AWS's words. */
+            /** @description The disconnect reason, as AWS names it. */
             disconnect_reason?: string | null;
             disconnected_at?: null | components["schemas"]["Moment"];
             /**
              * Format: int64
-             * @description Of its last accepted connection. Rises with each, not by one, and never repeats.
+             * @description The epoch of the last accepted connection. It increases with each connection, with gaps, and never repeats.
              */
             epoch: number;
-            /** @description Client id. */
+            /** @description The client ID. */
             id: string;
             /**
              * Format: int64
-             * @description Messages sent to it and not yet acknowledged.
+             * @description Number of messages sent to the client but not acknowledged.
              */
             inflight: number;
             /** @description `device` or `app`. */
             kind: string;
             /**
              * Format: int32
-             * @description Port it came from.
+             * @description The client's source port.
              */
             port?: number | null;
             /**
              * Format: int64
-             * @description Messages waiting for it.
+             * @description Number of messages queued for the client.
              */
             queued: number;
-            /** @description Its session; of a client that left nothing behind, an empty one. */
+            /** @description The MQTT session. Empty if the client left no session. */
             session: components["schemas"]["Session"];
             /**
              * Format: int64
-             * @description How many filters it subscribed to.
+             * @description Number of subscribed topic filters.
              */
             subscriptions: number;
-            /** @description Address and port it dialled. */
+            /** @description The address and port that the client connected to. */
             target?: string | null;
         };
         /** @description A page of clients. */
         Clients: {
-            /** @description The clients, in id order. */
+            /** @description The clients, sorted by ID. */
             items: components["schemas"]["Client"][];
-            /** @description Shards that nobody could read now: of their clients, only those that are connected are on this page. */
+            /** @description Shards that could not be read. This page has only their connected clients. */
             missing_shards?: number[];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The cluster in a few numbers. */
+        /** @description A summary of the cluster. */
         Cluster: {
             gossip_key?: null | components["schemas"]["GossipKey"];
-            /** @description Its id; none for a node that is alone. */
+            /** @description The cluster ID. A standalone node has none. */
             id?: string | null;
             /**
              * Format: int64
@@ -4345,231 +4847,231 @@ export interface components {
             map_version: number;
             /**
              * Format: int64
-             * @description The node that answers.
+             * @description The node that served the request.
              */
             me: number;
             /**
              * Format: int64
-             * @description Leader of the group that decides who belongs to the cluster.
+             * @description The leader of the meta group, which manages cluster membership.
              */
             meta_leader?: number | null;
             /**
              * Format: int64
-             * @description Nodes.
+             * @description Number of nodes.
              */
             nodes: number;
             /**
              * Format: int64
-             * @description Nodes that answer.
+             * @description Number of nodes that respond.
              */
             nodes_up: number;
             /**
              * Format: int64
-             * @description How long a node may be away before other nodes get its copies; null leaves that to an operator.
+             * @description Seconds until the replicas of an unreachable node move to other nodes. Null if automatic replacement is disabled.
              */
             replace_after_seconds?: number | null;
             /**
              * Format: int64
-             * @description Shards.
+             * @description Number of shards.
              */
             shards: number;
             /**
              * Format: int64
-             * @description Shards of which all copies are there and up to date.
+             * @description Number of shards whose replicas are all present and up to date.
              */
             shards_ok: number;
             /**
              * Format: int64
-             * @description Shards that are served.
+             * @description Number of available shards.
              */
             shards_served: number;
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         CommandDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["CommandSpec"];
         };
         /** @description A parameter of a command. */
         CommandParameter: {
-            /** @description What it is if it is not given and was never ordered. */
+            /** @description The value to use if the parameter is omitted and was never set before. */
             default?: unknown;
             /**
-             * @description What it has to be, in words.
+             * @description A description of the valid values.
              * @example a whole number from 1 to 255
              */
             expected: string;
-            /** @description What it is called. */
+            /** @description The command name. */
             name: string;
         };
         /** @description A resource. */
         CommandResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["CommandSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         CommandResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["CommandResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         CommandRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["CommandResource"][];
         };
-        /** @description What is sent when a command has this name and no payload of its own. */
+        /** @description A stored command. Umbel sends its payload when a command has this name and no payload of its own. */
         CommandSpec: {
-            /** @description Anything, for tools. */
+            /** @description Free-form data for tools. */
             annotations?: Record<string, unknown>;
-            /** @description Their media type. */
+            /** @description The media type of the payload. */
             content_type?: string;
             /**
-             * @description It is not sent any more.
+             * @description Whether the command can no longer be sent.
              * @default false
              */
             deprecated?: boolean;
-            /** @description For people. */
+            /** @description A free-text description. */
             description?: string;
-            /** @description JSON. */
+            /** @description The payload as JSON. */
             payload?: unknown;
-            /** @description Or any bytes. */
+            /** @description A binary payload in Base64, instead of `payload`. */
             payload_base64?: string;
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         ConfigurationDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["ConfigurationSpec"];
         };
         /** @description A resource. */
         ConfigurationResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["ConfigurationSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         ConfigurationResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["ConfigurationResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         ConfigurationRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["ConfigurationResource"][];
         };
-        /** @description What some devices should run. */
+        /** @description Versioned settings for devices. */
         ConfigurationSpec: {
             /**
-             * @description The version that devices should have; the latest, if none is named.
+             * @description The version that devices should run. Default: the latest.
              * @example v2.3
              */
             active?: string;
-            /** @description For people. */
+            /** @description A free-text description. */
             description?: string;
-            /** @description A JSON Schema that every version has to fit. */
+            /** @description A JSON Schema that every version must match. */
             schema?: Record<string, unknown>;
             /**
-             * @description The site where they are; `*` for any.
+             * @description The site that the configuration applies to, or `*` for all.
              * @default *
              * @example hq
              */
             site?: string;
             /**
-             * @description The type of the devices that it is for; `*` for any.
+             * @description The device type that the configuration applies to, or `*` for all.
              * @default *
              * @example camera
              */
             type?: string;
-            /** @description What each version says, by its number. A version never changes; one that is not active can be taken away. */
+            /** @description The content of each version, by version number. Versions are immutable. You can remove an inactive version. */
             versions: Record<string, unknown>;
         };
-        /** @description A copy of a shard. */
+        /** @description A replica of a shard. */
         Copy: {
             /**
              * Format: int64
-             * @description Last entry applied.
+             * @description The index of the last applied log entry.
              */
             applied?: number | null;
-            /** @description Why it serves nothing, if so. */
+            /** @description The damage that makes the replica unusable, if any. */
             damage?: string | null;
             /**
              * Format: int64
-             * @description Entries it is behind the owner.
+             * @description Number of log entries by which the replica lags behind the owner.
              */
             lag?: number | null;
             /**
              * Format: int64
-             * @description The node that keeps it.
+             * @description The node that stores the replica.
              */
             node: number;
-            /** @description `owner`, `follower`, `learner`, `candidate`, `stopped`, or `unknown` when the node says nothing. */
+            /** @description `owner`, `follower`, `learner`, `candidate`, `stopped`, or `unknown` if the node reports nothing. */
             role: string;
         };
-        /** @description Somebody who wants to come in. */
+        /** @description Login credentials. */
         Credentials: {
             /**
-             * @description The name of a user.
+             * @description The user name.
              * @example anna
              */
             name: string;
@@ -4579,89 +5081,89 @@ export interface components {
              */
             password: string;
         };
-        /** @description A record that the server of a sink did not take. */
+        /** @description A record that the destination of a sink rejected. */
         DeadLetter: {
-            /** @description When it was given up. */
+            /** @description When the sink gave up on the record. */
             at: components["schemas"]["Moment"];
-            /** @description Whom it is about. */
+            /** @description The device that the record is about. */
             device?: string | null;
-            /** @description The id that it has in every delivery. */
+            /** @description The record ID, which is the same in every delivery attempt. */
             id: string;
             /**
              * Format: int64
-             * @description The node that keeps it.
+             * @description The node that stores the record.
              */
             node: number;
             /** @description The first 2 KiB of the record in the format `umbel`. */
             payload: string;
-            /** @description Why. */
+            /** @description The reason. */
             reason: string;
-            /** @description The stream of a report. */
+            /** @description The stream, if the record is a report. */
             stream?: string | null;
-            /** @description Where it was published. */
+            /** @description The topic that the message was published to. */
             topic: string;
         };
-        /** @description How many dead letters something was done to. */
+        /** @description The number of dead letters that an operation affected. */
         DeadLetterCount: {
             /**
              * Format: int64
-             * @description Of the nodes that answered.
+             * @description The total over the nodes that responded.
              */
             count: number;
-            /** @description Nodes that did not. */
+            /** @description Nodes that did not respond. */
             missing_nodes: number[];
         };
         /** @description The oldest dead letters of a sink. */
         DeadLetters: {
             /** @description Oldest first. */
             items: components["schemas"]["DeadLetter"][];
-            /** @description Nodes that did not answer. */
+            /** @description Nodes that did not respond. */
             missing_nodes: number[];
         };
-        /** @description Something that happened at a device. */
+        /** @description An event decoded from a message. */
         DecodedEvent: {
-            /** @description What is kept of it. */
+            /** @description The data that is stored with the event. */
             data: unknown;
-            /** @description What it is called. */
+            /** @description The event kind. */
             kind: string;
         };
-        /** @description What one device measured at one time. */
+        /** @description The measurements of one device at one time. */
         DecodedReport: {
-            /** @description When. */
+            /** @description The timestamp. */
             at: components["schemas"]["Moment"];
-            /** @description Which. */
+            /** @description The device ID. */
             device: string;
             event?: null | components["schemas"]["DecodedEvent"];
-            /** @description The numbers, by name. */
+            /** @description The metric values by name. */
             metrics: {
                 [key: string]: number;
             };
         };
         /** @description A page of deliveries. */
         Deliveries: {
-            /** @description The newest first. */
+            /** @description Newest first. */
             items: components["schemas"]["Delivery"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description One message through a channel. */
+        /** @description A notification sent through a channel. */
         Delivery: {
-            /** @description The alerts that it tells of; none if it is a test. */
+            /** @description The alerts in the message. Empty for a test. */
             alerts: number[];
             /**
              * Format: int32
-             * @description How often it was tried.
+             * @description Number of attempts.
              */
             attempts: number;
-            /** @description Its channel. */
+            /** @description The channel name. */
             channel: string;
-            /** @description When it was made. */
+            /** @description The creation time. */
             created_at: components["schemas"]["Moment"];
-            /** @description Why the last attempt failed that did. */
+            /** @description The error of the last failed attempt. */
             error?: string | null;
             /**
              * Format: int64
-             * @description Its number; 0 for a test that could not be entered into the log.
+             * @description The delivery ID. 0 for a test that could not be logged.
              */
             id: number;
             last_attempt_at?: null | components["schemas"]["Moment"];
@@ -4671,101 +5173,109 @@ export interface components {
             /** @description The first line of the message. */
             title: string;
         };
-        /** @description A device and what is known about its presence. */
+        /** @description Something that refers to the resource that a request tried to delete. */
+        Dependent: {
+            /** @description A resource kind in the singular, `device` or `certificate`. */
+            kind: string;
+            /** @description The name of the resource, or the ID of the device or certificate. */
+            name: string;
+        };
+        /** @description A device and its presence. */
         Device: components["schemas"]["Inventory"] & {
-            /** @description Anything else that people say about it. */
+            /** @description Custom attributes. */
             attributes: {
                 [key: string]: string;
             };
+            blocked_until?: null | components["schemas"]["Moment"];
             /**
              * Format: int64
-             * @description The version of its configuration that it reported, as a number: `v2.3` is 2000003.
+             * @description The configuration version that the device reported, as a number: `v2.3` is 2000003.
              */
             config_version?: number | null;
             /**
-             * @description The same, as people write it.
+             * @description The reported configuration version as text.
              * @example v2.3
              */
             configuration?: string | null;
             created_at?: null | components["schemas"]["Moment"];
             /**
              * Format: int64
-             * @description Of its last accepted connection. Rises with each, not by one, and never repeats.
+             * @description The epoch of the last accepted connection. It increases with each connection, with gaps, and never repeats.
              */
             epoch: number;
-            /** @description What this rests on, for example `socket closed`. */
+            /** @description The observation that the state is based on, such as `socket closed`. */
             evidence?: string | null;
-            /** @description It came and went too often lately. */
+            /** @description Whether the device recently lost its connection too often. */
             flapping: boolean;
             groups: string[];
             heartbeat?: null | components["schemas"]["LastHeartbeat"];
             /**
-             * @description Its name.
+             * @description The device ID.
              * @example camera-1
              */
             id: string;
             last_error?: null | components["schemas"]["LastError"];
             last_seen?: null | components["schemas"]["Moment"];
-            /** @description Whether somebody put it on the list of devices, or it came by itself. */
+            /** @description Whether the device was registered explicitly, rather than by connecting. */
             listed: boolean;
-            /** @description Where in its site people say that it is, or else it itself. */
+            /** @description The location within the site, as set by an operator or else as reported by the device. */
             location?: components["schemas"]["DeviceLocation"];
-            /** @description Whether somebody has taken it out of service. */
+            /** @description Whether the device is in maintenance. */
             maintenance: boolean;
-            /** @description The latest value of each of its metrics, if its owner has heard any. Not in lists. */
+            /** @description The latest value of each metric, if the shard owner has received any. Omitted in lists. */
             metrics?: {
                 [key: string]: components["schemas"]["LatestValue"];
             };
-            /** @description Why it is in this state, for example `KEEP_ALIVE_TIMEOUT`. */
+            /** @description The reason for the state, such as `MQTT_KEEP_ALIVE_TIMEOUT`. */
             reason?: string | null;
-            /** @description Where the site is. */
+            /** @description The region of the site. */
             region?: string | null;
             /**
              * Format: int64
-             * @description Counts the changes of what people say about it; the entity tag.
+             * @description The revision of the attributes. It increases with each change and serves as the `ETag`.
              */
             revision: number;
             session?: null | components["schemas"]["Session"];
             since?: null | components["schemas"]["Moment"];
-            /** @description Where it is. */
+            /** @description The site of the device. */
             site?: string | null;
-            /** @description Whether it is there. */
+            /** @description The presence state. */
             state: components["schemas"]["State"];
-            /** @description Short facts by which devices are chosen. */
+            /** @description Key-value pairs for selecting devices. */
             tags: {
                 [key: string]: string;
             };
-            /** @description What it is: camera, controller, … */
+            /** @description The device type, such as `camera` or `controller`. */
             type?: string | null;
         };
-        /** @description What a device should run: its members, and these beside them. */
+        /** @description The desired configuration of a device: its own fields, plus the fields below. */
         DeviceConfiguration: {
             /**
-             * @description What to ask with next time. A device reports it as `version` if it speaks MQTT.
+             * @description The version to send with the next request. An MQTT device reports it as `version`.
              * @example v2.3
              */
             config_version?: string;
             /**
-             * @description With `?origin=true`: the configuration and version that says each value, by its JSON pointer; `device` is its own
+             * @description With `?origin=true`: the configuration and version that set each value, by JSON pointer. `device` means the device's own
              *     attribute.
              */
             origin?: Record<string, unknown>;
-            /** @description With `?origin=true`: what the device says that it has. */
+            /** @description With `?origin=true`: the configuration that the device reports. */
             reported?: Record<string, unknown>;
-            /** @description Since when it should have this. */
+            /** @description When this became the desired configuration. */
             updated_at?: components["schemas"]["Moment"];
         };
-        /** @description How many devices there are. */
+        /** @description A device count. */
         DeviceCount: {
             /**
              * Format: int64
-             * @description The number.
+             * @description Number of devices.
              */
             count: number;
-            /** @description Shards that nobody could read now: their devices are not counted. */
+            /** @description Shards that could not be read. Their devices are not counted. */
             missing_shards?: number[];
         };
-        /** @description How many devices have each value of a field. */
+        /** @description Device counts by the value of a field. */
         DeviceCounts: {
             /**
              * @description The field.
@@ -4774,215 +5284,217 @@ export interface components {
             by: string;
             /**
              * Format: int64
-             * @description All devices that were asked for.
+             * @description Total number of matching devices.
              */
             count: number;
-            /** @description Its values, those first that most devices have. */
+            /** @description The values, most frequent first. */
             items: components["schemas"]["ValueCount"][];
-            /** @description Shards that nobody could read now: their devices are not counted. */
+            /** @description Shards that could not be read. Their devices are not counted. */
             missing_shards?: number[];
             /**
              * Format: int64
-             * @description Devices with another value: there are more than fit.
+             * @description Number of devices whose value is not listed because of the limit.
              */
             others: number;
             /**
              * Format: int64
-             * @description Devices without one.
+             * @description Number of devices without a value.
              */
             without: number;
         };
-        /** @description Something that a device saw or heard. */
+        /** @description An event that a device observed. */
         DeviceEvent: {
-            /** @description When, by the device's clock; as `received_at` if it did not say. */
+            /** @description The time of the event by the device's clock. Equal to `received_at` if the device sent no time. */
             at: components["schemas"]["Moment"];
-            /** @description Pictures and recordings, until their time is over. */
+            /** @description The pictures and recordings that have not expired. */
             attachments: components["schemas"]["EventAttachment"][];
             /**
              * Format: double
-             * @description How sure the device is, from 0 to 1.
+             * @description The device's confidence, from 0 to 1.
              */
             confidence?: number | null;
-            /** @description What else the device said. */
+            /** @description Additional data from the device. */
             data: {
                 [key: string]: unknown;
             };
-            /** @description Whose it is. */
+            /** @description The device ID. */
             device: string;
             ended_at?: null | components["schemas"]["Moment"];
-            /** @description As the device calls it. */
+            /** @description The event ID that the device assigned. */
             id: string;
-            /** @description What happened, in the words of the device; null while only other parts came. */
+            /** @description The event kind, as the device names it. Null until the part with the kind arrives. */
             kind?: string | null;
             /**
              * Format: int64
-             * @description Rises with the order in which the device's events arrived, with gaps.
+             * @description A number that increases, with gaps, in the order in which the device's events arrived.
              */
             number: number;
-            /** @description Whom it is about. */
+            /** @description The person that the event is about. */
             person?: string | null;
-            /** @description When its first part came. */
+            /** @description When the first part of the event was received. */
             received_at: components["schemas"]["Moment"];
         };
         /** @description A page of events. */
         DeviceEvents: {
-            /** @description The events. With several filters there may be few or none, and still a next page. */
+            /** @description The events. With several filters, a page can be short or empty and still have a `next` cursor. */
             items: components["schemas"]["DeviceEvent"][];
-            /** @description The cursor of the next page, if there may be one. */
+            /** @description The cursor of the next page, if more events might exist. */
             next?: string | null;
         };
-        /** @description Where in its site a device is. */
+        /** @description The location of a device within its site. */
         DeviceLocation: {
-            /** @description For who has to find it. */
+            /** @description Directions for finding the device. */
             description?: string | null;
-            /** @description A number or a text; answered as a text. */
+            /** @description The floor, as a number or a string. Responses always use a string. */
             floor?: unknown;
             gps?: null | components["schemas"]["Gps"];
-            /** @description A room, hall or yard. */
+            /** @description A zone, such as a room, hall or yard. */
             zone?: string | null;
         };
         /** @description The profile of a device. */
         DeviceProfile: {
-            /** @description What the device can be told. Their parameters are the `payload` of a command. */
+            /** @description The commands that the device supports. Send their parameters as the `payload` of a command. */
             commands: components["schemas"]["ProfileCommand"][];
-            /** @description Its name; null if the device has none. */
+            /** @description The profile name. Null if the device has no profile. */
             name?: string | null;
         };
-        /** @description Until when a device is refused. */
+        /** @description Options for revoking the certificates of a device. */
         DeviceRevocation: {
+            /** @description Blocks the device for as long as any of its current certificates can be valid. `until` takes precedence. */
+            block?: boolean;
             until?: null | components["schemas"]["Moment"];
         };
-        /** @description How far a device is, and what it lacks. */
+        /** @description The sync status of a device and its pending changes. */
         DeviceSyncState: components["schemas"]["SyncState"] & {
-            /** @description Of these. */
+            /** @description The checksum of those entries. */
             checksum: string;
             /**
              * Format: int64
-             * @description How many entries it should hold.
+             * @description Number of entries that the device should have.
              */
             enrolled_count: number;
-            /** @description Whether it has to begin anew. */
+            /** @description Whether the device needs a full sync. */
             full_sync_required: boolean;
             pending_additions: string[];
             pending_removals: string[];
-            /** @description Its last ten answers that brought something, the latest first: `version`, `synced_at`, `additions`, `removals`, `full`. */
+            /** @description The last 10 syncs that delivered changes, newest first: `version`, `synced_at`, `additions`, `removals`, `full`. */
             sync_history: Record<string, unknown>[];
         };
         /** @description A page of devices. */
         Devices: {
-            /** @description The devices, in id order. */
+            /** @description The devices, sorted by ID. */
             items: components["schemas"]["Device"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description What changed since the digest before. */
+        /** @description The changes since the previous digest. */
         Digest: {
-            /** @description The time of the node. */
+            /** @description The current time on the node. */
             at: components["schemas"]["Moment"];
             /**
-             * @description `catalog`; and `presence` if the numbers of devices in each state changed. With `client`: `catalog`, and the kinds of
-             *     its events, or all kinds if some may have been lost.
+             * @description What changed: `catalog`, and `presence` if the device counts by state changed. With `client`: `catalog` and the kinds of
+             *     the client's events, or all kinds if events might have been lost.
              */
             changed: string[];
-            /** @description With `client`: its latest events, at most 100. */
+            /** @description With `client`: up to 100 of the client's latest events. */
             events: components["schemas"]["Event"][];
         };
-        /** @description Numbers as float32, little-endian, in base64; or as a list, which is stored like that. */
+        /** @description A vector of little-endian float32 values in Base64. An array of numbers is also accepted, and stored in the same form. */
         Embedding: string | number[];
-        /** @description Addresses, with the name by which the device came here. */
+        /** @description Endpoint addresses. They use the host name that the device connected to. */
         Endpoints: {
-            /** @description Its configuration. */
+            /** @description The endpoint of the device's configuration. */
             config: string;
-            /** @description Its record. */
+            /** @description The endpoint of the device's record. */
             device: string;
-            /** @description Where it says that it is there, if it does not speak MQTT. */
+            /** @description The heartbeat endpoint, for devices without MQTT. */
             heartbeat: string;
             /**
-             * @description MQTT with the new certificate.
+             * @description The MQTT endpoint for the new certificate.
              * @example mqtts://broker.site-hq.local:8883
              */
             mqtt?: string | null;
         };
-        /** @description An entry of a list. One of `faces` needs `embedding` and `model`. */
+        /** @description An entry of an enrollment list. Entries of the list `faces` require `embedding` and `model`. */
         Enrollment: {
             /** @description Any JSON. */
             data?: unknown;
-            /** @description What found the face. */
+            /** @description The detector that found the face. */
             detector?: string | null;
-            /** @description How many numbers the embedding has; counted if it is left out. */
+            /** @description The number of dimensions of the embedding. Default: the length of `embedding`. */
             dim?: number | null;
-            /** @description Only devices with the attribute `dev-mode` = `true` get it. */
+            /** @description The display name. Sent only to devices with the attribute `dev-mode` = `true`. */
             display_name?: string | null;
             embedding?: null | components["schemas"]["Embedding"];
-            /** @description What made the embedding. Devices that ask for another model do not get the entry. */
+            /** @description The model that produced the embedding. Devices that request another model do not receive the entry. */
             model?: string | null;
-            /** @description Its id. It may be left out where the path has it. */
+            /** @description The entry ID. Optional if the path contains it. */
             user_id?: string;
         };
         /** @description Up to 1,000 changes. */
         EnrollmentChanges: {
-            /** @description Entries that are new, or take the place of those with their id. */
+            /** @description Entries to add. Each replaces any entry with the same ID. */
             additions?: components["schemas"]["Enrollment"][];
-            /** @description Ids of entries that go. */
+            /** @description The IDs of the entries to remove. */
             removals?: string[];
         };
-        /** @description An entry is published. */
+        /** @description The result of publishing an entry. */
         EnrollmentPublished: {
             data: components["schemas"]["Notified"];
             message: string;
             success: boolean;
         };
-        /** @description An entry without what it holds. */
+        /** @description An enrollment entry without its content. */
         EnrollmentRevision: {
             changed_at: components["schemas"]["Moment"];
             model?: string | null;
             /**
              * Format: int64
-             * @description The version of the list in which it changed last.
+             * @description The list version in which the entry last changed.
              */
             sync_version: number;
             user_id: string;
         };
-        /** @description What a device lacks. */
+        /** @description The changes that a device must apply. */
         EnrollmentSync: {
             /** @description Entries to add or replace. */
             additions: components["schemas"]["Enrollment"][];
-            /** @description Of what it holds afterwards. */
+            /** @description The checksum of the device's entries after the sync. */
             checksum: string;
-            /** @description The device drops all that it holds first. */
+            /** @description Whether the device must first delete all its entries. */
             full_sync_required: boolean;
-            /** @description Ids of entries to drop. */
+            /** @description The IDs of the entries to remove. */
             removals: string[];
             /**
              * Format: int64
-             * @description What to ask with next time.
+             * @description The version to send with the next request.
              */
             sync_version: number;
             synced_at: components["schemas"]["Moment"];
             /**
              * Format: int64
-             * @description How many entries it holds afterwards.
+             * @description Number of entries that the device has after the sync.
              */
             total_enrolled: number;
         };
-        /** @description Which entry. */
+        /** @description Selects the entry to publish. */
         EnrollmentToPublish: {
-            /** @description Its `user_id`. */
+            /** @description The `user_id` of the entry. */
             employee_id: string;
         };
-        /** @description A page of a list. */
+        /** @description A page of an enrollment list. */
         Enrollments: {
-            /** @description Of the entries of all models. */
+            /** @description The checksum over the entries of all models. */
             checksum: string;
             items: components["schemas"]["EnrollmentRevision"][];
-            /** @description Cursor of the next page, absent on the last. */
+            /** @description The cursor of the next page. Omitted on the last page. */
             next?: string | null;
             /** Format: int64 */
             sync_version: number;
             /** Format: int64 */
             total_enrolled: number;
         };
-        /** @description The ids of what changed. What was so already is not among them. */
+        /** @description The IDs of the changed entries. Entries that were already up to date are omitted. */
         EnrollmentsChanged: {
             added: string[];
             list: string;
@@ -4991,105 +5503,107 @@ export interface components {
             /** Format: int64 */
             sync_version: number;
         };
-        /** @description Something that happened to a device or application. */
+        /** @description A change event of a device or an app. */
         Event: components["schemas"]["Change"] & {
-            /** @description When it happened. */
+            /** @description The time of the event. */
             at: components["schemas"]["Moment"];
-            /** @description The device or application. */
+            /** @description The ID of the device or app. */
             client: string;
             /**
              * Format: int64
-             * @description Rises from event to event; with gaps after a restart. Counts on the node that is asked: on another node the same
-             *     event has another number.
+             * @description An increasing sequence number, with gaps after a restart. Each node has its own sequence, so the same event has a
+             *     different number on another node.
              */
             sequence: number;
         };
         /** @description A picture or a recording. */
         EventAttachment: {
-            /** @description What its sender said that it is. */
+            /** @description The content type that the sender declared. */
             content_type: string;
-            /** @description Such as `image`. */
+            /** @description The attachment name, such as `image`. */
             name: string;
             /**
              * Format: int64
-             * @description Its bytes.
+             * @description The size in bytes.
              */
             size: number;
-            /** @description Its path, on any node. */
+            /** @description The URL path, valid on any node. */
             url: string;
         };
-        /** @description How many events. */
+        /** @description An event count. */
         EventCount: {
             /**
              * Format: int64
-             * @description So many.
+             * @description Number of events.
              */
             count: number;
         };
         EventRejected: {
             error: string;
-            /** @description Its id, if it has one. */
+            /** @description The event ID, if the event has one. */
             id?: string | null;
-            /** @description Its place in the request, from 0. */
+            /** @description The zero-based position of the event in the request. */
             index: number;
         };
-        /** @description What was deleted. */
+        /** @description The result of a deletion. */
         EventsDeleted: {
             /**
              * Format: int64
-             * @description Their pictures and recordings. Nobody is served them any more.
+             * @description Number of deleted pictures and recordings. Umbel no longer serves them.
              */
             attachments: number;
             /**
              * Format: int64
-             * @description Entries of enrolment lists.
+             * @description Number of deleted enrollment entries.
              */
             enrollments: number;
             /**
              * Format: int64
-             * @description Events.
+             * @description Number of deleted events.
              */
             events: number;
-            /** @description Nodes that could not delete their files now. They do as soon as they can. */
+            /** @description Nodes that could not delete their files yet. They delete them as soon as they can. */
             pending_nodes: number[];
+            /** @description Edge sites that have not confirmed the deletion yet. Repeat the request with `dry_run` to check again. Absent if there are none. */
+            pending_sites?: string[];
         };
-        /** @description What became of events. */
+        /** @description The result of submitting events. */
         EventsTaken: {
-            /** @description So many are stored, now or before. */
+            /** @description Number of events stored by this request or an earlier one. */
             accepted: number;
-            /** @description So many of those are new. */
+            /** @description Number of accepted events that are new. */
             created: number;
-            /** @description Why. */
+            /** @description The reason for each rejection. */
             errors: components["schemas"]["EventRejected"][];
-            /** @description So many will never be taken. */
+            /** @description Number of events that were rejected permanently. */
             rejected: number;
         };
-        /** @description One rollout or command on one device. */
+        /** @description One run of a rollout action or a command on one device. */
         Execution: {
             /**
              * Format: int64
-             * @description How often it was queued.
+             * @description Number of times that the execution was queued.
              */
             attempts: number;
             /** @description The device's `reasonCode`. */
             code?: string | null;
-            /** @description Of the same: its name. */
+            /** @description For a command to a single device: the command name. */
             command?: string | null;
             deadline?: null | components["schemas"]["Moment"];
-            /** @description The device's `statusDetails`. Of a command through a profile: its `topic`, and the answer that it `awaits`. */
+            /** @description The device's `statusDetails`. For a profile command: its `topic`, and the response that it `awaits`. */
             details?: {
                 [key: string]: string;
             };
-            /** @description The device. */
+            /** @description The device ID. */
             device: string;
-            /** @description Of a command to this device alone: its id. */
+            /** @description For a command to a single device: the command ID. */
             id?: string | null;
             queued_at?: null | components["schemas"]["Moment"];
-            /** @description Why it went wrong, or was skipped. It stays after a rollback. */
+            /** @description Why the execution failed or was skipped. Kept after a rollback. */
             reason?: string | null;
             /** @description The device's `result`. */
             result?: unknown;
-            /** @description Its rollout, if it has one. */
+            /** @description The rollout, if the execution belongs to one. */
             rollout?: string | null;
             started_at?: null | components["schemas"]["Moment"];
             /**
@@ -5097,62 +5611,66 @@ export interface components {
              *     `skipped`, `reverting` or `reverted`.
              */
             status: string;
-            /** @description When it changed last. */
+            /** @description When the execution last changed. */
             updated_at: components["schemas"]["Moment"];
         };
-        /** @description A page of executions. With a filter it may be short, or empty, and still have a next one. */
+        /** @description A page of executions. With a filter, a page can be short or empty and still have a `next` cursor. */
         Executions: {
-            /** @description Them. */
+            /** @description The executions. */
             items: components["schemas"]["Execution"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description An error for a face-recognition box. */
+        /** @description An error response for a face-recognition device. */
         FaceError: {
             /** @description Such as `DEVICE_NOT_REGISTERED`, `INVALID_EVENT_FORMAT`, `UPLOAD_TOO_LARGE` or `RATE_LIMITED`. */
             code: string;
-            /** @description Empty. */
+            /** @description Always empty. */
             details: Record<string, unknown>;
-            /** @description What is wrong, for people. */
+            /** @description A human-readable error message. */
             error: string;
-            /** @description `false`. */
+            /** @description Always `false`. */
             success: boolean;
         };
         FaceEventRejected: {
             error: string;
             event_id?: string | null;
         };
-        /** @description Events of a box: `events` in the first generation, `messages` or one `[{"header": …}, {"data": …}]` in the later ones. */
+        /**
+         * @description Events from a face-recognition device.
+         *
+         *     The first protocol generation sends `events`. Later generations send `messages` or a single `[{"header": …}, {"data": …}]`.
+         */
         FaceEvents: unknown;
-        /** @description What became of the events of a box. */
+        /** @description The result of submitting face-recognition events. */
         FaceEventsTaken: {
-            /** @description So many are stored, now or before. */
+            /** @description Number of events stored by this request or an earlier one. */
             accepted: number;
-            /** @description Why. */
+            /** @description The reason for each rejection. */
             errors?: components["schemas"]["FaceEventRejected"][];
-            /** @description The id, if there was just one. */
+            /** @description The event ID, if the request had exactly one event. */
             event_id?: string | null;
-            /** @description So many will never be taken. */
+            /** @description Number of events that were rejected permanently. */
             rejected: number;
-            /** @description Whether any is stored, or there was none. */
+            /** @description True if at least one event is stored, or if the request had no events. */
             success: boolean;
         };
-        /** @description A picture or a clip is stored. */
+        /** @description Confirms that a picture or a clip is stored. */
         FaceFileTaken: {
-            /** @description Where a picture is served. */
+            /** @description The location of the picture. */
             image_ref?: string | null;
-            /** @description `true`. */
+            /** @description Always `true`. */
             success: boolean;
-            /** @description Where a clip is. */
+            /** @description The location of the clip. */
             video_ref?: string | null;
         };
-        /** @description One thing that is wrong with a request. */
+        /** @description A validation error in a request. */
         FieldError: {
-            /** @description What kind of mistake, for programs. */
+            /** @description A machine-readable error code. */
             code: string;
-            /** @description What is wrong, for people. */
+            /** @description A human-readable error message. */
             detail: string;
-            /** @description Where: a JSON pointer into the body (`#/attributes/type`), or `query:limit`, `path:id`, `header:If-Match`. */
+            /** @description The location: a JSON pointer into the body (`#/attributes/type`), or `query:limit`, `path:id`, `header:If-Match`. */
             pointer: string;
         };
         /**
@@ -5160,153 +5678,153 @@ export interface components {
          * @description The bytes of a file.
          */
         FileContent: string;
-        /** @description How devices are: all, by site and by region. */
+        /** @description Device counts by state: in total, per site and per region. */
         FleetSummary: {
-            /** @description When they were counted. */
+            /** @description When the devices were counted. */
             at: components["schemas"]["Moment"];
-            /** @description All of them. */
+            /** @description The counts for all devices. */
             devices: components["schemas"]["StateCounts"];
-            /** @description Shards that nobody could read: their devices are not counted. */
+            /** @description Shards that could not be read. Their devices are not counted. */
             missing_shards: number[];
-            /** @description Why devices in service are offline or stale, the most frequent reason first. */
+            /** @description The reasons why devices are offline or stale, most frequent first. Devices in maintenance are excluded. */
             reasons: components["schemas"]["ValueCount"][];
-            /** @description The same for regions. */
+            /** @description The regions, with the same order and limit as `sites`. */
             regions: components["schemas"]["PlaceCounts"][];
-            /** @description How many sites there are. */
+            /** @description Total number of sites. */
             site_count: number;
-            /** @description The sites that devices name, those first that have the largest share offline or stale; at most 1,000. */
+            /** @description Up to 1,000 sites that have devices. The site with the largest share of offline or stale devices comes first. */
             sites: components["schemas"]["PlaceCounts"][];
         };
-        /** @description How far devices are with their configurations. */
+        /** @description The progress of configuration delivery. */
         Following: {
-            /** @description Whether all devices were looked at since the last change. Until then numbers are from before it. */
+            /** @description Whether all devices have been checked since the last change. If not, the counts date from before that change. */
             complete: boolean;
             /**
              * Format: int64
-             * @description They say that they run what they should.
+             * @description Number of devices that report their desired configuration.
              */
             following: number;
             /**
              * Format: int64
-             * @description Somebody else made the shadow that would carry it.
+             * @description Number of devices that are skipped because another application uses their shadow `config`.
              */
             left_alone: number;
             /**
              * Format: int64
-             * @description They cannot have what is for them: `last_error` of the device says why.
+             * @description Number of devices whose configuration cannot be applied. The `last_error` of each device has the reason.
              */
             misfits: number;
-            /** @description Up to 20 of the misfits and of those that are left alone. */
+            /** @description Up to 20 of the devices counted in `misfits` and `left_alone`. */
             stuck: components["schemas"]["StuckDevice"][];
             /**
              * Format: int64
-             * @description They were told, or are about to be, and have not said that they run it.
+             * @description Number of devices that have been or will be sent their configuration, and have not reported it yet.
              */
             waiting: number;
         };
-        /** @description What is defined in no resource, but in the configuration of a node. */
+        /** @description A definition that comes from a node's configuration instead of the catalog. */
         FromFile: components["schemas"]["Place"] & {
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
         };
-        /** @description The key that seals gossip, without the key. */
+        /** @description Metadata of the gossip encryption key. The key itself is not included. */
         GossipKey: {
-            /** @description When it was made. */
+            /** @description The creation time. */
             created_at: components["schemas"]["Moment"];
-            /** @description Whether it is still taking the place of the one before, which opens packets, too. */
+            /** @description Whether a rotation is in progress. During a rotation, nodes also accept the previous key. */
             rotating: boolean;
         };
-        /** @description Degrees (WGS 84), north and east positive. */
+        /** @description A position in degrees (WGS 84). North and east are positive. */
         Gps: {
             /** Format: double */
             lat: number;
             /** Format: double */
             lng: number;
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         GroupDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["GroupSpec"];
         };
         /** @description A resource. */
         GroupResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["GroupSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         GroupResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["GroupResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         GroupRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["GroupResource"][];
         };
-        /** @description Devices that belong together: those that name the group, or those that match its query. */
+        /** @description A set of devices, assigned explicitly (static) or selected by a query (dynamic). */
         GroupSpec: {
-            /** @description What is said of the group itself, as on AWS. */
+            /** @description Attributes of the group itself, as in AWS. */
             attributes?: {
                 [key: string]: string;
             };
-            /** @description For people. */
+            /** @description A free-text description. */
             description?: string;
             /**
-             * @description The group that it belongs to. Seven levels are the most, and a group with a query has none.
+             * @description The parent group. A hierarchy has at most seven levels. A dynamic group cannot have a parent.
              * @example building-7
              */
             parent?: string;
-            /** @description What its devices may do, and those of the groups below it, beside the policies of their certificates. */
+            /** @description Policies for the devices of this group and its subgroups, in addition to the policies of their certificates. */
             policies?: string[];
             /**
-             * @description Which devices, in the query language of AWS fleet indexing. With it, nobody can be put into the group.
+             * @description A query in the AWS fleet indexing syntax. It makes the group dynamic, so devices cannot be assigned to it.
              * @example type:camera AND site:hq
              */
             query?: string;
-            /** @description Short facts for scripts, as on AWS. */
+            /** @description Key-value pairs for scripts, as in AWS. */
             tags?: {
                 [key: string]: string;
             };
         };
-        /** @description One day of a device. */
+        /** @description The heartbeat statistics of a device for one day. */
         HeartbeatDay: {
-            /** @description Like `2026-11-20`, in UTC. */
+            /** @description The date in UTC, such as `2026-11-20`. */
             date: string;
             /**
              * Format: int64
-             * @description How many heartbeats came.
+             * @description Number of heartbeats received.
              */
             heartbeats: number;
             /** @description All metrics of the device on that day. */
@@ -5316,86 +5834,86 @@ export interface components {
         };
         /** @description The days on which a device sent heartbeats. */
         HeartbeatDays: components["schemas"]["HistoryGaps"] & {
-            /** @description The oldest first. */
+            /** @description Oldest first. */
             items: components["schemas"]["HeartbeatDay"][];
         };
-        /** @description Why a device would get nothing, as it would be told. */
+        /** @description A reason for rejection, as the device would receive it. */
         Hindrance: {
             /**
              * @description The `errorCode`.
              * @example InvalidParameters
              */
             code: string;
-            /** @description What is wrong and what to do. */
+            /** @description The problem and how to fix it. */
             why: string;
         };
-        /** @description What an answer lacks. */
+        /** @description The data that is missing from a response. */
         HistoryGaps: {
-            /** @description Nodes that could not read all of their files; their logs say which. */
+            /** @description Nodes that could not read all of their files. Their logs name the files. */
             damaged_nodes: number[];
-            /** @description Nodes that did not answer. What they hold is not in this answer. */
+            /** @description Nodes that did not respond. Their data is missing from this response. */
             missing_nodes: number[];
-            /** @description There, and `true`, if a device has too many different metrics: some are left out, and can be asked for by name. */
+            /** @description Present and `true` if some metrics are omitted because a device has too many. You can request them by name. */
             truncated?: boolean;
         };
         /** @description A metric that has samples. */
         HistoryMetric: components["schemas"]["MetricAggregate"] & {
-            /** @description Its name. */
+            /** @description The metric name. */
             name: string;
         };
-        /** @description The metrics that have samples in some time. */
+        /** @description The metrics that have samples in a time range. */
         HistoryMetrics: components["schemas"]["HistoryGaps"] & {
-            /** @description In the order of their names. */
+            /** @description Sorted by name. */
             items: components["schemas"]["HistoryMetric"][];
         };
-        /** @description The samples of one step, or one sample. */
+        /** @description The aggregate of one step, or a single sample. */
         HistoryPoint: components["schemas"]["MetricAggregate"] & {
-            /** @description The beginning of the step, or the time of the sample. */
+            /** @description The start of the step, or the time of the sample. */
             at: components["schemas"]["Moment"];
             received_at?: null | components["schemas"]["Moment"];
             /**
              * Format: double
-             * @description Of one sample: its value.
+             * @description For a single sample: the value.
              */
             value?: number | null;
         };
         /**
-         * @description How somebody proved who they are.
+         * @description An authentication method.
          * @enum {string}
          */
         How: "session" | "token" | "certificate" | "local" | "nothing";
-        /** @description What a device reports in its shadow `registration`. */
+        /** @description The inventory that a device reports in its shadow `registration`. */
         Inventory: {
-            /** @description What it can do; `capability` in queries. */
+            /** @description The capabilities. Query field: `capability`. */
             capabilities?: string[];
-            /** @description Its models by their task; `models.TASK` in queries. */
+            /** @description The model versions by task. Query field: `models.TASK`. */
             cv_model_versions?: {
                 [key: string]: string;
             };
-            /** @description `firmware` in queries. */
+            /** @description The firmware version. Query field: `firmware`. */
             firmware_version?: string | null;
-            /** @description Its addresses; `network.NAME` in queries. */
+            /** @description The network addresses. Query field: `network.NAME`. */
             network?: {
                 [key: string]: string;
             };
         };
-        /** @description Something that went wrong. */
+        /** @description An error. */
         LastError: {
-            /** @description When. */
+            /** @description The timestamp. */
             at: components["schemas"]["Moment"];
-            /** @description What. */
+            /** @description The error message. */
             message: string;
         };
-        /** @description What a device said with a heartbeat. */
+        /** @description The last HTTP heartbeat of a device. */
         LastHeartbeat: {
-            /** @description When it came. */
+            /** @description The time of receipt. */
             at: components["schemas"]["Moment"];
-            /** @description Its words, with every digit. */
+            /** @description The body of the heartbeat. Numbers keep their full precision. */
             said: Record<string, unknown>;
         };
         /** @description The latest value of a metric. */
         LatestValue: {
-            /** @description When it was measured: by the device's clock if its message said so. */
+            /** @description The time of the measurement. This is the device's time if the message has one. */
             at: components["schemas"]["Moment"];
             /**
              * Format: double
@@ -5403,67 +5921,70 @@ export interface components {
              */
             value: number;
         };
-        /** @description What a device measured last. */
+        /** @description The latest metric values of a device. */
         LatestValues: {
-            /** @description By name. Kept in the memory of the device's owner: empty after its shard moved, until it reports again. */
+            /**
+             * @description The values by metric name. The shard owner keeps them in memory, so they are empty after the shard moves, until the device
+             *     reports again.
+             */
             metrics: {
                 [key: string]: components["schemas"]["LatestValue"];
             };
         };
-        /** @description Somebody who has a login link. */
+        /** @description The code of a login link. */
         LoginCode: {
             /**
              * Format: password
-             * @description What stands behind `#code=` in it.
+             * @description The text after `#code=` in the link.
              */
             code: string;
         };
-        /** @description The ways in beside a password. */
+        /** @description The login methods that are available in addition to passwords. */
         LoginMethods: {
-            /** @description Whether `/api/v1/login/oidc` leads to an identity provider. */
+            /** @description Whether `/api/v1/login/oidc` redirects to an identity provider. */
             oidc: boolean;
         };
-        /** @description Where somebody is logged in. */
+        /** @description A login session. */
         LoginSession: {
-            /** @description Where its login came from. */
+            /** @description The client address at login. */
             address?: string | null;
-            /** @description What its client called itself. */
+            /** @description The user agent of the client. */
             agent?: string | null;
-            /** @description When it ends by itself. */
+            /** @description When the session expires. */
             ends_at: components["schemas"]["Moment"];
-            /** @description Its public id. */
+            /** @description The public ID of the session. */
             id: string;
-            /** @description Whether it is the one of this request. */
+            /** @description Whether this is the session of the current request. */
             is_this: boolean;
-            /** @description When it began. */
+            /** @description When the session began. */
             made_at: components["schemas"]["Moment"];
-            /** @description Whose it is. */
+            /** @description The user name. */
             user: string;
         };
-        /** @description Where somebody is logged in: at most 20 sessions. */
+        /** @description The login sessions of a user, at most 20. */
         LoginSessions: {
-            /** @description Sessions in the order of their ids. */
+            /** @description The sessions, sorted by ID. */
             items: components["schemas"]["LoginSession"][];
         };
-        /** @description Who asks. */
+        /** @description The identity and permissions of the caller. */
         Me: {
-            /** @description How they proved it. */
+            /** @description The authentication method. */
             by: components["schemas"]["How"];
-            /** @description What a request that changes something brings in the header `X-CSRF-Token`; there with a session. */
+            /** @description The CSRF token, present with a session. Requests that change something send it in the `X-CSRF-Token` header. */
             csrf?: string | null;
             ends_at?: null | components["schemas"]["Moment"];
             /**
-             * @description Where the machine's own key lies: told to whoever is on this machine and did not say who they are. Who may read the file
-             *     may do everything.
+             * @description The path of the machine's key file. Returned to unauthenticated callers on this machine. Read access to the file grants
+             *     all permissions.
              */
             key_file?: string | null;
             /**
-             * @description A person (`anna`), a token (`token:deploy`), a device (`device:door-7`) or `local`.
+             * @description A user (`anna`), a token (`token:deploy`), a device (`device:door-7`) or `local`.
              * @example anna
              */
             name: string;
             /**
-             * @description What they may `read`, `write` and `delete`, by area: the query of the devices that it is for, `*` for all.
+             * @description The `read`, `write` and `delete` permissions by area. Each value is the query of the device scope, or `*` for all devices.
              * @example {
              *       "devices": {
              *         "read": "*",
@@ -5477,28 +5998,28 @@ export interface components {
                 };
             };
         };
-        /** @description What an import did, or would do. */
+        /** @description The result of an import or its dry run. */
         MetadataImported: {
-            /** @description Whether nothing was changed. */
+            /** @description Whether this was a dry run. */
             dry_run: boolean;
-            /** @description By table. */
+            /** @description The row counts by table. */
             tables: {
                 [key: string]: components["schemas"]["RowCounts"];
             };
-            /** @description What was left out, or may not be meant so. */
+            /** @description Warnings about ignored or suspicious data. */
             warnings: string[];
         };
         /** @description A page of a table. */
         MetadataPage: {
-            /** @description The names of its columns, the id first. */
+            /** @description The column names, starting with the ID column. */
             columns: string[];
-            /** @description In the order of ids; data points by template, connectors and pins by controller. */
+            /** @description The rows, sorted by ID. Data points are sorted by template, and connectors and pins by controller. */
             items: components["schemas"]["MetadataRow"][];
-            /** @description Cursor of the next page, absent on the last. */
+            /** @description The cursor of the next page. Omitted on the last page. */
             next?: string | null;
         };
         /**
-         * @description A row: its columns by name, without those that are null.
+         * @description A row, as values by column name. Null columns are omitted.
          * @example {
          *       "connectorid": 1,
          *       "deviceid": 5,
@@ -5508,47 +6029,47 @@ export interface components {
         MetadataRow: {
             [key: string]: unknown;
         };
-        /** @description Some samples in four numbers. */
+        /** @description The average, minimum, maximum and count of some samples. */
         MetricAggregate: {
             /**
              * Format: double
-             * @description Their average.
+             * @description The average.
              */
             avg: number;
             /**
              * Format: int64
-             * @description How many there are.
+             * @description Number of samples.
              */
             count: number;
             /**
              * Format: double
-             * @description The greatest.
+             * @description The maximum.
              */
             max: number;
             /**
              * Format: double
-             * @description The least.
+             * @description The minimum.
              */
             min: number;
         };
-        /** @description One metric over time. */
+        /** @description The time series of one metric. */
         MetricHistory: components["schemas"]["HistoryGaps"] & {
-            /** @description How many devices were asked for, if they were chosen by a filter. */
+            /** @description Number of devices that the filter selected, if a filter was used. */
             devices?: number | null;
-            /** @description The beginning, at a whole step. */
+            /** @description The start, aligned to a step. */
             from: components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The metric name. */
             metric: string;
             /** @description The `cursor` of the next page of single samples. */
             next?: string | null;
-            /** @description In the order of time. Steps without samples are left out. */
+            /** @description The points, oldest first. Steps without samples are omitted. */
             points: components["schemas"]["HistoryPoint"][];
             /**
              * Format: int64
-             * @description The length of a step; null for single samples.
+             * @description The length of a step. Null for single samples.
              */
             step_seconds?: number | null;
-            /** @description The end, which is not included. */
+            /** @description The end, exclusive. */
             to: components["schemas"]["Moment"];
         };
         /**
@@ -5557,38 +6078,38 @@ export interface components {
          * @example 2026-11-20T17:14:33.042Z
          */
         Moment: string;
-        /** @description A message of MQTT. */
+        /** @description An MQTT message. */
         MqttMessage: {
-            /** @description When it was seen; in the list of retained ones, when it was published. */
+            /** @description When the message was received. In the list of retained messages: when it was published. */
             at: components["schemas"]["Moment"];
-            /** @description The first 4 KiB of them. */
+            /** @description The first 4 KiB of the payload. */
             payload: components["schemas"]["Payload"];
-            /** @description Whether it was kept from before. */
+            /** @description Whether this is a retained message. */
             retained: boolean;
-            /** @description Bytes of its payload. */
+            /** @description The payload size in bytes. */
             size: number;
-            /** @description Its topic. */
+            /** @description The topic. */
             topic: string;
         };
-        /** @description A picture inside its event. */
+        /** @description A picture embedded in an event. */
         NewAttachment: {
-            /** @description Its bytes. */
+            /** @description The content in Base64. */
             base64: string;
             /** @example image/jpeg */
             content_type: string;
             /** @example image */
             name: string;
         };
-        /** @description A certificate that is to be known. */
+        /** @description A certificate to register. */
         NewCertificate: {
-            /** @description The device it is for, if its common name does not say so. */
+            /** @description The device ID, if it differs from the common name. */
             device?: string | null;
-            /** @description Through which door it came; `api` if nothing is said. */
+            /** @description The origin to record. Default: `api`. */
             origin?: string | null;
-            /** @description Itself, as PEM. */
+            /** @description The certificate as PEM. */
             pem: string;
             /**
-             * @description What it is worth: `active` if nothing is said.
+             * @description The initial status. Default: `active`.
              * @example active
              */
             status?: string | null;
@@ -5596,34 +6117,34 @@ export interface components {
         /** @description A command to one device. */
         NewCommand: {
             /**
-             * @description How long the device may take to begin.
+             * @description Maximum time for the device to start.
              * @default 1h
              */
             expires?: string | null;
-            /** @description The execution id, and the idempotency key: the same command with the same id is not sent again. */
+            /** @description The execution ID and idempotency key. Umbel does not resend the same command with the same ID. */
             id?: string | null;
             /**
-             * @description What it is called.
+             * @description The command name.
              * @example reboot
              */
             name: string;
             /**
-             * @description What the device gets. Without it, the payload of the catalog's command of this name, or `{"command": NAME}`.
-             *     For a device with a profile: the parameters of that profile's command.
+             * @description The payload. Default: the payload of the catalog command with this name, or else `{"command": NAME}`. For a device with a
+             *     profile: the parameters of the profile's command.
              */
             payload?: unknown;
-            /** @description It is sent only when the device's earlier commands have finished. */
+            /** @description Whether to send the command only after the device's earlier commands have finished. */
             serial?: boolean;
             /**
-             * @description How long it may take from then on.
+             * @description Maximum time for the device to finish after it starts.
              * @default 1h
              */
             timeout?: string | null;
         };
-        /** @description An event, or a part of one. What is known of an event already stays as it is. */
+        /** @description An event or a part of one. Fields that are already stored for the event do not change. */
         NewEvent: {
             /**
-             * @description When, in RFC 3339.
+             * @description The time of the event, in RFC 3339.
              * @example 2026-12-05T08:00:00Z
              */
             at?: string | null;
@@ -5631,427 +6152,430 @@ export interface components {
             attachments?: components["schemas"]["NewAttachment"][];
             /**
              * Format: double
-             * @description How sure the device is.
+             * @description The device's confidence.
              */
             confidence?: number | null;
-            /** @description Anything else, up to 8 KiB. */
+            /** @description Additional data, up to 8 KiB. */
             data?: Record<string, unknown> | null;
-            /** @description When it was over. */
+            /** @description When the event ended. */
             ended_at?: string | null;
             /**
-             * @description The device chooses it, and sends the same again if it is not sure that the event arrived.
+             * @description The event ID, chosen by the device. A retry uses the same ID.
              * @example e-1
              */
             id: string;
             /**
-             * @description What happened: any word.
+             * @description The event kind: any word.
              * @example door_open
              */
             kind?: string | null;
-            /** @description Whom it is about: an id, not a name. */
+            /** @description The ID of the person that the event is about. Do not use a name. */
             person?: string | null;
         };
-        /** @description Events of one device, in their order: at most 1,000 and 3 MiB. */
+        /** @description An ordered batch of events from one device. The limits are 1,000 events and 3 MiB. */
         NewEvents: {
-            /** @description Each is judged by itself. */
+            /** @description The events. Each is validated separately. */
             events: components["schemas"]["NewEvent"][];
         };
         /** @description A message to publish. */
         NewMessage: {
-            /** @description The payload as text. An empty one that is retained takes the retained message away. */
+            /** @description The payload as text. An empty payload with `retain` deletes the retained message. */
             payload?: string | null;
-            /** @description Or in Base64. */
+            /** @description The payload in Base64, instead of `payload`. */
             payload_base64?: string | null;
             /**
              * Format: int32
              * @description Quality of service.
              */
             qos?: number;
-            /** @description Keep it for later subscribers. */
+            /** @description Whether to retain the message for later subscribers. */
             retain?: boolean;
             /**
-             * @description Where to.
+             * @description The topic to publish to.
              * @example umbel/devices/lamp/telemetry
              */
             topic: string;
         };
-        /** @description How long an alert is to be quiet. */
+        /** @description A request to silence an alert. */
         NewSilence: {
-            /** @description Why. */
+            /** @description A comment that gives the reason. */
             comment?: string | null;
             /**
-             * @description From now.
+             * @description The duration of the silence, starting now.
              * @example 2h
              */
             duration: string;
         };
-        /** @description How a device is to be traced. */
+        /** @description Options for a trace. */
         NewTrace: {
             /**
-             * @description For how long; an hour at most.
+             * @description The duration of the trace, at most one hour.
              * @default 5m
              * @example 5m
              */
             duration?: string | null;
-            /** @description Keep the first 256 bytes of each payload, too. Those of fleet provisioning never are. */
+            /** @description Whether to record the first 256 bytes of each payload. Fleet provisioning payloads are never recorded. */
             payloads?: boolean;
         };
-        /** @description A device that wants its certificate. Whatever else it says is kept in its shadow `registration`, as what it reports. */
+        /** @description A device's request for a certificate. Other fields are stored as reported state in its shadow `registration`. */
         Newcomer: {
-            /** @description A request for its key (PKCS #10, PEM). Without one, the key of the client certificate is signed. */
+            /** @description A CSR (PKCS #10, PEM). Without a CSR, Umbel issues the certificate for the key of the client certificate. */
             csr?: string | null;
             /**
-             * @description Its name from now on.
+             * @description The device ID to register.
              * @example edge-jetson-001
              */
             device_id: string;
             /**
-             * @description What it is.
+             * @description The device type.
              * @example jetson_nano
              */
             device_type?: string | null;
-            /** @description Where it is. */
+            /** @description The location of the device. */
             location?: components["schemas"]["RegisteredLocation"];
         };
         /** @description A node of the cluster. */
         Node: {
-            /** @description Where other nodes reach it. */
+            /** @description The address at which other nodes reach this node. */
             address?: string | null;
             /**
              * Format: int64
-             * @description Clients connected to it.
+             * @description Number of connected clients.
              */
             connections: number;
             /**
              * Format: int64
-             * @description Shards of which it keeps a copy, owned ones included; of a node that is down, as the others count on it.
+             * @description Number of replicas on the node, including the shards that it owns. For a node that is down, the number that the other
+             *     nodes expect it to have.
              */
             copies: number;
-            /** @description Whether it has given away all its shards since. */
+            /** @description Whether the drain has moved all shards off the node. */
             drained: boolean;
-            /** @description Whether an operator took its shards and clients from it. */
+            /** @description Whether an operator started a drain of the node. */
             draining: boolean;
             /**
              * Format: int64
-             * @description Its number; never used again for another node.
+             * @description The node ID. It is never reused.
              */
             id: number;
-            /** @description Whether it is the one that answers. */
+            /** @description Whether this node served the request. */
             is_me: boolean;
             /**
              * Format: int64
-             * @description Log entries its copies are behind the owners, all together.
+             * @description Total number of log entries by which the node's replicas lag behind their owners.
              */
             lag: number;
-            /** @description Part in the group that decides who belongs to the cluster: `leader`, `voter`, `learner`. */
+            /** @description The node's role in the meta group, which manages cluster membership: `leader`, `voter` or `learner`. */
             meta?: string | null;
             /**
              * Format: int64
-             * @description Shards it owns.
+             * @description Number of shards that the node owns.
              */
             owned: number;
             /** @description Any of `voter`, `shards`, `gateway`. */
             roles: string[];
             started_at?: null | components["schemas"]["Moment"];
-            /** @description Whether it can be counted on. */
+            /** @description The health of the node. */
             state: components["schemas"]["NodeState"];
-            /** @description Release. */
+            /** @description The Umbel version. */
             version?: string | null;
-            /** @description Why not, if not. */
+            /** @description The reason, if the node is not healthy. */
             why: string[];
             /** @description Failure domain. */
             zone: string;
         };
         /**
-         * @description Whether a node can be counted on.
+         * @description The health of a node.
          * @enum {string}
          */
         NodeState: "down" | "unreachable" | "degraded" | "draining" | "drained" | "up";
         /** @description All nodes. */
         Nodes: {
-            /** @description The nodes: those in trouble first, then by number. */
+            /** @description The nodes: unhealthy ones first, then sorted by ID. */
             items: components["schemas"]["Node"][];
         };
         Notified: {
-            /** @description Devices that have fetched the list before, and whose shadow now asks them to do so again. */
+            /** @description Number of devices whose shadow now requests a sync. Only devices that have fetched the list before are notified. */
             devices_notified: number;
             employee_id: string;
         };
-        /** @description Devices that were offline, in one step of time. */
+        /** @description The outage counts of one step. */
         OutagePoint: {
-            /** @description The beginning of the step. */
+            /** @description The start of the step. */
             at: components["schemas"]["Moment"];
             /**
              * Format: int64
-             * @description How often one came back.
+             * @description Number of times that a device came back online during the step.
              */
             came_back: number;
             /**
              * Format: int64
-             * @description How many were offline at that moment.
+             * @description Number of devices that were offline at the start of the step.
              */
             offline: number;
             /**
              * Format: int64
-             * @description How often one went offline during the step.
+             * @description Number of times that a device went offline during the step.
              */
             went_offline: number;
         };
-        /** @description Devices that were offline, over time. */
+        /** @description Outage counts over time. */
         Outages: components["schemas"]["HistoryGaps"] & {
-            /** @description The beginning, at a whole step. */
+            /** @description The start, aligned to a step. */
             from: components["schemas"]["Moment"];
-            /** @description One for each step that has begun. */
+            /** @description One point for each step that has started. */
             points: components["schemas"]["OutagePoint"][];
             /**
              * Format: int64
              * @description The length of a step.
              */
             step_seconds: number;
-            /** @description The end, which is not included. */
+            /** @description The end, exclusive. */
             to: components["schemas"]["Moment"];
         };
-        /** @description A device that is not there yet. */
+        /** @description The device that provisioning would create. */
         Outlook: {
             /**
-             * @description What its certificate would be: `active`, as a rule.
+             * @description The status that the certificate would have, usually `active`.
              * @example active
              */
             certificate: string;
-            /** @description What would be said of it: a merge patch (RFC 7396). Absent if the name is not to be had. */
+            /** @description The changes to the record, as a JSON merge patch (RFC 7396). Omitted if the device ID is not available. */
             changes?: Record<string, unknown>;
-            /** @description What it would be told. */
+            /** @description The configuration that the device would receive. */
             configuration: {
                 [key: string]: string;
             };
-            /** @description Whether somebody made it already, or described it. */
+            /** @description Whether the device was already created or given attributes. */
             exists: boolean;
             /** @description The groups that the template names. */
             groups: string[];
-            /** @description Its name. */
+            /** @description The device ID. */
             id: string;
-            /** @description The policies of its certificate, by name. */
+            /** @description The names of the certificate's policies. */
             policies: string[];
         };
-        /** @description Certificates. */
+        /** @description The certificates for a device. */
         Papers: {
-            /** @description Whom it is to trust: PEM, in base64. */
+            /** @description The CA certificates to trust, as Base64-encoded PEM. */
             ca_chain: string;
-            /** @description Its own: PEM, in base64. */
+            /** @description The device certificate, as Base64-encoded PEM. */
             device_cert: string;
             /**
              * Format: date-time
-             * @description When its own ends. It registers again with it before: after two thirds of its life.
+             * @description When the device certificate expires. To renew it, the device registers again with it after two thirds of its lifetime.
              */
             expires_at: string;
         };
-        /** @description What opens the secrets of a backup. */
+        /** @description The passphrase that protects the secrets in a backup. */
         Passphrase: {
-            /** @description Whoever restores it has to know it. */
+            /** @description The passphrase. You need it to restore the backup. */
             passphrase: string;
         };
-        /** @description Another password. */
+        /** @description A password change. */
         Passwords: {
             /**
              * Format: password
-             * @description The next one.
+             * @description The new password.
              */
             next: string;
             /**
              * Format: password
-             * @description The present password.
+             * @description The current password.
              */
             present: string;
         };
-        /** @description How one device was. */
+        /** @description The past presence of one device. */
         PastDevice: components["schemas"]["PastState"] & components["schemas"]["HistoryGaps"] & {
-            /** @description When. */
+            /** @description The timestamp. */
             at: components["schemas"]["Moment"];
         };
-        /** @description How some devices were. */
+        /** @description The past presence of several devices. */
         PastDevices: components["schemas"]["HistoryGaps"] & {
-            /** @description When. */
+            /** @description The timestamp. */
             at: components["schemas"]["Moment"];
-            /** @description In id order. */
+            /** @description Sorted by ID. */
             items: components["schemas"]["PastState"][];
             /** @description The `cursor` of the next page. */
             next?: string | null;
         };
         /** @description A heartbeat. */
         PastHeartbeat: {
-            /** @description When it came. */
+            /** @description The time of receipt. */
             at: components["schemas"]["Moment"];
-            /** @description Its numbers. */
+            /** @description The metrics of the heartbeat. */
             metrics: {
                 [key: string]: number;
             };
         };
-        /** @description A page of heartbeats. It may be empty and still have a `next`. */
+        /** @description A page of heartbeats. It can be empty and still have a `next` cursor. */
         PastHeartbeats: components["schemas"]["HistoryGaps"] & {
-            /** @description The oldest first. */
+            /** @description Oldest first. */
             items: components["schemas"]["PastHeartbeat"][];
             /** @description The `cursor` of the next page. */
             next?: string | null;
         };
-        /** @description A device at some time. */
+        /** @description The presence of a device at a past time. */
         PastState: {
-            /** @description Which. */
+            /** @description The device ID. */
             id: string;
-            /** @description Why. */
+            /** @description The reason. */
             reason?: string | null;
             since?: null | components["schemas"]["Moment"];
             state?: null | components["schemas"]["State"];
         };
-        /** @description Bytes of a message, or their beginning. */
+        /** @description A message payload, possibly truncated. */
         Payload: {
-            /** @description Else in Base64. */
+            /** @description The payload in Base64, if it is not valid UTF-8. */
             base64?: string | null;
-            /** @description As text, if they are UTF-8. */
+            /** @description The payload as text, if it is valid UTF-8. */
             text?: string | null;
         };
-        /** @description Where a node's configuration defines something. */
+        /** @description The location of a definition in a node's configuration. */
         Place: {
-            /** @description The file. */
+            /** @description The configuration file. */
             file: string;
             /**
              * Format: int64
-             * @description The number of the node.
+             * @description The node ID.
              */
             node: number;
         };
-        /** @description The devices of a site or a region. */
+        /** @description The device counts of a site or a region. */
         PlaceCounts: {
-            /** @description How they are. */
+            /** @description The device counts by state. */
             devices: components["schemas"]["StateCounts"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
         };
-        /** @description Nothing to say; the object is there to be sent as `application/json`. */
+        /** @description An empty object. It lets the request have the content type `application/json`. */
         Plain: Record<string, unknown>;
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         PolicyDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["PolicySpec"];
         };
         /** @description A resource. */
         PolicyResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["PolicySpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         PolicyResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["PolicyResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         PolicyRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["PolicyResource"][];
         };
-        /** @description What MQTT clients may do: a policy document of AWS `IoT` Core. */
+        /** @description MQTT permissions, as a policy document in the AWS format. */
         PolicySpec: {
-            /** @description A name of its own, which says nothing. */
+            /** @description An optional identifier. It has no effect. */
             Id?: string;
             /** @description One statement or a list of them. */
             Statement: unknown;
             /**
-             * @description The version of the language.
+             * @description The version of the policy language.
              * @example 2012-10-17
              */
             Version: string;
         };
         /** @description RFC 9457 problem details, `application/problem+json`. */
         Problem: {
-            /** @description This occurrence in words. */
+            /** @description What prevents a deletion: up to 100 dependents that the caller may read. */
+            dependents?: components["schemas"]["Dependent"][];
+            /** @description A description of this occurrence of the problem. */
             detail?: string | null;
-            /** @description What is wrong, one by one. */
+            /** @description The individual validation errors. */
             errors?: components["schemas"]["FieldError"][];
-            /** @description The request id, as in `X-Request-Id` and the server's log. */
+            /** @description The request ID, as in `X-Request-Id` and the server log. */
             instance: string;
             /**
              * Format: int32
              * @description HTTP status.
              */
             status: number;
-            /** @description The kind in words. */
+            /** @description A short description of the problem type. */
             title: string;
             /**
-             * @description Stable name of the kind of problem: the path of a page that explains it.
+             * @description The stable identifier of the problem type. It is the path of a page that explains the problem.
              * @example /api/problems/not-found
              */
             type: string;
         };
-        /** @description Without `shared` each device has a certificate of its own, whose common name is its id in the registry. */
+        /** @description How devices authenticate. Without `shared`, each device has its own certificate, with the device ID as the common name. */
         ProfileCertificate: {
             /**
-             * @description The client ids of the device itself.
+             * @description The client IDs of the device itself.
              * @example [
              *       "{device}"
              *     ]
              */
             client_ids?: string[];
             /**
-             * @description Whether other ids are let in as further clients, which leave its presence and session alone.
+             * @description Whether to accept other client IDs as additional clients. They do not affect the device's presence or session.
              * @default false
              */
             other_clients?: boolean;
-            /** @description Common names of certificates that all devices share: the client id names the device. */
+            /** @description The common names of certificates that all devices share. The client ID then identifies the device. */
             shared?: string[];
         };
         /** @description A command of a profile. */
         ProfileCommand: {
-            /** @description What it does. */
+            /** @description What the command does. */
             description?: string | null;
-            /** @description What it is called. */
+            /** @description The command name. */
             name: string;
-            /** @description In the order of their names. */
+            /** @description Sorted by name. */
             parameters: components["schemas"]["CommandParameter"][];
         };
-        /** @description A command. Without `payload` and `text` its payload is empty. */
+        /** @description A command of a profile. Without `payload` or `text`, its payload is empty. */
         ProfileCommandSpec: {
-            /** @description A template: the command has succeeded when a message `answers` the same. */
+            /** @description A template for the expected response. The command succeeds when the `answers` of a message yield the same value. */
             answer?: string;
-            /** @description For people. */
+            /** @description A free-text description. */
             description?: string;
-            /** @description Keeps the parameters in `desired` of the classic shadow: `true`, or the member below which they stand. */
+            /** @description Stores the parameters in `desired` of the classic shadow: `true`, or the field to store them under. */
             desired?: unknown;
-            /** @description By name, each with `type`, `values`, `aliases`, `min`, `max`, `default`, `optional` or `needed_if`. */
+            /** @description The parameters by name, each with `type`, `values`, `aliases`, `min`, `max`, `default`, `optional` or `needed_if`. */
             parameters?: {
                 [key: string]: unknown;
             };
-            /** @description A template of JSON. */
+            /** @description A template for a JSON payload. */
             payload?: unknown;
             /**
              * Format: int32
@@ -6060,67 +6584,70 @@ export interface components {
              */
             qos?: number;
             /**
-             * @description Whether it waits for a device that is offline.
+             * @description Whether to queue the command while the device is offline.
              * @default false
              */
             queue?: boolean;
-            /** @description A template of a bare text. */
+            /** @description A template for a plain-text payload. */
             text?: string;
             /**
-             * @description How long it is worth delivering, and its answer is waited for.
+             * @description The timeout for delivering the command and receiving its response.
              * @default 30s
              */
             timeout?: string;
             /**
-             * @description A template.
+             * @description A template for the topic.
              * @example plugs/{device}/set
              */
             topic: string;
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         ProfileDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["ProfileSpec"];
         };
-        /** @description One kind of message. */
+        /** @description A rule that decodes one kind of message. */
         ProfileMessage: {
-            /** @description Templates that give the `answer` of the command that this answers. */
+            /** @description Templates whose values are matched against the `answer` of a pending command. */
             answers?: string[];
-            /** @description For people. */
+            /** @description A free-text description. */
             description?: string;
-            /** @description A template that names the device where the topic does not; else it is the client. */
+            /** @description A template for the device name, if the topic does not contain it. Default: the publishing client. */
             device?: string;
             /** @description Templates for `id`, `unique`, `kind`, `confidence` and `data` of an event, and its `phase`: `start` or `stop`. */
             event?: {
                 [key: string]: unknown;
             };
-            /** @description A template that has a value if that command failed. */
+            /** @description A template that yields a value if the answered command failed. */
             failure?: string;
             /**
-             * @description `json`; `text` for any payload; or a format of streams.
+             * @description The payload format: `json`, `text` for any payload, or a stream format.
              * @default json
              */
             format?: string;
-            /** @description As in a stream. */
+            /** @description A JSON pointer to the frame, as in a stream. */
             frame_pointer?: string;
-            /** @description A template for what their names begin with. */
+            /** @description A template for the prefix of metric names. */
             metric_prefix?: string;
-            /** @description Which values are metrics, as in a stream. */
+            /** @description The values to extract as metrics, as in a stream. */
             metrics?: components["schemas"]["StreamMetric"][];
-            /** @description `online`, `offline`, or a template `value` with the words that mean `online` and `offline`, and `otherwise`. */
+            /**
+             * @description The presence to set: `online`, `offline`, or a template `value` with the values that mean `online` and `offline`, and a
+             *     fallback in `otherwise`.
+             */
             presence?: unknown;
-            /** @description The same for the shadow `registration`, such as `firmware_version` and `network`. */
+            /** @description A template for the reported state of the shadow `registration`, such as `firmware_version` and `network`. */
             registration?: unknown;
-            /** @description Commands whose desired state is sent again, once in each connection. */
+            /** @description Commands whose desired state is resent, once per connection. */
             restore?: string[];
-            /** @description A template of what is reported in the classic shadow. */
+            /** @description A template for the reported state of the classic shadow. */
             shadow?: unknown;
             /**
-             * @description A template for the time: seconds, milliseconds or ISO 8601.
+             * @description A template for the timestamp: seconds, milliseconds or ISO 8601.
              * @example {/timestamp}
              */
             time?: string;
@@ -6131,12 +6658,12 @@ export interface components {
              *     ]
              */
             topics: string[];
-            /** @description The rule fits only if the template `value` has one, and that `is` one of some words. */
+            /** @description A condition. The rule matches only if the template `value` yields a value that is listed in `is`. */
             when?: {
                 [key: string]: unknown;
             };
         };
-        /** @description From a name in a topic or a client id to the id in the registry. */
+        /** @description The mapping from a name in a topic or client ID to the device ID in the registry. */
         ProfileNaming: {
             /**
              * @description `keep`, `upper` or `lower`.
@@ -6145,223 +6672,224 @@ export interface components {
             case?: string;
             /**
              * Format: int32
-             * @description The name has so many hexadecimal digits.
+             * @description Number of hexadecimal digits in the name.
              */
             hex_digits?: number;
             /**
-             * @description Stands before the name in the registry and in the certificate.
+             * @description The prefix added to the name in the registry and in the certificate.
              * @example plug-
              */
             prefix?: string;
-            /** @description `:` or `-`, which may stand between pairs of them. */
+            /** @description The separator that is allowed between pairs of digits: `:` or `-`. */
             separator?: string;
         };
-        /** @description Topic filters in which `{device}` is the device's own name. */
+        /** @description The permitted topic filters. `{device}` stands for the device's own name. */
         ProfilePolicy: {
-            /** @description Where it may publish. */
+            /** @description The topics that the device can publish to. */
             publish?: string[];
-            /** @description What it may receive. */
+            /** @description The topics that the device can receive messages from. */
             subscribe?: string[];
         };
         /** @description A resource. */
         ProfileResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["ProfileSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         ProfileResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["ProfileResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         ProfileRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["ProfileResource"][];
         };
         /**
-         * @description How devices of somebody else speak, and are spoken to. In its templates `{/a/b}` is a member of the payload, `{name}` a part of
-         *     the topic or a parameter.
+         * @description An adapter for third-party devices with fixed topics and payloads.
+         *
+         *     In templates, `{/a/b}` is a field of the payload, and `{name}` is a part of the topic or a parameter.
          */
         ProfileSpec: {
-            /** @description By the name of a part of topics: the usual word for each other one. */
+            /** @description Aliases for the values of topic parts: by part name, a map from each alias to its canonical value. */
             aliases?: {
                 [key: string]: {
                     [key: string]: string;
                 };
             };
-            /** @description Which certificates and client ids are theirs. */
+            /** @description The certificates and client IDs that identify the devices. */
             certificate?: components["schemas"]["ProfileCertificate"];
-            /** @description What they can be told, by name. */
+            /** @description The commands that the devices support, by name. */
             commands?: {
                 [key: string]: components["schemas"]["ProfileCommandSpec"];
             };
-            /** @description For people. */
+            /** @description A free-text description. */
             description?: string;
-            /** @description What their names look like. */
+            /** @description The format of device names. */
             device?: components["schemas"]["ProfileNaming"];
-            /** @description A template of members that the JSON payload of each command has. */
+            /** @description A template for the fields that every JSON command payload contains. */
             envelope?: {
                 [key: string]: unknown;
             };
             /**
-             * @description How often they say something. One without a connection of its own is offline after three times as long.
+             * @description The expected interval between messages. A device without its own connection is offline after three intervals.
              * @example 30s
              */
             heartbeat?: string;
             /**
-             * @description Whether their metrics go to history.
+             * @description Whether to store the devices' metrics in history.
              * @default true
              */
             history?: boolean;
-            /** @description What their messages mean. The first rule that fits counts. */
+            /** @description The rules that decode messages. The first matching rule applies. */
             messages?: components["schemas"]["ProfileMessage"][];
-            /** @description Which topics they may use. */
+            /** @description The topics that the devices can use. */
             policy?: components["schemas"]["ProfilePolicy"];
-            /** @description Sinks that get their messages, beside those that ask for the stream `profile:NAME`. */
+            /** @description Sinks that receive the devices' messages, in addition to the sinks that list the stream `profile:NAME`. */
             sinks?: string[];
-            /** @description The type that its devices get; the name of the profile if nothing is said. */
+            /** @description The type assigned to the profile's devices. Default: the profile name. */
             type?: string;
         };
-        /** @description A message. */
+        /** @description A test message. */
         ProfileTrial: {
-            /** @description Who publishes it. No policy is asked. */
+            /** @description The client ID of the publisher. Policies are not checked. */
             client?: string | null;
             /**
-             * @description Its payload, if that is text.
+             * @description The payload as text.
              * @example {"status": true}
              */
             payload?: string | null;
-            /** @description Its payload, in place of `payload`. */
+            /** @description The payload in Base64, instead of `payload`. */
             payload_base64?: string | null;
             /**
-             * @description Its topic.
+             * @description The topic.
              * @example stat/f2-02005e1000a1/access-control-mode/J2/strike-1
              */
             topic: string;
         };
-        /** @description What came of it. */
+        /** @description The result of a profile test. */
         ProfileTried: {
-            /** @description It answers a command that waits for one of these. */
+            /** @description The message answers a command that waits for one of these values. */
             answers: string[];
-            /** @description Whose message it is. */
+            /** @description The device that the message belongs to. */
             device?: string | null;
-            /** @description The first thing that was wrong. The rest may have been taken. */
+            /** @description The first error. The rest of the message might still have been decoded. */
             error?: string | null;
-            /** @description What happened: `id`, `kind`, `at` or `ended_at`, `confidence` and `data`. */
+            /** @description The decoded event: `id`, `kind`, `at` or `ended_at`, `confidence` and `data`. */
             event?: unknown;
-            /** @description The numbers, by name. */
+            /** @description The metric values by name. */
             metrics: {
                 [key: string]: number;
             };
             /** @description `online` or `offline`. */
             presence?: string | null;
-            /** @description What the registry learns. */
+            /** @description The data for the registry. */
             registration?: unknown;
             /** @description The commands whose desired state is sent again. */
             restore: string[];
-            /** @description What is merged into the state of the classic shadow. */
+            /** @description The state to merge into the classic shadow. */
             shadow?: unknown;
         };
-        /** @description A device with its certificate. */
+        /** @description A provisioned device and its certificate. */
         Provisioned: {
-            /** @description Where it goes from here. */
+            /** @description The endpoints that the device uses next. */
             broker_endpoints: components["schemas"]["Endpoints"];
-            /** @description What it connects with. */
+            /** @description The certificates that the device connects with. */
             certificate: components["schemas"]["Papers"];
-            /** @description What it is to run, as `GET /api/v1/devices/{id}/config` answers it. */
+            /** @description The desired configuration, as `GET /api/v1/devices/{id}/config` returns it. */
             config: Record<string, unknown>;
-            /** @description Its name. */
+            /** @description The device ID. */
             device_id: string;
-            /** @description `provisioned`. */
+            /** @description Always `provisioned`. */
             status: string;
         };
-        /** @description Somebody asked for a certificate. */
+        /** @description A provisioning attempt. */
         ProvisioningEntry: {
-            /** @description Where they came from. */
+            /** @description The client address. */
             address?: string | null;
-            /** @description When. */
+            /** @description The timestamp. */
             at: components["schemas"]["Moment"];
-            /** @description Who: a client id, `bootstrap:…`, `device:…`, `token:…` or a person. */
+            /** @description The requester: a client ID, `bootstrap:…`, `device:…`, `token:…` or a user. */
             by: string;
-            /** @description The certificate that they showed: its id over MQTT, its common name over HTTPS. */
+            /** @description The presented certificate: its ID for MQTT, or its common name for HTTPS. */
             certificate?: string | null;
             /**
              * Format: int32
-             * @description How often they were refused for this cause within a minute.
+             * @description Number of times that the requester was rejected for this reason within a minute.
              */
             count: number;
-            /** @description The device, if it came as far as a name. */
+            /** @description The device ID, if the attempt got far enough to determine it. */
             device?: string | null;
-            /** @description Where: `claim`, `first-connect`, `est`, `register` or `f2`. */
+            /** @description The provisioning method: `claim`, `first-connect`, `est`, `register` or `f2`. */
             door?: string | null;
             /**
-             * @description `accepted`, `waiting`, `repeated` (it got what it had), or the code of the refusal.
+             * @description `accepted`, `waiting`, `repeated` (the device received its earlier result), or the error code of the rejection.
              * @example ResourceConflict
              */
             outcome: string;
-            /** @description The cause of a refusal, and what to do. */
+            /** @description The reason for a rejection and how to fix it. */
             why?: string | null;
         };
-        /** @description A page of the provisioning log, the latest entry first. */
+        /** @description A page of the provisioning log, newest first. */
         ProvisioningLog: {
             /** @description The entries. */
             items: components["schemas"]["ProvisioningEntry"][];
-            /** @description Shards that nobody could read now: what they hold is not on this page. */
+            /** @description Shards that could not be read. Their entries are missing from this page. */
             missing_shards: number[];
-            /** @description Cursor of the next page, absent on the last. */
+            /** @description The cursor of the next page. Omitted on the last page. */
             next?: string | null;
         };
         /** @description All quarantined devices. */
         Quarantine: {
-            /** @description The devices, in id order. */
+            /** @description The devices, sorted by ID. */
             items: components["schemas"]["Quarantined"][];
         };
-        /** @description A device whose actor failed too often. */
+        /** @description A device that is quarantined because its actor failed too often. */
         Quarantined: {
-            /** @description Its name. */
+            /** @description The device ID. */
             id: string;
-            /** @description What went wrong. */
+            /** @description A description of the failure. */
             reason: string;
             since?: null | components["schemas"]["Moment"];
         };
-        /** @description Whether this node can serve. */
+        /** @description The readiness of this node. */
         Readiness: {
-            /** @description With `?verbose` every check, otherwise those that fail. */
+            /** @description The failing checks, or all checks with `?verbose`. */
             checks: components["schemas"]["CheckResult"][];
-            /** @description All checks are well. */
+            /** @description Whether all checks pass. */
             ready: boolean;
-            /** @description With `?verbose`: what somebody has to see to although the node serves, such as a certificate that ended. */
+            /** @description With `?verbose`: problems that need attention but do not affect readiness, such as an expired certificate. */
             warnings?: string[];
         };
-        /** @description Where a device says that it is. */
+        /** @description The location that a device reports. */
         RegisteredLocation: {
             /**
              * @description The site.
@@ -6369,22 +6897,19 @@ export interface components {
              */
             site_id?: string | null;
             /**
-             * @description Where in the site.
+             * @description The zone within the site.
              * @example entrance_main
              */
             zone?: string | null;
         };
-        /**
-         * @description What people say about a device. With PATCH it is merged (RFC 7396: `null` removes), with PUT what is absent
-         *     is removed.
-         */
+        /** @description The writable fields of a device. PATCH merges them (RFC 7396: `null` removes a field). PUT removes omitted fields. */
         Registration: {
             attributes?: {
                 [key: string]: string;
             };
             groups?: string[];
             location?: null | components["schemas"]["DeviceLocation"];
-            /** @description Whether it is taken out of service. */
+            /** @description Whether the device is in maintenance. */
             maintenance?: boolean | null;
             region?: string | null;
             site?: string | null;
@@ -6393,186 +6918,188 @@ export interface components {
             };
             type?: string | null;
         };
-        /** @description How to remove a node. */
+        /** @description Options for removing a node. */
         Removal: {
-            /** @description At once, for a node that is lost: the other copies of its shards must do. */
+            /** @description Remove a lost node immediately. Its shards then rely on their remaining replicas. */
             force?: boolean;
         };
-        /** @description When a node that is away is replaced. */
+        /** @description The delay before an unreachable node is replaced. */
         Replacement: {
             /**
              * Format: int64
-             * @description After so long other nodes get its copies; null leaves that to an operator.
+             * @description Seconds until the node's replicas move to other nodes. Null disables automatic replacement.
              */
             seconds: number | null;
         };
         /** @description A page of retained messages. */
         RetainedMessages: {
-            /** @description In the order of their topics. */
+            /** @description The messages, sorted by topic. */
             items: components["schemas"]["MqttMessage"][];
             /** @description The cursor of the next page. */
             next?: string | null;
         };
-        /** @description Some verbs for some kinds of things. */
+        /** @description A permission: the verbs that are allowed on some kinds of objects. */
         Right: {
-            /** @description `devices`, `shadows`, `clients`, `cluster`, a kind of the catalog, or `*` for all. */
+            /** @description `devices`, `shadows`, `clients`, `cluster`, a resource kind, or `*` for all. */
             kinds: string[];
             /** @description `read`, `write`, `delete`, or `*` for all. */
             verbs: string[];
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         RoleDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["RoleSpec"];
         };
         /** @description A resource. */
         RoleResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["RoleSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         RoleResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["RoleResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         RoleRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["RoleResource"][];
         };
-        /** @description What somebody may do. */
+        /** @description A set of API permissions. */
         RoleSpec: {
-            /** @description For people. */
+            /** @description A free-text description. */
             description?: string;
             /**
-             * @description With which devices, in the query language of AWS fleet indexing; with all, if it is absent.
+             * @description The device scope, as a query in the AWS fleet indexing syntax. Default: all devices.
              * @example site:hq
              */
             devices?: string;
-            /** @description The policy of their MQTT clients. */
+            /** @description The policy for the MQTT clients of users with this role. */
             policy?: string;
-            /** @description What is allowed; nothing else is. */
+            /** @description The permissions. Everything else is denied. */
             rights?: components["schemas"]["Right"][];
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         RolloutDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["RolloutSpec"];
         };
-        /** @description What goes with an order to a rollout. */
+        /** @description Options for an action on a rollout. */
         RolloutOrder: {
-            /** @description With `abort`: executions in progress are canceled, too. */
+            /** @description For `abort`: also cancel executions in progress. */
             force?: boolean;
-            /** @description Why, for its history, which keeps 256 characters. */
+            /** @description The reason, for the rollout's history. The history keeps 256 characters. */
             reason?: string | null;
+            /** @description With `resume`: cancels the released executions whose device is offline or has never connected. The rollout may be running. */
+            skip_absent?: boolean;
         };
         /** @description A resource. */
         RolloutResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["RolloutSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         RolloutResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["RolloutResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         RolloutRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["RolloutResource"][];
         };
-        /** @description One action for many devices, in stages. The manual has the members of each part. */
+        /** @description One action applied to many devices in stages. The manual describes the fields of each part. */
         RolloutSpec: {
-            /** @description Rules with `threshold`, `min_finished` and `failure`. */
+            /** @description Abort rules, each with `threshold`, `min_finished` and `failure`. */
             abort?: Record<string, unknown>[];
-            /** @description What: one of `configuration`, `job`, `command`, `shadow`, `renew_certificate`, `edit`. */
+            /** @description The action: one of `configuration`, `job`, `command`, `shadow`, `renew_certificate` or `edit`. */
             action: Record<string, unknown>;
-            /** @description Anything, for tools. */
+            /** @description Free-form data for tools. */
             annotations?: Record<string, unknown>;
-            /** @description For people. */
+            /** @description A free-text description. */
             description?: string;
             /**
-             * @description It waits for somebody to start it.
+             * @description Whether the rollout waits for a manual start.
              * @default false
              */
             draft?: boolean;
             /**
-             * @description How long a device may take to begin.
+             * @description Maximum time for a device to start.
              * @example 1d
              */
             expires?: string;
-            /** @description `{"per_minute": 6000}`, maybe with `exponential`; or `unlimited`. */
+            /** @description The rate limit, such as `{"per_minute": 6000}`, optionally with `exponential`. Or `unlimited`. */
             rate?: unknown;
-            /** @description How often a job or command is tried again: a number, or one each for `failed` and `timed_out`. */
+            /** @description Number of retries of a job or command: one number, or one each for `failed` and `timed_out`. */
             retries?: unknown;
-            /** @description `start`, `end`, `at_end`, `windows`, `time_zone`. */
+            /** @description The schedule: `start`, `end`, `at_end`, `windows` and `time_zone`. */
             schedule?: Record<string, unknown>;
             /**
-             * @description Each with its `size`, and the `gate` before it.
+             * @description The stages. Each has a `size`, and a `gate` that is checked before it starts.
              * @example [
              *       {
              *         "size": 10
@@ -6583,554 +7110,557 @@ export interface components {
              *     ]
              */
             stages?: Record<string, unknown>[];
-            /** @description Who: `query`, `groups`, `devices`; with `continuous`, also those that come later. */
+            /** @description The target devices: `query`, `groups` or `devices`. `continuous` also includes devices that match later. */
             targets: Record<string, unknown>;
             /**
-             * @description How long a device may take once it has begun.
+             * @description Maximum time for a device to finish after it starts.
              * @example 10m
              */
             timeout?: string;
         };
-        /** @description How far a rollout is. */
+        /** @description The progress of a rollout. */
         RolloutStatus: {
-            /** @description The member of its `action`. */
+            /** @description The type of action: the key in the rollout's `action`. */
             action: string;
             /**
-             * @description Executions by status. Absent in the answer to an order, while not all owners of devices answer, and for those who may see
-             *     only some devices.
+             * @description Execution counts by status. Omitted in the response to an action such as pause, while a shard owner is unreachable, and
+             *     for callers with a device scope.
              */
             counts?: {
                 [key: string]: number;
             } | null;
-            /** @description Its last changes of state and stage, the oldest first. */
+            /** @description The most recent changes of state and stage, oldest first. */
             history: components["schemas"]["RolloutTransition"][];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
-            /** @description Why it came into this state or stage. */
+            /** @description Why the rollout entered this state or stage. */
             reason?: string | null;
-            /** @description How many stages have begun. */
+            /** @description Number of stages that have started. */
             stage: number;
-            /** @description How many there are. */
+            /** @description Total number of stages. */
             stages: number;
             /** @description `draft`, `scheduled`, `running`, `paused`, `aborting`, `aborted`, `rolling_back`, `rolled_back` or `done`. */
             state: string;
-            /** @description What it waits for. */
+            /** @description What the rollout is waiting for. */
             waits_for?: string | null;
         };
-        /** @description How far rollouts are. */
+        /** @description A list of rollout statuses. */
         RolloutStatuses: {
-            /** @description How many there are, those beyond the limit included. */
+            /** @description The total number of rollouts, including those beyond the limit. */
             count: number;
-            /** @description Those that have not ended first, and among them those that changed last. */
+            /** @description Unfinished rollouts first, then sorted by last change, newest first. */
             items: components["schemas"]["RolloutStatus"][];
         };
         /** @description A change of state or stage. */
         RolloutTransition: {
-            /** @description When. */
+            /** @description The timestamp. */
             at: components["schemas"]["Moment"];
-            /** @description Who ordered it; `$umbel` is the cluster. */
+            /** @description Who requested the change. `$umbel` is the cluster itself. */
             by: string;
-            /** @description Why. */
+            /** @description The reason. */
             reason?: string | null;
-            /** @description The stage after it. */
+            /** @description The stage after the change. */
             stage: number;
-            /** @description The state after it. */
+            /** @description The state after the change. */
             state: string;
         };
-        /** @description What became of the rows of a table. */
+        /** @description The import counts of one table. */
         RowCounts: {
             /**
              * Format: int64
-             * @description They are new.
+             * @description Number of new rows.
              */
             created: number;
             /**
              * Format: int64
-             * @description They were so already.
+             * @description Number of unchanged rows.
              */
             unchanged: number;
             /**
              * Format: int64
-             * @description They were different.
+             * @description Number of changed rows.
              */
             updated: number;
         };
-        /** @description Why a rule may miss something. */
+        /** @description The reason why a rule has incomplete data. */
         RuleProblem: {
-            /** @description Why. */
+            /** @description The reason. */
             detail: string;
-            /** @description Which. */
+            /** @description The rule name. */
             rule: string;
         };
         /** @description An MQTT session. */
         Session: {
-            /** @description Whether it ends with the connection. */
+            /** @description Whether the session ends with the connection. */
             clean: boolean;
             connected_at?: null | components["schemas"]["Moment"];
             /**
              * Format: int32
-             * @description How long it outlives the connection.
+             * @description How long the session is kept after the connection ends.
              */
             expiry_seconds: number;
-            /** @description Where it came from. */
+            /** @description The client's IP address. */
             ip?: string | null;
             /**
              * Format: int32
-             * @description Keep-alive asked for.
+             * @description The keep-alive interval that the client requested.
              */
             keep_alive_seconds: number;
-            /** @description The listener it came through. */
+            /** @description The listener that accepted the connection. */
             listener?: string | null;
-            /** @description Who the client proved to be. */
+            /** @description The authenticated identity of the client. */
             principal?: string | null;
             /** @description `3.1`, `3.1.1` or `5.0`. */
             protocol?: string | null;
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         SettingDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["SettingSpec"];
         };
         /** @description A resource. */
         SettingResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["SettingSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         SettingResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["SettingResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         SettingRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["SettingResource"][];
         };
-        /** @description The setting `events`: which of AWS's optional events are published below `$aws/events`. */
+        /** @description The setting `events`. It selects the optional AWS events that Umbel publishes under `$aws/events`. */
         SettingSpec: {
             /**
-             * @description Of jobs.
+             * @description Publish events about jobs.
              * @default false
              */
             job?: boolean;
             /**
-             * @description Of the executions of jobs.
+             * @description Publish events about job executions.
              * @default false
              */
             job_execution?: boolean;
             /**
-             * @description Of devices.
+             * @description Publish events about devices.
              * @default false
              */
             thing?: boolean;
             /**
-             * @description Of groups.
+             * @description Publish events about groups.
              * @default false
              */
             thing_group?: boolean;
             /**
-             * @description Of groups that get or lose a parent.
+             * @description Publish an event when a group gains or loses a parent.
              * @default false
              */
             thing_group_hierarchy?: boolean;
             /**
-             * @description Of devices that join or leave a group.
+             * @description Publish an event when a device joins or leaves a group.
              * @default false
              */
             thing_group_membership?: boolean;
             /**
-             * @description Of types.
+             * @description Publish events about device types.
              * @default false
              */
             thing_type?: boolean;
             /**
-             * @description Of devices that get or lose a type.
+             * @description Publish an event when a device gains or loses a type.
              * @default false
              */
             thing_type_association?: boolean;
         };
         /** @description A shadow document. */
         Shadow: {
-            /** @description What of `desired` is not yet `reported`. */
+            /** @description The fields of `desired` that differ from `reported`. */
             delta: Record<string, unknown>;
-            /** @description What it should be. */
+            /** @description The desired state. */
             desired: Record<string, unknown>;
-            /** @description Its device. */
+            /** @description The device ID. */
             device: string;
-            /** @description When each leaf of `desired` and `reported` was set, in seconds since 1970 as AWS has it. */
+            /** @description When each leaf of `desired` and `reported` was set, in Unix seconds as in AWS. */
             metadata: Record<string, unknown>;
-            /** @description Its name, `$classic` for the classic shadow. */
+            /** @description The shadow name, or `$classic` for the classic shadow. */
             name: string;
-            /** @description What the device says it is. */
+            /** @description The state that the device reported. */
             reported: Record<string, unknown>;
             /**
              * Format: int64
-             * @description Counts its changes; the entity tag.
+             * @description The version. It increases with each change and serves as the `ETag`.
              */
             version: number;
         };
         /**
-         * @description Both sections of a shadow. With PATCH a section is merged (RFC 7396: `null` removes, arrays replace) and
-         *     `null` clears it; with PUT what is absent is cleared.
+         * @description The two sections of a shadow.
+         *
+         *     PATCH merges each section (RFC 7396: `null` removes a field, and arrays are replaced). A section that is `null` is cleared.
+         *     PUT clears omitted sections.
          */
         ShadowSections: {
-            /** @description What it should be. */
+            /** @description The desired state. */
             desired?: Record<string, unknown> | null;
-            /** @description What the device says it is. */
+            /** @description The state that the device reported. */
             reported?: Record<string, unknown> | null;
         };
-        /** @description An accepted write. */
+        /** @description The result of a shadow write. */
         ShadowWritten: {
-            /** @description Its device. */
+            /** @description The device ID. */
             device: string;
             /** @description The shadow's name. */
             name: string;
             /**
              * Format: int64
-             * @description The version of this write; the entity tag.
+             * @description The shadow version after this write. It serves as the `ETag`.
              */
             version: number;
         };
         /** @description A page of shadow names. */
         Shadows: {
-            /** @description The names, in order; the classic shadow, if there is one, comes first on the first page as `$classic`. */
+            /** @description The names, sorted. The classic shadow, if it exists, is listed first on the first page as `$classic`. */
             items: string[];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
         /** @description A shard of the cluster. */
         Shard: {
-            /** @description Its copies. */
+            /** @description The replicas. */
             copies: components["schemas"]["Copy"][];
             /**
              * Format: int32
-             * @description Its number.
+             * @description The shard number.
              */
             id: number;
             /**
              * Format: int64
-             * @description Who owns it.
+             * @description The node that owns the shard.
              */
             owner?: number | null;
-            /** @description Where its copies shall be. */
+            /** @description The nodes that should hold the replicas. */
             planned: number[];
             /**
              * Format: int64
-             * @description Who should, when all is well.
+             * @description The preferred owner when all nodes are healthy.
              */
             preferred?: number | null;
-            /** @description How well it is served. */
+            /** @description The health of the shard. */
             state: components["schemas"]["ShardState"];
             /**
              * Format: int64
-             * @description In which term.
+             * @description The Raft term.
              */
             term?: number | null;
-            /** @description What is wrong, if something is. */
+            /** @description The reason, if the shard is not healthy. */
             why: string[];
         };
         /**
-         * @description How well a shard is served.
+         * @description The health of a shard.
          * @enum {string}
          */
         ShardState: "no-quorum" | "no-owner" | "degraded" | "moving" | "ok";
         /** @description All shards. */
         Shards: {
-            /** @description The shards: those in trouble first, then by number. */
+            /** @description The shards: unhealthy ones first, then sorted by number. */
             items: components["schemas"]["Shard"][];
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         SilenceDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["SilenceSpec"];
         };
         /** @description A resource. */
         SilenceResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["SilenceSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         SilenceResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["SilenceResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         SilenceRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["SilenceResource"][];
         };
-        /** @description A time in which nobody is notified, or in which some devices are in maintenance. */
+        /** @description A period in which notifications are suppressed, or in which some devices are in maintenance. */
         SilenceSpec: {
-            /** @description Why. */
+            /** @description A comment that gives the reason. */
             comment?: string;
-            /** @description A query. With it no alert is silenced: these devices are not counted. */
+            /** @description A device query. If set, rules do not count the matching devices, and no alert is silenced. */
             devices?: string;
             /**
              * Format: date-time
-             * @description When it is over. It is deleted a week later.
+             * @description When the silence ends. Umbel deletes it one week later.
              * @example 2027-01-31T12:00:00Z
              */
             ends_at: string;
             /**
-             * @description For the alerts of this group; for all without it.
+             * @description The alert group to silence. Default: all groups.
              * @example eu-north
              */
             group?: string;
             /**
-             * @description For this rule; for all without it.
+             * @description The rule to silence. Default: all rules.
              * @example region-offline
              */
             rule?: string;
             /**
              * Format: date-time
-             * @description When it begins; at once without it.
+             * @description When the silence starts. Default: immediately.
              */
             starts_at?: string;
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         SinkDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["SinkSpec"];
         };
-        /** @description What went wrong. */
+        /** @description An error of a sink. */
         SinkError: {
             at: components["schemas"]["Moment"];
             detail: string;
             /** Format: int64 */
             node: number;
         };
-        /** @description Numbers of the pipeline of F2 controllers. A name that is a whole number needs no entry. */
+        /** @description The numeric IDs for the F2 controller pipeline. A name that is an integer needs no entry. */
         SinkIds: {
-            /** @description By metric, or by `stream/metric`. */
+            /** @description IDs by metric, or by `stream/metric`. */
             datapoints?: {
                 [key: string]: number;
             };
-            /** @description By device, or by `device/connector/component`. */
+            /** @description IDs by device, or by `device/connector/component`. */
             devices?: {
                 [key: string]: number;
             };
         };
         /** @description A resource. */
         SinkResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["SinkSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         SinkResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["SinkResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         SinkRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["SinkResource"][];
         };
-        /** @description Where reports and messages go outside the cluster. A member that names types is for these only. */
+        /** @description An external destination for reports and messages. If the description of a field names sink types, it applies only to those. */
         SinkSpec: {
             /**
              * Format: int32
-             * @description webhook: how often a record is tried that the server fails on, before it is a dead letter.
+             * @description For `webhook`: the number of attempts for a record that the server fails on, before it becomes a dead letter.
              * @default 10
              */
             attempts?: number;
             /**
              * Format: password
-             * @description webhook: the value of the header `Authorization`. Sealed, and shown as `set`.
+             * @description For `webhook`: the value of the `Authorization` header. Stored encrypted and shown as `set`.
              */
             authorization?: string;
             /**
-             * @description kafka: where to ask for the cluster.
+             * @description For `kafka`: the bootstrap brokers.
              * @example [
              *       "kafka-1:9092"
              *     ]
              */
             brokers?: string[];
-            /** @description Who signed the server's certificate, as PEM; without it the system's authorities. */
+            /** @description The CA certificate that verifies the server, as PEM. Default: the system's root CAs. */
             ca?: string;
             /** @description A client certificate, as PEM. */
             certificate?: string;
-            /** @description mqtt: how the ids of the connections begin. */
+            /** @description For `mqtt`: the prefix of the client IDs. */
             client_id?: string;
             /**
-             * @description postgres: when `TimescaleDB` compresses rows.
+             * @description For `postgres`: the age at which `TimescaleDB` compresses rows.
              * @default 7d
              */
             compress_after?: string;
-            /** @description For people. */
+            /** @description A free-text description. */
             description?: string;
             /**
-             * @description kafka: `umbel`, `cloudevents`, `f2-raw` or `f2-processed`; postgres: `umbel` or `f2-processed`.
+             * @description For `kafka`: `umbel`, `cloudevents`, `f2-raw` or `f2-processed`. For `postgres`: `umbel` or `f2-processed`.
              * @default umbel
              */
             format?: string;
-            /** @description With `f2-processed`: the numbers of devices and data points. */
+            /** @description For the format `f2-processed`: the numeric IDs of devices and data points. */
             ids?: components["schemas"]["SinkIds"];
-            /** @description mqtt: topics that come from there. */
+            /** @description For `mqtt`: the topics to receive from the remote broker. */
             in?: components["schemas"]["TopicMapping"][];
             /**
              * Format: password
-             * @description Its private key, as PEM. Sealed, and shown as `set`.
+             * @description The private key of the client certificate, as PEM. Stored encrypted and shown as `set`.
              */
             key?: string;
-            /** @description mqtt: topics that go from here to there. */
+            /** @description For `mqtt`: the topics to forward to the remote broker. */
             out?: components["schemas"]["TopicMapping"][];
             /**
              * Format: int32
-             * @description kafka: partitions of a topic that is made.
+             * @description For `kafka`: the number of partitions of a new topic.
              * @default 6
              */
             partitions?: number;
             /**
              * Format: password
-             * @description kafka, postgres, mqtt: sealed, and shown as `set`.
+             * @description For `kafka`, `postgres` and `mqtt`: the password. Stored encrypted and shown as `set`.
              */
             password?: string;
             /**
-             * @description Whether it only fills its spool.
+             * @description Whether delivery is paused. A paused sink still fills its spool.
              * @default false
              */
             paused?: boolean;
             /**
              * Format: int32
-             * @description kafka: its copies; without a number the broker chooses.
+             * @description For `kafka`: the replication factor of a new topic. Default: the broker's setting.
              */
             replicas?: number;
             /**
-             * @description postgres: how long rows stay; without it for ever.
+             * @description For `postgres`: how long to keep rows. Default: forever.
              * @example 90d
              */
             retention?: string;
-            /** @description kafka: `PLAIN`, `SCRAM-SHA-256` or `SCRAM-SHA-512`. */
+            /** @description For `kafka`: `PLAIN`, `SCRAM-SHA-256` or `SCRAM-SHA-512`. */
             sasl?: string;
             /**
-             * @description postgres: where the tables are.
+             * @description For `postgres`: the schema that contains the tables.
              * @default umbel
              */
             schema?: string;
             /**
              * Format: password
-             * @description webhook: signs requests (Standard Webhooks). Sealed, and shown as `set`.
+             * @description For `webhook`: the key that signs requests (Standard Webhooks). Stored encrypted and shown as `set`.
              */
             secret?: string;
-            /** @description What each node keeps on its disk while the server is away. */
+            /** @description The disk buffer that each node fills while the destination is unavailable. */
             spool?: components["schemas"]["SinkSpool"];
             /**
-             * @description kafka, postgres, webhook: the streams whose reports it gets; `*` for all. A stream may also name the sink.
+             * @description For `kafka`, `postgres` and `webhook`: the streams whose reports the sink receives, or `*` for all. A stream can also name
+             *     the sink.
              * @example [
              *       "telemetry"
              *     ]
              */
             streams?: string[];
-            /** @description Whether the connection has TLS; it has, unless the server is on the same machine. */
+            /** @description Whether to use TLS. Default: true, unless the server is on the same machine. */
             tls?: boolean;
-            /** @description kafka: the topic. It is made if it is not there. */
+            /** @description For `kafka`: the topic. Umbel creates it if it does not exist. */
             topic?: string;
-            /** @description kafka, webhook: filters of the messages that it gets as they were published. */
+            /** @description For `kafka` and `webhook`: topic filters for the messages to forward unchanged. */
             topics?: string[];
             /** @description `kafka`, `postgres`, `webhook` or `mqtt`. */
             type: string;
-            /** @description postgres: `postgres://host:port/database`; webhook: `https://…`; mqtt: `mqtts://host:port`. */
+            /** @description For `postgres`: `postgres://host:port/database`. For `webhook`: `https://…`. For `mqtt`: `mqtts://host:port`. */
             url?: string;
-            /** @description kafka, postgres, mqtt: who logs in. */
+            /** @description For `kafka`, `postgres` and `mqtt`: the user name. */
             username?: string;
         };
-        /** @description The bound of a spool. */
+        /** @description The size limit of a spool. */
         SinkSpool: {
             /**
              * @description From `1MiB` to `1TiB`.
@@ -7144,101 +7674,101 @@ export interface components {
             when_full?: string;
         };
         /**
-         * @description Whether a sink delivers: the worst that a node says.
+         * @description The delivery state of a sink: the worst state that any node reports.
          * @enum {string}
          */
         SinkState: "ok" | "starting" | "paused" | "failing";
-        /** @description How a sink is doing, summed over the nodes. Counts of what happened begin at the start of each node. */
+        /** @description The status of a sink, summed over all nodes. Each node counts from its own start. */
         SinkStatus: {
             /**
              * Format: int64
-             * @description Records that the server refused, and that are kept.
+             * @description Number of stored records that the destination rejected.
              */
             dead_letters: number;
             /**
              * Format: int64
-             * @description Records that the server took.
+             * @description Number of records that the destination accepted.
              */
             delivered: number;
             /**
              * Format: int64
-             * @description Records that were lost: no room, or damage.
+             * @description Number of records lost because a spool was full or damaged.
              */
             dropped: number;
             /**
              * Format: double
-             * @description How long the oldest of them has waited.
+             * @description How long the oldest record has waited.
              */
             lag_seconds: number;
             last_error?: null | components["schemas"]["SinkError"];
-            /** @description Nodes that did not answer, and are not counted. */
+            /** @description Nodes that did not respond. Their counts are missing. */
             missing_nodes: number[];
             /**
              * Format: int64
-             * @description Messages that came in over a bridge.
+             * @description Number of messages received over an MQTT bridge.
              */
             received: number;
             /**
              * Format: int64
-             * @description Tries that failed.
+             * @description Number of failed attempts.
              */
             retries: number;
             /**
              * Format: int64
-             * @description Records that were left out by rule: expired, or nothing in the sink's format.
+             * @description Number of records skipped because they expired or have no content in the sink's format.
              */
             skipped: number;
             /**
              * Format: int64
-             * @description What the spools may hold.
+             * @description The capacity of the spools in bytes.
              */
             spool_bytes_max: number;
             state: components["schemas"]["SinkState"];
             /**
              * Format: int64
-             * @description Records in the spools.
+             * @description Number of records in the spools.
              */
             waiting: number;
             /**
              * Format: int64
-             * @description Their bytes.
+             * @description The size of those records in bytes.
              */
             waiting_bytes: number;
         };
-        /** @description A write that was acknowledged and did not stay, beside the one that did. */
+        /** @description A sync conflict: an acknowledged write that was discarded, and the write that won. */
         SiteConflict: {
-            /** @description When it was found. */
+            /** @description When the conflict was detected. */
             at: components["schemas"]["Moment"];
             device?: string | null;
-            /** @description Which won and why, for people. */
+            /** @description A human-readable explanation of which write won and why. */
             explanation: string;
             kept: components["schemas"]["SiteWrite"];
             /** @description `device`, `shadow`, `presence`, `certificate`, `ban`, `enrollment` or `resource`. */
             kind: string;
             lost: components["schemas"]["SiteWrite"];
-            /** @description A JSON pointer; empty for all of it. */
+            /** @description A JSON pointer to the conflicting field. Empty for the whole object. */
             member: string;
-            /** @description Of a shadow its name, of a certificate its id, of an enrolment `LIST/ID`, of a resource `KIND/NAME`. */
+            /** @description The shadow name, the certificate ID, `LIST/ID` for an enrollment, or `KIND/NAME` for a resource. */
             name?: string | null;
             /** @description `later`, `shape`, `too-large`, `refused`, `moved`, `name-taken`, `revoked` or `cloud-owns`. */
             reason: string;
         };
-        /** @description A page, the latest first. */
+        /** @description A page of conflicts, newest first. */
         SiteConflicts: {
             items: components["schemas"]["SiteConflict"][];
-            /** @description Cursor of the next page, absent on the last. */
+            /** @description The cursor of the next page. Omitted on the last page. */
             next?: string | null;
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         SiteDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["SiteSpec"];
         };
-        /** @description What makes this cluster a site. */
+        /** @description A request to link this cluster to the cloud as an edge site. */
         SiteJoin: {
             /**
              * Format: int64
@@ -7247,35 +7777,35 @@ export interface components {
             every_seconds?: number | null;
             live?: boolean | null;
             token: string;
-            /** @description In the place of those in the token. */
+            /** @description Overrides the URLs in the token. */
             urls?: string[];
         };
-        /** @description The link of a site, as this end knows it. */
+        /** @description The link between an edge site and the cloud, as this cluster sees it. */
         SiteLink: {
             /**
              * Format: int64
-             * @description How far the other end's clock is ahead, the time on the way included.
+             * @description How far the other side's clock is ahead, including network delay.
              */
             clock_offset_ms: number;
-            /** @description What this cluster is: `cloud` or `site`. */
+            /** @description The role of this cluster: `cloud` or `site`. */
             end: string;
-            /** @description Whether events wait here. */
+            /** @description Whether events are waiting to be sent. */
             events_to_send: boolean;
             /** Format: int64 */
             every_seconds: number;
             last_error?: null | components["schemas"]["SiteLinkError"];
             last_exchange_at?: null | components["schemas"]["Moment"];
-            /** @description Whether each change begins an exchange, too. */
+            /** @description Whether each change also triggers a sync. */
             live: boolean;
             oldest_unsent_at?: null | components["schemas"]["Moment"];
             /**
              * Format: int64
-             * @description Changes that came.
+             * @description Number of changes received.
              */
             received: number;
             /**
              * Format: int64
-             * @description Changes that went from here, events included.
+             * @description Number of changes sent, including events.
              */
             sent: number;
             site: string;
@@ -7283,15 +7813,15 @@ export interface components {
             state: string;
             /**
              * Format: int64
-             * @description Changes that waited at the other end when it said so last.
+             * @description Number of changes waiting on the other side, as last reported.
              */
             to_receive: number;
             /**
              * Format: int64
-             * @description Changes that wait here, without events.
+             * @description Number of changes waiting to be sent, excluding events.
              */
             to_send: number;
-            /** @description Where a site dials. */
+            /** @description The URLs that the site connects to. */
             urls: string[];
         };
         SiteLinkError: {
@@ -7301,7 +7831,7 @@ export interface components {
         SiteLinks: {
             items: components["schemas"]["SiteLink"][];
         };
-        /** @description How often a site dials. What is left out stays. */
+        /** @description How often a site syncs. Omitted fields keep their values. */
         SitePace: {
             /** Format: int64 */
             every_seconds?: number | null;
@@ -7309,242 +7839,242 @@ export interface components {
         };
         /** @description A resource. */
         SiteResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["SiteSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         SiteResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["SiteResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         SiteRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["SiteResource"][];
         };
         /** @description A place with devices. */
         SiteSpec: {
-            /** @description Where it is. */
+            /** @description The address of the site. */
             address?: string;
             /**
-             * @description Where a broker of its own is reached.
+             * @description The address of the site's own broker.
              * @example mqtts://10.0.0.5:8883
              */
             broker?: string;
-            /** @description For people. */
+            /** @description A free-text description. */
             description?: string;
-            /** @description Where on the earth. On the map its devices stand here, unless they have a position. */
+            /** @description The position of the site. The map shows devices without a position here. */
             gps?: components["schemas"]["Gps"];
             /**
-             * @description Its time zone, by its name in the database of the IANA.
+             * @description The IANA name of the time zone.
              * @example Europe/Berlin
              */
             time_zone?: string;
-            /** @description Its parts. */
+            /** @description The zones of the site. */
             zones?: components["schemas"]["Zone"][];
         };
-        /** @description It is shown this one time. */
+        /** @description A site token. Only this response contains it. */
         SiteToken: {
             expires_at: components["schemas"]["Moment"];
             token: string;
         };
-        /** @description A token for a site. */
+        /** @description A request for a site token. */
         SiteTokenWanted: {
-            /** @description Has the site trust the authorities of its system, for a balancer with a public certificate. */
+            /** @description Whether the site trusts its system's root CAs. Use this for a load balancer with a public certificate. */
             system_roots?: boolean;
             /**
              * Format: int64
-             * @description How long the site has to join.
+             * @description The time that the site has to join.
              * @default 86400
              */
             ttl_seconds?: number | null;
             /**
-             * @description Where the site reaches the API of this cluster with TLS; it tries them in turn.
+             * @description The TLS URLs at which the site reaches this cluster's API. The site tries them in order.
              * @example [
              *       "https://cloud.example.com:8444"
              *     ]
              */
             urls: string[];
         };
-        /** @description One of the two writes. */
+        /** @description One of the two writes in a conflict. */
         SiteWrite: {
-            /** @description When, by the clock there. */
+            /** @description The time of the write, by the clock of that side. */
             at: components["schemas"]["Moment"];
-            /** @description Where it was made: `site` or `cloud`. */
+            /** @description Where the write was made: `site` or `cloud`. */
             end: string;
-            /** @description Null if it removed. Of an enrolment there is a fingerprint only. */
+            /** @description The written value. Null for a deletion. For an enrollment, only a fingerprint. */
             value?: unknown;
         };
-        /** @description A session for which messages wait. */
+        /** @description A session with a message backlog. */
         SlowConsumer: {
-            /** @description Its client. */
+            /** @description The client ID. */
             client: string;
-            /** @description Whether the client has a connection. */
+            /** @description Whether the client is connected. */
             connected: boolean;
             /**
              * Format: int64
-             * @description Messages that were sent and not acknowledged.
+             * @description Number of messages sent but not acknowledged.
              */
             inflight: number;
             /**
              * Format: int64
-             * @description The node that has its queue.
+             * @description The node that holds the queue.
              */
             node: number;
             /**
              * Format: int64
-             * @description Messages that were not sent yet.
+             * @description Number of messages not sent yet.
              */
             queued: number;
         };
-        /** @description Sessions for which messages wait. */
+        /** @description Sessions with a message backlog. */
         SlowConsumers: {
-            /** @description At most 100, the longest queue first. */
+            /** @description Up to 100 sessions, longest queue first. */
             items: components["schemas"]["SlowConsumer"][];
-            /** @description Nodes that did not answer. */
+            /** @description Nodes that did not respond. */
             missing_nodes: number[];
         };
         /**
-         * @description Whether a device is there, as its owner knows it.
+         * @description The presence state of a device, according to its shard owner.
          * @enum {string}
          */
         State: "never" | "online" | "stale" | "offline";
-        /** @description Numbers of devices. Each is in one of them. */
+        /** @description Device counts by state. Each device is counted once. */
         StateCounts: {
             /**
              * Format: int64
-             * @description Taken out of service, whatever their state.
+             * @description Number of devices in maintenance, regardless of their state.
              */
             maintenance: number;
             /**
              * Format: int64
-             * @description Listed, never connected.
+             * @description Number of registered devices that have never connected.
              */
             never: number;
             /**
              * Format: int64
-             * @description Gone.
+             * @description Number of offline devices.
              */
             offline: number;
             /**
              * Format: int64
-             * @description There.
+             * @description Number of online devices.
              */
             online: number;
             /**
              * Format: int64
-             * @description In their grace period.
+             * @description Number of devices in their grace period.
              */
             stale: number;
         };
         /**
-         * @description It begins the names of metrics, is left out, or names the device.
+         * @description How to use a `SenML` base name: as a prefix of metric names, not at all, or as the device ID.
          * @enum {string}
          */
         StreamBaseName: "keep" | "drop" | "device";
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         StreamDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["StreamSpec"];
         };
         /**
-         * @description The order of a number's bytes. `word-swapped` is CDAB.
+         * @description The byte order of a number. `word-swapped` is CDAB.
          * @enum {string}
          */
         StreamEndianness: "big" | "little" | "word-swapped";
-        /** @description What is an event: with `kind` every message, with `kind_pointer` those that have that member. */
+        /** @description Selects the messages that become events: all messages with `kind`, or those that have the field at `kind_pointer`. */
         StreamEvent: {
-            /** @description A JSON pointer to what is kept of it; the whole payload if nothing is said. */
+            /** @description A JSON pointer to the data to store with the event. Default: the whole payload. */
             data_pointer?: string;
-            /** @description What it is called. */
+            /** @description The event kind. */
             kind?: string;
             /**
-             * @description A JSON pointer to what it is called.
+             * @description A JSON pointer to the event kind.
              * @example /event
              */
             kind_pointer?: string;
         };
-        /** @description A sample of what went wrong. */
+        /** @description A sample of a decoding failure. */
         StreamFailure: {
-            /** @description When. */
+            /** @description The timestamp. */
             at: components["schemas"]["Moment"];
-            /** @description Who published it. */
+            /** @description The client that published the message. */
             client?: string | null;
-            /** @description The first 256 bytes of its payload, if they are text. */
+            /** @description The first 256 bytes of the payload, if they are text. */
             payload?: string | null;
-            /** @description The same in hex, if they are not. */
+            /** @description The first 256 bytes of the payload in hex, if they are not text. */
             payload_hex?: string | null;
-            /** @description What. */
+            /** @description The error message. */
             reason: string;
             /** @description The topic of the message. */
             topic?: string | null;
         };
         /**
-         * @description What payloads are.
+         * @description A payload format.
          * @enum {string}
          */
         StreamFormat: "json" | "number" | "bytes" | "hex" | "base64" | "senml-json" | "senml-cbor";
-        /** @description A metric: in JSON at a `pointer`, in a frame at an `offset`. */
+        /** @description A metric to extract: from JSON at a `pointer`, or from a binary frame at an `offset`. */
         StreamMetric: {
             /**
              * Format: double
-             * @description What is added then.
+             * @description The amount to add after scaling.
              */
             add?: number;
-            /** @description `big` if nothing is said. */
+            /** @description The byte order. Default: `big`. */
             endianness?: components["schemas"]["StreamEndianness"];
             /**
              * Format: int32
-             * @description The bytes of an integer, if they are not those of its type.
+             * @description The length of an integer in bytes, if it differs from the size of its type.
              */
             length?: number;
-            /** @description Its name. In JSON it is the member's if nothing is said. */
+            /** @description The metric name. For JSON, the default is the field name. */
             name?: string;
             /**
              * Format: int32
-             * @description Its first byte in the frame, from 0.
+             * @description The zero-based byte offset in the frame.
              */
             offset?: number;
             /**
-             * @description A JSON pointer to a number, or to an object or array of which every number is a metric.
+             * @description A JSON pointer to a number, or to an object or array in which every number is a metric.
              * @example /air/temperature
              */
             pointer?: string;
             /**
              * Format: double
-             * @description What the number is multiplied by.
+             * @description The factor to multiply the value by.
              * @example 0.01
              */
             scale?: number;
@@ -7556,277 +8086,279 @@ export interface components {
         };
         /** @description A resource. */
         StreamResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["StreamSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         StreamResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["StreamResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         StreamRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["StreamResource"][];
         };
         /**
-         * @description Which messages become metrics and events. `telemetry` and `heartbeats` are there without a resource; one of their name
-         *     changes what it says.
+         * @description A rule that decodes messages into metrics and events.
+         *
+         *     The streams `telemetry` and `heartbeats` are built in. A resource with the same name overrides the fields that it sets.
          */
         StreamSpec: {
-            /** @description What the base name of a `SenML` pack is good for; `keep` if nothing is said. */
+            /** @description How to use the base name of a `SenML` pack. Default: `keep`. */
             base_name?: components["schemas"]["StreamBaseName"];
             /**
-             * @description Whether it takes `$aws/rules/{its name}/…`, where what follows has to match `topics` if there are any.
+             * @description Whether the stream processes messages on `$aws/rules/{stream name}/…`. If `topics` is set, the rest of the topic must
+             *     match it.
              * @default false
              */
             basic_ingest?: boolean;
-            /** @description For people. */
+            /** @description A free-text description. */
             description?: string;
             /**
-             * @description A JSON pointer to the name of the device. The publisher has to be allowed to publish that device's telemetry.
+             * @description A JSON pointer to the device ID. The publisher needs permission to publish that device's telemetry.
              * @example /serial
              */
             device_pointer?: string;
             /**
-             * @description Whether it takes no message at all.
+             * @description Whether the stream is disabled and processes no messages.
              * @default false
              */
             disabled?: boolean;
-            /** @description Makes events of JSON payloads. */
+            /** @description Creates events from JSON payloads. */
             event?: components["schemas"]["StreamEvent"];
-            /** @description What payloads are; `json` if nothing is said. */
+            /** @description The payload format. Default: `json`. */
             format?: components["schemas"]["StreamFormat"];
             /**
-             * @description With `hex` and `base64`: the payload is JSON, and the frame stands here.
+             * @description For `hex` and `base64`: a JSON pointer to the frame, if the payload is JSON.
              * @example /data
              */
             frame_pointer?: string;
             /**
-             * @description Whether it takes what devices say with their heartbeats over HTTP.
+             * @description Whether the stream processes the bodies of HTTP heartbeats.
              * @default false
              */
             heartbeats?: boolean;
             /**
-             * @description Whether its reports go to history.
+             * @description Whether to store the stream's reports in history.
              * @default true
              */
             history?: boolean;
-            /** @description Which values are metrics. Without it: every number of a JSON payload. */
+            /** @description The values to extract as metrics. Default: every number in a JSON payload. */
             metrics?: components["schemas"]["StreamMetric"][];
-            /** @description Sinks that get its messages, beside those that ask for them. */
+            /** @description Sinks that receive the stream's messages, in addition to the sinks that list the stream. */
             sinks?: string[];
             /**
-             * @description A JSON pointer to the time of the measurement: RFC 3339, or seconds to nanoseconds since 1970.
+             * @description A JSON pointer to the time of the measurement: RFC 3339, or Unix time in any unit from seconds to nanoseconds.
              * @example /timestamp
              */
             time_pointer?: string;
             /**
-             * @description Topic filters. A level `{device}` names the device, else it is the client; `{metric}` names a plain number.
+             * @description Topic filters. A `{device}` level names the device, which otherwise is the publishing client. A `{metric}` level names the
+             *     metric of a payload that is a plain number.
              * @example [
              *       "plant/{device}/climate"
              *     ]
              */
             topics?: string[];
         };
-        /** @description What a stream did. Each node counts from its start. */
+        /** @description The statistics of a stream. Each node counts from its own start. */
         StreamStatus: {
-            /** @description Whether it is there also without a resource. */
+            /** @description Whether the stream exists even without a resource. */
             built_in: boolean;
-            /** @description Whether it takes no message at all. */
+            /** @description Whether the stream is disabled and processes no messages. */
             disabled: boolean;
             /**
              * Format: int64
-             * @description Reports that reached neither latest values nor history.
+             * @description Number of reports that reached neither the latest values nor history.
              */
             dropped: number;
             /**
              * Format: int64
-             * @description Messages that did not decode, or not wholly.
+             * @description Number of messages that failed to decode, fully or partly.
              */
             failures: number;
             last_failure?: null | components["schemas"]["StreamFailure"];
             last_message_at?: null | components["schemas"]["Moment"];
             /**
              * Format: int64
-             * @description Messages that it took.
+             * @description Number of messages processed.
              */
             messages: number;
-            /** @description Its name; `profile:NAME` for what a profile takes. */
+            /** @description The stream name, or `profile:NAME` for the messages of a profile. */
             name: string;
             /**
              * Format: int64
-             * @description Reports that came of them.
+             * @description Number of reports decoded.
              */
             reports: number;
         };
-        /** @description All streams. */
+        /** @description The statuses of all streams. */
         StreamStatuses: {
-            /** @description In the order of their names. */
+            /** @description Sorted by name. */
             items: components["schemas"]["StreamStatus"][];
-            /** @description Nodes that did not answer: what they counted is missing. */
+            /** @description Nodes that did not respond. Their counts are missing. */
             missing_nodes: number[];
         };
-        /** @description A message. */
+        /** @description A test message. */
         StreamTrial: {
-            /** @description Who publishes it; `test-client` if nothing is said. No policy is asked. */
+            /** @description The client ID of the publisher. Default: `test-client`. Policies are not checked. */
             client?: string | null;
             /**
-             * @description Its payload, if that is text.
+             * @description The payload as text.
              * @example {"watts": 7.5}
              */
             payload?: string | null;
-            /** @description Its payload, in place of `payload`. */
+            /** @description The payload in Base64, instead of `payload`. */
             payload_base64?: string | null;
             /**
-             * @description Its topic; for a heartbeat `umbel/devices/{id}/heartbeat`. Without one, the client publishes to the first of the
-             *     stream's.
+             * @description The topic. For a heartbeat, use `umbel/devices/{id}/heartbeat`. Default: the stream's first topic.
              * @example umbel/devices/lamp/telemetry
              */
             topic?: string | null;
         };
-        /** @description What came of it. `device`, `metrics` and `event` are those of the last report, and mostly there is one. */
+        /** @description The result of a stream test. `device`, `metrics` and `event` come from the last report, which is usually the only one. */
         StreamTried: {
-            /** @description Whose values these are. */
+            /** @description The device that the values belong to. */
             device?: string | null;
-            /** @description The first thing that was wrong. There may be reports all the same. */
+            /** @description The first error. The result can still contain reports. */
             error?: string | null;
             event?: null | components["schemas"]["DecodedEvent"];
-            /** @description The numbers, by name. */
+            /** @description The metric values by name. */
             metrics: {
                 [key: string]: number;
             };
-            /** @description All that came of it. */
+            /** @description All decoded reports. */
             reports: components["schemas"]["DecodedReport"][];
         };
-        /** @description A device that does not get its configuration. */
+        /** @description A device that does not receive its configuration. */
         StuckDevice: {
-            /** @description Its name. */
+            /** @description The device ID. */
             id: string;
-            /** @description Why. */
+            /** @description The reason. */
             reason?: string | null;
         };
-        /** @description How far a device is. */
+        /** @description The sync status of a device. */
         SyncState: {
             device_id: string;
             last_sync_at?: string | null;
             /**
              * Format: int64
-             * @description The version that it said it had then.
+             * @description The version that the device reported in its last sync request.
              */
             since_version: number;
-            /** @description `never`; `synced` if its last answer had the present version; otherwise `pending`. */
+            /** @description `never` before the first sync, `synced` if the last sync returned the current version, otherwise `pending`. */
             status: string;
             /**
              * Format: int64
-             * @description The version of its last answer.
+             * @description The version that the last sync returned.
              */
             sync_version: number;
         };
         /** @description A page of the devices of a site. */
         SyncStates: {
             items: components["schemas"]["SyncState"][];
-            /** @description Cursor of the next page, absent on the last. */
+            /** @description The cursor of the next page. Omitted on the last page. */
             next?: string | null;
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         TemplateDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["TemplateSpec"];
         };
         /** @description A resource. */
         TemplateResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["TemplateSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         TemplateResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["TemplateResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         TemplateRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["TemplateResource"][];
         };
-        /** @description What a new device gets that asks as AWS's clients do. */
+        /** @description A template for AWS-style provisioning of new devices. */
         TemplateSpec: {
-            /** @description For people. */
+            /** @description A free-text description. */
             description?: string;
-            /** @description A provisioning template as AWS has them: an object, or its text. */
+            /** @description An AWS provisioning template, as an object or a string. */
             document: Record<string, unknown>;
             /**
-             * @description Whether devices may ask for it now.
+             * @description Whether devices can use the template.
              * @default false
              */
             enabled?: boolean;
             /**
-             * @description Whether it is for devices that connect with a certificate of their own for the first time, and for no others.
+             * @description Whether the template is only for devices that connect for the first time with their own certificate.
              * @default false
              */
             first_connect?: boolean;
             /**
-             * @description Who is asked before a device gets its identity: a name in `[provisioning] hooks` of the configuration, or an ARN with it.
+             * @description The pre-provisioning hook: a name from `[provisioning] hooks` in `umbel.toml`, or an ARN with that name.
              * @example inventory
              */
             hook?: string;
@@ -7837,392 +8369,393 @@ export interface components {
             next_version?: number;
             /**
              * Format: int64
-             * @description Devices that one certificate for bootstrap may bring in a minute, on each node.
+             * @description Maximum number of devices that one bootstrap certificate can provision per minute on each node.
              * @default 600
              */
             per_minute?: number;
             /**
-             * @description Policies that every device gets beside those of the document.
+             * @description Policies that every device gets in addition to those in the document.
              * @example [
              *       "device"
              *     ]
              */
             policies?: string[];
-            /** @description What AWS's tools say and want to hear again; it gives nobody anything. */
+            /** @description Stored for compatibility with AWS tools. It grants no permissions. */
             role_arn?: string;
-            /** @description Its versions, if AWS's tools made some. Whoever says nothing of them keeps them. */
+            /** @description The versions that AWS tools created. Omit the field to keep them. */
             versions?: components["schemas"]["TemplateVersion"][];
         };
         /** @description A version of a template. */
         TemplateVersion: {
-            /** @description Its document; the version that holds has none here, but that of the template. */
+            /** @description The document. Omitted for the current version, which uses the document of the template. */
             document?: Record<string, unknown>;
             /**
              * Format: date-time
-             * @description When it was made.
+             * @description The creation time.
              */
             made_at?: string;
             /**
              * Format: int64
-             * @description Its number.
+             * @description The version number.
              */
             number: number;
         };
         /** @description A page of a timeline. */
         Timeline: components["schemas"]["HistoryGaps"] & {
-            /** @description The latest first. */
+            /** @description Newest first. */
             items: components["schemas"]["TimelineEntry"][];
             /** @description The `cursor` of the next page. */
             next?: string | null;
         };
-        /** @description Something that happened to a device. */
+        /** @description An entry in the timeline of a device. */
         TimelineEntry: {
-            /** @description When; for an event by the clock of the device, if its message says so. */
+            /** @description The time of the entry. For an event, this is the device's time if the message has one. */
             at: components["schemas"]["Moment"];
-            /** @description The same for programs. */
+            /** @description The details in machine-readable form. */
             details: Record<string, unknown>;
             /** @description `presence`, `configuration`, `execution`, `error`, `registry` or `event`. */
             kind: string;
-            /** @description When the cluster learned of it. */
+            /** @description When the cluster received the information. */
             received_at: components["schemas"]["Moment"];
-            /** @description One line of plain text. */
+            /** @description A one-line summary in plain text. */
             summary: string;
         };
-        /** @description A token with which one node may join. */
+        /** @description A join token for one node. */
         Token: {
-            /** @description When it is of no use any more. */
+            /** @description When the token expires. */
             expires_at: components["schemas"]["Moment"];
-            /** @description Show it to nobody but the node that shall join. */
+            /** @description The secret. Give it only to the joining node. */
             token: string;
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         TokenDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["TokenSpec"];
         };
         /** @description A resource. */
         TokenResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["TokenSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         TokenResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["TokenResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         TokenRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["TokenResource"][];
         };
-        /** @description What a program shows to act for a user. */
+        /** @description An API token, with which a program acts for a user. */
         TokenSpec: {
             /**
-             * @description Whether it also signs requests of AWS clients: its name is their access key id, and the token itself their secret. Only
-             *     while it is made, or gets another secret.
+             * @description Whether AWS clients can sign requests with the token. Its name is the access key ID, and the token is the secret key. Can
+             *     be enabled only when you create the token or replace its secret.
              * @default false
              */
             aws?: boolean;
-            /** @description For people. */
+            /** @description A free-text description. */
             description?: string;
             /**
-             * @description If it is there, it has to do with these devices only; in the query language of AWS fleet indexing.
+             * @description If set, limits the token to the devices that match this query, in the AWS fleet indexing syntax.
              * @example site:hq
              */
             devices?: string;
             /**
              * Format: date-time
-             * @description When it ends.
+             * @description The expiry time.
              * @example 2027-01-31T12:00:00Z
              */
             expires_at?: string;
-            /** @description If there are any, it may only what these give. */
+            /** @description If not empty, limits the token to the permissions of these roles. */
             roles?: string[];
-            /** @description Shown as `set`. The token itself is in the answer that makes it, and nowhere else. */
+            /** @description Shown as `set`. Only the response that creates the secret contains it. */
             secret?: string;
-            /** @description Shown as `set` if it signs such requests: what signatures are checked with, sealed. */
+            /** @description The encrypted key that verifies AWS signatures. Shown as `set` if the token can sign requests. */
             signing_key?: string;
-            /** @description For whom it acts: it never may more than they. */
+            /** @description The user that the token acts for. A token never has more permissions than its user. */
             user: string;
         };
-        /** @description A token wanted. */
+        /** @description A request for a join token. */
         TokenWanted: {
             /**
              * Format: int64
-             * @description How long it is good.
+             * @description The lifetime of the token.
              */
             ttl_seconds?: number;
         };
-        /** @description Topics of one broker, and what they are called at the other. */
+        /** @description A mapping from the topics of one broker to the topics of the other. */
         TopicMapping: {
-            /** @description Which topics, as their own broker calls them. */
+            /** @description The topic filter on the source broker. */
             filter: string;
-            /** @description Put in its place. */
+            /** @description The prefix to add instead. */
             prefix?: string;
-            /** @description Taken off their beginning. */
+            /** @description The prefix to remove from each topic. */
             strip?: string;
         };
-        /** @description What a device did on MQTT, and what was done to it. */
+        /** @description The recorded MQTT activity of a device. */
         Trace: {
-            /** @description With this as `cursor` only later entries come. */
+            /** @description Pass this value as `cursor` to get only newer entries. */
             cursor: string;
-            /** @description The oldest first. */
+            /** @description Oldest first. */
             items: components["schemas"]["TraceEntry"][];
-            /** @description Nodes that did not answer, or do not record. */
+            /** @description Nodes that did not respond or are not recording. */
             missing_nodes: number[];
             /**
              * Format: int64
-             * @description Entries that gave way to later ones: a node keeps 1,000.
+             * @description Number of entries overwritten by newer ones. Each node keeps 1,000 entries.
              */
             overwritten: number;
-            /** @description Whether it is being recorded. */
+            /** @description Whether the trace is recording. */
             running: boolean;
             started_at?: null | components["schemas"]["Moment"];
             until?: null | components["schemas"]["Moment"];
         };
-        /** @description One line of a trace. */
+        /** @description An entry of a trace. */
         TraceEntry: {
-            /** @description When. */
+            /** @description The timestamp. */
             at: components["schemas"]["Moment"];
-            /** @description For people: sizes, reasons. */
+            /** @description Human-readable details, such as sizes and reasons. */
             detail: string;
-            /** @description What. */
+            /** @description The type of event. */
             event: components["schemas"]["TraceEvent"];
             /**
              * Format: int64
-             * @description On which node.
+             * @description The node ID.
              */
             node: number;
             payload?: null | components["schemas"]["Payload"];
-            /** @description The topic or filter; may be empty. */
+            /** @description The topic or topic filter. Can be empty. */
             topic: string;
         };
         /**
-         * @description What happened.
+         * @description The type of event.
          * @enum {string}
          */
         TraceEvent: "connect" | "connected" | "subscribe" | "unsubscribe" | "publish" | "deliver" | "acknowledge" | "ping" | "refused" | "dropped" | "disconnected";
-        /** @description Where a shard goes. */
+        /** @description The target of a shard transfer. */
         Transfer: {
             /**
              * Format: int64
-             * @description The new owner's number.
+             * @description The node ID of the new owner.
              */
             to: number;
         };
-        /** @description What would come of it. */
+        /** @description The result of a template test. */
         Tried: {
-            /** @description Whether the device would get its identity. */
+            /** @description Whether the device would be provisioned. */
             allowed: boolean;
             device?: null | components["schemas"]["Outlook"];
             /**
-             * @description Who would be asked first, and may refuse it or change its parameters. Nobody was asked now.
+             * @description The pre-provisioning hook that would be called. It can reject the device or change its parameters. A test does not call
+             *     it.
              * @example inventory
              */
             hook?: string | null;
-            /** @description Why not: everything that is in the way. */
+            /** @description All reasons why the device would be rejected. */
             refusals?: components["schemas"]["Hindrance"][];
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         TypeDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["TypeSpec"];
         };
         /** @description A resource. */
         TypeResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["TypeSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         TypeResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["TypeResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         TypeRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["TypeResource"][];
         };
-        /** @description What devices can be whose `type` is its name. */
+        /** @description A device type. It applies to the devices whose `type` is its name. */
         TypeSpec: {
             /**
-             * @description Whether no more devices are to have it. Those that have it keep it.
+             * @description Whether the type can no longer be assigned. Devices that already have it keep it.
              * @default false
              */
             deprecated?: boolean;
-            /** @description For people. */
+            /** @description A free-text description. */
             description?: string;
             /**
-             * @description Attributes by which devices of the type are looked for.
+             * @description The searchable attributes of devices of this type.
              * @example [
              *       "model"
              *     ]
              */
             searchable?: string[];
-            /** @description Short facts for scripts, as on AWS. */
+            /** @description Key-value pairs for scripts, as in AWS. */
             tags?: {
                 [key: string]: string;
             };
         };
-        /** @description A resource as it is to be. What the API adds to one may stay in it and says nothing. */
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         UserDefinition: {
-            /** @description Its kind, if it is named: that of the path. */
+            /** @description The resource kind. If given, it must match the path. */
             kind?: string;
-            /** @description Its name: needed with POST, and otherwise that of the path. */
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
             name?: string;
-            /** @description What it says. With PATCH it is merged (RFC 7396): `null` removes, arrays replace. */
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["UserSpec"];
         };
         /** @description A resource. */
         UserResource: {
-            /** @description When that was. */
+            /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who did it; `local` is a program on the machine of a node, which nobody asks for a name. */
+            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
             changed_by: string;
             /**
              * Format: int64
-             * @description Of a site: how many devices say that they are there. Of a rollout, with `dry_run`: how many its targets are. Absent
-             *     while not all owners of devices answer.
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
              */
             device_count?: number | null;
             hidden_by?: null | components["schemas"]["Place"];
-            /** @description What it is. */
+            /** @description The resource kind. */
             kind: string;
             last_used_at?: null | components["schemas"]["Moment"];
-            /** @description Its name. */
+            /** @description The name. */
             name: string;
             /**
              * Format: int64
-             * @description The number of the change that made it so, and its entity tag. Numbers rise over all resources.
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
              */
             revision: number;
-            /** @description What it says. */
+            /** @description The definition of the resource. */
             spec: components["schemas"]["UserSpec"];
             status?: null | components["schemas"]["SinkStatus"];
-            /** @description Only in the answer that made a token, and nowhere ever again: the token itself. */
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
         };
         /** @description A page of resources. */
         UserResources: {
-            /** @description On the first page of users and policies: those that the configuration of the node that was asked defines. */
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
             configured?: components["schemas"]["FromFile"][];
-            /** @description The resources, in the order of their names. */
+            /** @description The resources, sorted by name. */
             items: components["schemas"]["UserResource"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description The revisions of a resource that are kept. */
+        /** @description The stored revisions of a resource. */
         UserRevisions: {
-            /** @description The present one first, then up to ten older ones, newest first. */
+            /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["UserResource"][];
         };
-        /** @description A page of the sessions of everybody. */
+        /** @description A page of the login sessions of all users. */
         UserSessions: {
-            /** @description Sessions in the order of their ids. */
+            /** @description The sessions, sorted by ID. */
             items: components["schemas"]["LoginSession"][];
-            /** @description Cursor of the next page, absent on the last. The `Link` header has the whole URL. */
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
         };
-        /** @description A person. */
+        /** @description A user account. */
         UserSpec: {
             /**
-             * @description Whether they are kept out: their sessions and tokens, too.
+             * @description Whether the user is blocked, including their sessions and tokens.
              * @default false
              */
             disabled?: boolean;
             /**
-             * @description Where mail reaches them.
+             * @description The e-mail address.
              * @example anna@example.com
              */
             email?: string;
-            /** @description What others call them. */
+            /** @description The display name. */
             full_name?: string;
-            /** @description The identity provider that lets them in, by its URL. Their roles are those of their groups there. */
+            /** @description The URL of the identity provider that authenticates the user. The user's groups there determine the roles. */
             issuer?: string;
             /**
-             * @description At least 12 characters, and not the name. It is stored as a hash and shown as `set`; `set`, or nothing, keeps the one
-             *     there is, and `null` takes it away. A hash of `umbel user hash` is taken as it is.
+             * @description At least 12 characters, and different from the name. Stored as a hash and shown as `set`. Send `set` or omit the field to
+             *     keep the password, or `null` to remove it. A hash from `umbel user hash` is stored unchanged.
              */
             password?: string | null;
             /**
-             * @description `viewer`, `operator`, `admin`, or roles of your own: what all of them give.
+             * @description `viewer`, `operator`, `admin` or custom roles. The user has the permissions of all listed roles.
              * @example [
              *       "operator"
              *     ]
              */
             roles?: string[];
-            /** @description Who they are to that provider; there with `issuer`. */
+            /** @description The user's ID at the identity provider. Set together with `issuer`. */
             subject?: string;
         };
-        /** @description How many devices have a value. */
+        /** @description The device count for one value. */
         ValueCount: {
             /**
              * Format: int64
-             * @description How many have it.
+             * @description Number of devices with this value.
              */
             count: number;
             /**
@@ -8235,39 +8768,39 @@ export interface components {
         WiredConnector: {
             /**
              * Format: int32
-             * @description Its row.
+             * @description The row ID of the connector.
              */
             connectorid: number;
             /**
              * Format: int32
-             * @description 1 for `J1`.
+             * @description The connector number: 1 for `J1`.
              */
             connectornumber: number;
-            /** @description In the order of their positions. */
+            /** @description The pins, sorted by position. */
             pins: components["schemas"]["WiredPin"][];
         };
         /** @description A data point, and its latest value. */
         WiredDatapoint: {
-            /** @description To be shown behind it: the unit. */
+            /** @description Text to display after the value: the unit. */
             append: string;
             at?: null | components["schemas"]["Moment"];
             /**
              * Format: int32
-             * @description Its row.
+             * @description The row ID of the connector.
              */
             datapointid: number;
             /**
              * Format: int32
-             * @description Digits behind the point.
+             * @description Number of decimal places.
              */
             decimals: number;
-            /** @description The name of its metric. */
+            /** @description The metric name. */
             metric: string;
-            /** @description To be shown before the value. */
+            /** @description Text to display before the value. */
             prepend: string;
             /**
              * Format: double
-             * @description Null if none came yet, or if your rights do not reach to the sensor.
+             * @description The latest value. Null if there is none yet, or if you have no permission to read the sensor.
              */
             value?: number | null;
         };
@@ -8275,47 +8808,47 @@ export interface components {
         WiredPin: {
             /**
              * Format: int32
-             * @description Its row.
+             * @description The row ID of the connector.
              */
             pinid: number;
             /**
              * Format: int32
-             * @description 1 for `sensor-1`.
+             * @description The pin position: 1 for `sensor-1`.
              */
             position: number;
             sensor?: null | components["schemas"]["WiredSensor"];
         };
-        /** @description A device at a pin. */
+        /** @description A sensor connected to a pin. */
         WiredSensor: {
-            /** @description Those of its template. */
+            /** @description The data points of the sensor's template. */
             datapoints: components["schemas"]["WiredDatapoint"][];
             /**
-             * @description Its name in the registry, under which it has latest values, history and alerts.
+             * @description The sensor's device ID in the registry, used for its latest values, history and alerts.
              * @example f2-sensor-5
              */
             device: string;
             /**
              * Format: int32
-             * @description Its row.
+             * @description The row ID of the connector.
              */
             deviceid: number;
-            /** @description What that calls it. */
+            /** @description The name in that row. */
             devicename?: string | null;
         };
-        /** @description What the metadata says of a controller. */
+        /** @description The wiring of a controller, according to the metadata. */
         Wiring: {
-            /** @description In the order of their numbers. */
+            /** @description The connectors, sorted by number. */
             connectors: components["schemas"]["WiredConnector"][];
             /**
              * Format: int32
-             * @description Its row in `devices`; null if none has its address.
+             * @description The ID of the controller's row in `devices`. Null if no row has its address.
              */
             deviceid?: number | null;
-            /** @description What that calls it. */
+            /** @description The name in that row. */
             devicename?: string | null;
         };
         /**
-         * @description What a device says with a heartbeat: anything, and `{}` if there is nothing to say. At most 64 values and 2 KiB.
+         * @description The body of a heartbeat: any JSON object, or `{}`. Long strings and arrays are truncated to fit 64 values and 2 KiB.
          * @example {
          *       "metrics": {
          *         "cpu_percent": 45.2,
@@ -8329,15 +8862,15 @@ export interface components {
         Words: Record<string, unknown>;
         /** @description A part of a site. */
         Zone: {
-            /** @description The floors it is on: whole numbers, or short texts. */
+            /** @description The floors that the zone covers, as integers or short strings. */
             floors?: unknown[];
-            /** @description Its name, which no other zone of the site has. */
+            /** @description The zone name, unique within the site. */
             name: string;
         };
-        /** @description A room, hall or yard. */
+        /** @description A zone, such as a room, hall or yard. */
         ZoneCount: {
             /**
-             * @description False if only devices name it.
+             * @description False if devices refer to the zone but the site does not define it.
              * @default false
              */
             defined?: boolean;
@@ -8347,7 +8880,7 @@ export interface components {
              */
             device_count?: number;
             /**
-             * @description As the site defines them.
+             * @description The floors of the zone, as the site defines them.
              * @default []
              */
             floors?: unknown[];
@@ -8355,7 +8888,7 @@ export interface components {
             name?: string;
             /**
              * Format: int64
-             * @description How many of them are online.
+             * @description Number of online devices in the zone.
              * @default 0
              */
             online?: number;
@@ -8364,14 +8897,14 @@ export interface components {
         ZoneCounts: {
             /**
              * Format: int64
-             * @description All devices of the site.
+             * @description Total number of devices at the site.
              */
             device_count: number;
-            /** @description By name. */
+            /** @description The zones, sorted by name. */
             items: components["schemas"]["ZoneCount"][];
             /**
              * Format: int64
-             * @description Those in no zone.
+             * @description Number of devices without a zone.
              */
             without: number;
         };
@@ -8397,7 +8930,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description How much it was */
+            /** @description The numbers of deleted events and files */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -8411,9 +8944,9 @@ export interface operations {
     listCameras: {
         parameters: {
             query?: {
-                /** @description Most cameras to answer; 1000 without it */
+                /** @description Page size. Default: 1000 */
                 limit?: number;
-                /** @description From the `Link` of the page before */
+                /** @description The cursor from the previous `Link` header */
                 cursor?: string;
             };
             header?: never;
@@ -8440,10 +8973,10 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description The camera, in any case. */
+                /** @description The camera ID, case-insensitive. */
                 id: string;
                 /**
-                 * @description `armed`, `livestreamonly` or `privacy`, in any case.
+                 * @description `armed`, `livestreamonly` or `privacy`, case-insensitive.
                  * @example armed
                  */
                 mode: string;
@@ -8452,7 +8985,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is stored and published */
+            /** @description The mode was stored and published */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -8468,14 +9001,14 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description The camera, in any case. */
+                /** @description The camera ID, case-insensitive. */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
-            /** @description It is published */
+            /** @description The message was published */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -8491,14 +9024,14 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description The camera, in any case. */
+                /** @description The camera ID, case-insensitive. */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
-            /** @description Its settings */
+            /** @description The settings */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -8514,7 +9047,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description The camera, in any case. */
+                /** @description The camera ID, case-insensitive. */
                 id: string;
             };
             cookie?: never;
@@ -8530,7 +9063,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description They are stored and published */
+            /** @description The settings were stored and published */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -8544,19 +9077,19 @@ export interface operations {
     listCameraEvents: {
         parameters: {
             query?: {
-                /** @description Of this camera; of all if it is empty. */
+                /** @description Only events of this camera. An empty value matches all cameras. */
                 camera_id?: string;
-                /** @description With this id. */
+                /** @description Only events with this ID. */
                 event_id?: string;
-                /** @description Of exactly this type. */
+                /** @description Only events of exactly this type. */
                 activity_type?: string;
-                /** @description At this time or later. */
+                /** @description Only events at or after this time. */
                 from?: string;
-                /** @description Before this time. */
+                /** @description Only events before this time. */
                 to?: string;
-                /** @description Most events to answer. */
+                /** @description Maximum number of events to return. */
                 limit?: number;
-                /** @description From the `Link` of the page before. */
+                /** @description The cursor from the `Link` header of the previous page. */
                 cursor?: string;
             };
             header?: never;
@@ -8581,19 +9114,19 @@ export interface operations {
     getCameraKey: {
         parameters: {
             query?: {
-                /** @description The camera. Without it: the first that used this id. */
+                /** @description The camera ID. Default: the first camera that used this event ID. */
                 camera_id?: string;
             };
             header?: never;
             path: {
-                /** @description The id of the event; of a playlist, with `.m3u8` behind it. */
+                /** @description The event ID. For a playlist, append `.m3u8`. */
                 event: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
-            /** @description 16 bytes */
+            /** @description The key, 16 bytes */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -8602,7 +9135,7 @@ export interface operations {
                     "application/octet-stream": unknown;
                 };
             };
-            /** @description The `Range` that was asked for */
+            /** @description The requested range */
             206: {
                 headers: {
                     [name: string]: unknown;
@@ -8614,12 +9147,12 @@ export interface operations {
     getCameraPlaylist: {
         parameters: {
             query?: {
-                /** @description The camera. Without it: the first that used this id. */
+                /** @description The camera ID. Default: the first camera that used this event ID. */
                 camera_id?: string;
             };
             header?: never;
             path: {
-                /** @description The id of the event; of a playlist, with `.m3u8` behind it. */
+                /** @description The event ID. For a playlist, append `.m3u8`. */
                 event: string;
             };
             cookie?: never;
@@ -8640,14 +9173,14 @@ export interface operations {
     getCameraSegment: {
         parameters: {
             query?: {
-                /** @description The camera. Without it: the first that used this id. */
+                /** @description The camera ID. Default: the first camera that used this event ID. */
                 camera_id?: string;
             };
             header?: never;
             path: {
-                /** @description The id of the event. */
+                /** @description The event ID. */
                 event: string;
-                /** @description Like `2.ts`. */
+                /** @description The segment name, such as `2.ts`. */
                 segment: string;
             };
             cookie?: never;
@@ -8663,7 +9196,7 @@ export interface operations {
                     "video/MP2T": unknown;
                 };
             };
-            /** @description The `Range` that was asked for */
+            /** @description The requested range */
             206: {
                 headers: {
                     [name: string]: unknown;
@@ -8675,12 +9208,12 @@ export interface operations {
     getCameraThumbnail: {
         parameters: {
             query?: {
-                /** @description The camera. Without it: the first that used this id. */
+                /** @description The camera ID. Default: the first camera that used this event ID. */
                 camera_id?: string;
             };
             header?: never;
             path: {
-                /** @description The id of the event; of a playlist, with `.m3u8` behind it. */
+                /** @description The event ID. For a playlist, append `.m3u8`. */
                 event: string;
             };
             cookie?: never;
@@ -8697,7 +9230,7 @@ export interface operations {
                     "image/png": unknown;
                 };
             };
-            /** @description The `Range` that was asked for */
+            /** @description The requested range */
             206: {
                 headers: {
                     [name: string]: unknown;
@@ -8709,9 +9242,9 @@ export interface operations {
     listAlertRules: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -8720,7 +9253,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -8736,7 +9269,7 @@ export interface operations {
     createAlertRule: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -8749,12 +9282,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -8769,14 +9302,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -8788,7 +9321,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -8796,7 +9329,7 @@ export interface operations {
                     "application/json": components["schemas"]["AlertRuleResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -8808,24 +9341,24 @@ export interface operations {
     putAlertRule: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -8838,10 +9371,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -8849,10 +9382,10 @@ export interface operations {
                     "application/json": components["schemas"]["AlertRuleResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -8865,19 +9398,21 @@ export interface operations {
     deleteAlertRule: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -8886,7 +9421,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -8898,19 +9433,19 @@ export interface operations {
     patchAlertRule: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -8923,10 +9458,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -8942,7 +9477,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -8951,7 +9486,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -8965,13 +9500,13 @@ export interface operations {
     listAlerts: {
         parameters: {
             query?: {
-                /** @description In this state; `open` is any but `resolved`. */
+                /** @description Only alerts in this state. `open` matches every state except `resolved`. */
                 state?: string;
-                /** @description Of this rule. */
+                /** @description Only alerts of this rule. */
                 rule?: string;
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -8999,7 +9534,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its number.
+                 * @description The alert ID.
                  * @example 17
                  */
                 alert: number;
@@ -9025,7 +9560,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its number.
+                 * @description The alert ID.
                  * @example 17
                  */
                 alert: number;
@@ -9038,7 +9573,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description The alert as it is now */
+            /** @description The updated alert */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -9055,7 +9590,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its number.
+                 * @description The alert ID.
                  * @example 17
                  */
                 alert: number;
@@ -9068,7 +9603,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description The alert as it is now */
+            /** @description The updated alert */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -9085,7 +9620,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its number.
+                 * @description The alert ID.
                  * @example 17
                  */
                 alert: number;
@@ -9094,7 +9629,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description The silence is gone */
+            /** @description The silence was deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -9106,21 +9641,21 @@ export interface operations {
     listAudit: {
         parameters: {
             query?: {
-                /** @description Done by this one: a person, `token:…`, `local`. */
+                /** @description Only entries by this actor: a user, `token:…` or `local`. */
                 by?: string;
-                /** @description Done to this kind of thing: `device`, `shadow`, `client`, `node`, or a kind of the catalog. */
+                /** @description Only entries about this kind of object: `device`, `shadow`, `client`, `node` or a resource kind. */
                 kind?: string;
-                /** @description Done to something of this name. */
+                /** @description Only entries about an object with this name. */
                 name?: string;
-                /** @description Done to this device, or to what belongs to it. */
+                /** @description Only entries about this device or an object that belongs to it. */
                 device?: string;
-                /** @description Not before this time. */
+                /** @description Only entries at or after this time. */
                 since?: components["schemas"]["Moment"];
-                /** @description Before this time. */
+                /** @description Only entries before this time. */
                 until?: components["schemas"]["Moment"];
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -9146,9 +9681,9 @@ export interface operations {
     listAuthorities: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -9157,7 +9692,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -9173,7 +9708,7 @@ export interface operations {
     createAuthority: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -9186,12 +9721,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -9206,14 +9741,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -9225,7 +9760,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -9233,7 +9768,7 @@ export interface operations {
                     "application/json": components["schemas"]["AuthorityResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -9245,24 +9780,24 @@ export interface operations {
     putAuthority: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -9275,10 +9810,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -9286,10 +9821,10 @@ export interface operations {
                     "application/json": components["schemas"]["AuthorityResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -9302,19 +9837,21 @@ export interface operations {
     deleteAuthority: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -9323,7 +9860,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -9335,19 +9872,19 @@ export interface operations {
     patchAuthority: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -9360,10 +9897,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -9376,13 +9913,13 @@ export interface operations {
     getAuthorityCrl: {
         parameters: {
             query?: {
-                /** @description `der` if nothing is said, or `pem`. */
+                /** @description `der` or `pem`. Default: `der`. */
                 format?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example default
                  */
                 name: string;
@@ -9391,7 +9928,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description The list */
+            /** @description The CRL */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -9408,7 +9945,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -9417,7 +9954,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -9431,21 +9968,21 @@ export interface operations {
     listCertificates: {
         parameters: {
             query?: {
-                /** @description Only with this status. May be repeated. */
+                /** @description Only certificates with this status. Can be repeated. */
                 status?: string[];
-                /** @description Only those of this device. */
+                /** @description Only certificates of this device. */
                 device?: string;
-                /** @description Only those that this authority signed: the id of its certificate. */
+                /** @description Only certificates signed by the CA with this certificate ID. */
                 issuer?: string;
-                /** @description Only those that end at this time or later. */
+                /** @description Only certificates that expire at or after this time. */
                 ends_from?: components["schemas"]["Moment"];
-                /** @description Only those that end before this time. */
+                /** @description Only certificates that expire before this time. */
                 ends_before?: components["schemas"]["Moment"];
-                /** @description Only those that have this policy. */
+                /** @description Only certificates with this policy attached. */
                 policy?: string;
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -9494,17 +10031,17 @@ export interface operations {
     countCertificateEnds: {
         parameters: {
             query?: {
-                /** @description Only with this status. May be repeated. */
+                /** @description Only certificates with this status. Can be repeated. */
                 status?: string[];
-                /** @description Only those of this device. */
+                /** @description Only certificates of this device. */
                 device?: string;
-                /** @description Only those that this authority signed: the id of its certificate. */
+                /** @description Only certificates signed by the CA with this certificate ID. */
                 issuer?: string;
-                /** @description Only those that end at this time or later. */
+                /** @description Only certificates that expire at or after this time. */
                 ends_from?: components["schemas"]["Moment"];
-                /** @description Only those that end before this time. */
+                /** @description Only certificates that expire before this time. */
                 ends_before?: components["schemas"]["Moment"];
-                /** @description Only those that have this policy. */
+                /** @description Only certificates with this policy attached. */
                 policy?: string;
             };
             header?: never;
@@ -9513,7 +10050,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Numbers by month */
+            /** @description The number of certificates per month */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -9529,7 +10066,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description Its id: SHA-256 of its DER. */
+                /** @description The certificate ID: the SHA-256 hash of its DER encoding. */
                 id: string;
             };
             cookie?: never;
@@ -9552,14 +10089,14 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description Its id: SHA-256 of its DER. */
+                /** @description The certificate ID: the SHA-256 hash of its DER encoding. */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
-            /** @description Nothing is known of it any more */
+            /** @description The certificate was deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -9573,7 +10110,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description Its id: SHA-256 of its DER. */
+                /** @description The certificate ID: the SHA-256 hash of its DER encoding. */
                 id: string;
             };
             cookie?: never;
@@ -9600,7 +10137,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description Its id: SHA-256 of its DER. */
+                /** @description The certificate ID: the SHA-256 hash of its DER encoding. */
                 id: string;
             };
             cookie?: never;
@@ -9611,7 +10148,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Who was thrown out */
+            /** @description The result of the change */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -9627,7 +10164,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description The id of the certificate: SHA-256 of its DER. */
+                /** @description The certificate ID: the SHA-256 hash of its DER encoding. */
                 id: string;
                 /** @description The name of the policy. */
                 policy: string;
@@ -9652,7 +10189,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description The id of the certificate: SHA-256 of its DER. */
+                /** @description The certificate ID: the SHA-256 hash of its DER encoding. */
                 id: string;
                 /** @description The name of the policy. */
                 policy: string;
@@ -9677,7 +10214,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description Its id: SHA-256 of its DER. */
+                /** @description The certificate ID: the SHA-256 hash of its DER encoding. */
                 id: string;
             };
             cookie?: never;
@@ -9688,7 +10225,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Who was thrown out */
+            /** @description The result of the change */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -9702,9 +10239,9 @@ export interface operations {
     listChannels: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -9713,7 +10250,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -9729,7 +10266,7 @@ export interface operations {
     createChannel: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -9742,12 +10279,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -9762,14 +10299,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -9781,7 +10318,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -9789,7 +10326,7 @@ export interface operations {
                     "application/json": components["schemas"]["ChannelResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -9801,24 +10338,24 @@ export interface operations {
     putChannel: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -9831,10 +10368,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -9842,10 +10379,10 @@ export interface operations {
                     "application/json": components["schemas"]["ChannelResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -9858,19 +10395,21 @@ export interface operations {
     deleteChannel: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -9879,7 +10418,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -9891,19 +10430,19 @@ export interface operations {
     patchChannel: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -9916,10 +10455,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -9935,7 +10474,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -9944,7 +10483,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -9961,7 +10500,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -9970,7 +10509,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description What came of it */
+            /** @description The result */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -9984,9 +10523,9 @@ export interface operations {
     listClients: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -10014,7 +10553,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The client id.
+                 * @description The client ID.
                  * @example app-1
                  */
                 id: string;
@@ -10037,7 +10576,7 @@ export interface operations {
     kickClient: {
         parameters: {
             query?: {
-                /** @description End the session too */
+                /** @description Also delete the session */
                 clean_session?: boolean;
                 /** @description Do not publish the will */
                 prevent_will?: boolean;
@@ -10045,7 +10584,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The client id.
+                 * @description The client ID.
                  * @example app-1
                  */
                 id: string;
@@ -10054,7 +10593,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description The connection is ended */
+            /** @description The client was disconnected */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -10136,7 +10675,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description How many follow, and how many do not yet */
+            /** @description The numbers of devices that do and do not run their configuration */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -10195,7 +10734,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The node's number.
+                 * @description The node ID.
                  * @example 2
                  */
                 node: number;
@@ -10208,7 +10747,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is being drained */
+            /** @description The drain has started */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -10223,7 +10762,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The node's number.
+                 * @description The node ID.
                  * @example 2
                  */
                 node: number;
@@ -10236,7 +10775,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is no part of the cluster any more, or will be when others have its copies */
+            /** @description The node was removed, or will be after its replicas have moved */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -10251,7 +10790,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The node's number.
+                 * @description The node ID.
                  * @example 2
                  */
                 node: number;
@@ -10264,7 +10803,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It gets shards and clients again */
+            /** @description The node accepts shards and clients again */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -10286,7 +10825,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description So it is from now on */
+            /** @description The delay was set */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -10320,7 +10859,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description The shard's number. */
+                /** @description The shard number. */
                 shard: number;
             };
             cookie?: never;
@@ -10331,7 +10870,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It has a new owner */
+            /** @description The shard has a new owner */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -10367,9 +10906,9 @@ export interface operations {
     listCommands: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -10378,7 +10917,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -10394,7 +10933,7 @@ export interface operations {
     createCommand: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -10407,12 +10946,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -10427,14 +10966,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -10446,7 +10985,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -10454,7 +10993,7 @@ export interface operations {
                     "application/json": components["schemas"]["CommandResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -10466,24 +11005,24 @@ export interface operations {
     putCommand: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -10496,10 +11035,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -10507,10 +11046,10 @@ export interface operations {
                     "application/json": components["schemas"]["CommandResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -10523,19 +11062,21 @@ export interface operations {
     deleteCommand: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -10544,7 +11085,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -10556,19 +11097,19 @@ export interface operations {
     patchCommand: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -10581,10 +11122,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -10600,7 +11141,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -10609,7 +11150,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -10623,9 +11164,9 @@ export interface operations {
     listConfigurations: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -10634,7 +11175,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -10650,7 +11191,7 @@ export interface operations {
     createConfiguration: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -10663,12 +11204,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -10683,14 +11224,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -10702,7 +11243,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -10710,7 +11251,7 @@ export interface operations {
                     "application/json": components["schemas"]["ConfigurationResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -10722,24 +11263,24 @@ export interface operations {
     putConfiguration: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -10752,10 +11293,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -10763,10 +11304,10 @@ export interface operations {
                     "application/json": components["schemas"]["ConfigurationResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -10779,19 +11320,21 @@ export interface operations {
     deleteConfiguration: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -10800,7 +11343,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -10812,19 +11355,19 @@ export interface operations {
     patchConfiguration: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -10837,10 +11380,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -10856,7 +11399,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -10865,7 +11408,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -10879,7 +11422,7 @@ export interface operations {
     exportControllerMetadata: {
         parameters: {
             query?: {
-                /** @description Only this table, as CSV. */
+                /** @description Export only this table, as CSV. */
                 csv?: string;
             };
             header?: never;
@@ -10905,16 +11448,16 @@ export interface operations {
     importControllerMetadata: {
         parameters: {
             query?: {
-                /** @description Check everything, count, and change nothing. */
+                /** @description Validate and count the rows without changing anything. */
                 dry_run?: boolean;
-                /** @description Which table a CSV file is, if its columns do not tell. */
+                /** @description The table of a CSV file, if its columns do not identify it. */
                 table?: string;
             };
             header?: never;
             path?: never;
             cookie?: never;
         };
-        /** @description JSON with a list of rows for each table. Also one table as `text/csv`, or files as `multipart/form-data` */
+        /** @description JSON with a list of rows per table, one table as `text/csv`, or files as `multipart/form-data` */
         requestBody: {
             content: {
                 /**
@@ -10933,7 +11476,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description What became of the rows */
+            /** @description The result of the import */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -10947,9 +11490,9 @@ export interface operations {
     listMetadataRows: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -10988,7 +11531,7 @@ export interface operations {
                  */
                 table: string;
                 /**
-                 * @description The id of the row.
+                 * @description The row ID.
                  * @example 1
                  */
                 row: number;
@@ -11019,7 +11562,7 @@ export interface operations {
                  */
                 table: string;
                 /**
-                 * @description The id of the row.
+                 * @description The row ID.
                  * @example 1
                  */
                 row: number;
@@ -11032,7 +11575,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description The row as it is now */
+            /** @description The updated row */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -11063,7 +11606,7 @@ export interface operations {
                  */
                 table: string;
                 /**
-                 * @description The id of the row.
+                 * @description The row ID.
                  * @example 1
                  */
                 row: number;
@@ -11072,7 +11615,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -11084,13 +11627,13 @@ export interface operations {
     listDeliveries: {
         parameters: {
             query?: {
-                /** @description Through this channel. */
+                /** @description Only deliveries through this channel. */
                 channel?: string;
-                /** @description That tell of this alert. */
+                /** @description Only deliveries about this alert. */
                 alert?: number;
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -11115,32 +11658,32 @@ export interface operations {
     listDeviceEvents: {
         parameters: {
             query?: {
-                /** @description Of this device. */
+                /** @description Only events of this device. */
                 device?: string;
-                /** @description With this id. Several devices may use the same. */
+                /** @description Only events with this ID. Several devices can use the same ID. */
                 id?: string;
-                /** @description About this person. */
+                /** @description Only events about this person. */
                 person?: string;
-                /** @description Of this kind. */
+                /** @description Only events of this kind. */
                 kind?: string;
                 /**
-                 * @description From then on: RFC 3339, a date, `-24h`, or seconds or milliseconds since 1970.
+                 * @description Only events at or after this time: RFC 3339, a date, `-24h`, or Unix time in seconds or milliseconds.
                  * @example -24h
                  */
                 from?: string;
                 /**
-                 * @description Before then.
+                 * @description Only events before this time.
                  * @example now
                  */
                 to?: string;
                 /**
-                 * @description Those that a query wants, in the language of AWS fleet indexing.
+                 * @description A device query in the AWS fleet indexing syntax.
                  * @example state:offline AND group:floor-3
                  */
                 q?: string;
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -11149,7 +11692,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page */
+            /** @description A page of results */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -11163,33 +11706,33 @@ export interface operations {
     listDevices: {
         parameters: {
             query?: {
-                /** @description Any of these states. */
+                /** @description Only devices in one of these states. */
                 state?: components["schemas"]["State"][];
-                /** @description Attribute `type`. */
+                /** @description Only devices of this type. */
                 type?: string;
-                /** @description Attribute `site`. */
+                /** @description Only devices at this site. */
                 site?: string;
-                /** @description Attribute `region`. */
+                /** @description Only devices in this region. */
                 region?: string;
                 tag?: string[];
                 /**
-                 * @description Within so many kilometres of a position: `LAT,LNG,KM`.
+                 * @description Only devices within a radius in kilometres of a position: `LAT,LNG,KM`.
                  * @example 52.52,13.405,2.5
                  */
                 near?: string;
                 /**
-                 * @description Within a bounding box: `WEST,SOUTH,EAST,NORTH`.
+                 * @description Only devices within a bounding box: `WEST,SOUTH,EAST,NORTH`.
                  * @example 13.0,52.3,13.8,52.7
                  */
                 bbox?: string;
                 /**
-                 * @description Those that a query wants, in the language of AWS fleet indexing.
+                 * @description A device query in the AWS fleet indexing syntax.
                  * @example state:offline AND group:floor-3
                  */
                 q?: string;
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -11215,26 +11758,26 @@ export interface operations {
         parameters: {
             query: {
                 /**
-                 * @description Those that a query wants; `*` for all. Without it the path is that of a device called `count`.
+                 * @description A device query, or `*` for all devices. Without this parameter, the path refers to a device named `count`.
                  * @example state:offline AND site:hq
                  */
                 q: string;
-                /** @description Any of these states. */
+                /** @description Only devices in one of these states. */
                 state?: components["schemas"]["State"][];
-                /** @description Attribute `type`. */
+                /** @description Only devices of this type. */
                 type?: string;
-                /** @description Attribute `site`. */
+                /** @description Only devices at this site. */
                 site?: string;
-                /** @description Attribute `region`. */
+                /** @description Only devices in this region. */
                 region?: string;
                 tag?: string[];
                 /**
-                 * @description Within so many kilometres of a position: `LAT,LNG,KM`.
+                 * @description Only devices within a radius in kilometres of a position: `LAT,LNG,KM`.
                  * @example 52.52,13.405,2.5
                  */
                 near?: string;
                 /**
-                 * @description Within a bounding box: `WEST,SOUTH,EAST,NORTH`.
+                 * @description Only devices within a bounding box: `WEST,SOUTH,EAST,NORTH`.
                  * @example 13.0,52.3,13.8,52.7
                  */
                 bbox?: string;
@@ -11245,7 +11788,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Their number */
+            /** @description The number of devices */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -11260,33 +11803,34 @@ export interface operations {
         parameters: {
             query: {
                 /**
-                 * @description A field of queries, like `site`, `state` or `attributes.model`. Without it the path is that of a device called `counts`.
+                 * @description The query field to group by, such as `site`, `state` or `attributes.model`. Without this parameter, the path refers to a
+                 *     device named `counts`.
                  * @example site
                  */
                 by: string;
                 /**
-                 * @description Those that a query wants, in the language of AWS fleet indexing.
+                 * @description A device query in the AWS fleet indexing syntax.
                  * @example state:offline
                  */
                 q?: string;
-                /** @description Most values to answer. */
+                /** @description Maximum number of values to return. */
                 limit?: number;
-                /** @description Any of these states. */
+                /** @description Only devices in one of these states. */
                 state?: components["schemas"]["State"][];
-                /** @description Attribute `type`. */
+                /** @description Only devices of this type. */
                 type?: string;
-                /** @description Attribute `site`. */
+                /** @description Only devices at this site. */
                 site?: string;
-                /** @description Attribute `region`. */
+                /** @description Only devices in this region. */
                 region?: string;
                 tag?: string[];
                 /**
-                 * @description Within so many kilometres of a position: `LAT,LNG,KM`.
+                 * @description Only devices within a radius in kilometres of a position: `LAT,LNG,KM`.
                  * @example 52.52,13.405,2.5
                  */
                 near?: string;
                 /**
-                 * @description Within a bounding box: `WEST,SOUTH,EAST,NORTH`.
+                 * @description Only devices within a bounding box: `WEST,SOUTH,EAST,NORTH`.
                  * @example 13.0,52.3,13.8,52.7
                  */
                 bbox?: string;
@@ -11297,7 +11841,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Their numbers */
+            /** @description The number of devices per value */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -11321,7 +11865,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It has another certificate. The one before is over once it came with the new one */
+            /** @description Renewed. The old certificate is valid until the new one is first used */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -11330,10 +11874,10 @@ export interface operations {
                     "application/json": components["schemas"]["Provisioned"];
                 };
             };
-            /** @description It has a certificate */
+            /** @description The certificate was issued */
             201: {
                 headers: {
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -11348,14 +11892,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -11367,7 +11911,7 @@ export interface operations {
             /** @description The device */
             200: {
                 headers: {
-                    /** @description Revision of the attributes */
+                    /** @description The revision of the attributes */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -11375,7 +11919,7 @@ export interface operations {
                     "application/json": components["schemas"]["Device"];
                 };
             };
-            /** @description Its attributes have not changed. Presence has no part in the entity tag */
+            /** @description The attributes have not changed. The ETag does not cover presence */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -11389,19 +11933,19 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -11417,7 +11961,7 @@ export interface operations {
             /** @description The attributes were replaced */
             200: {
                 headers: {
-                    /** @description Revision of the attributes */
+                    /** @description The revision of the attributes */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -11428,7 +11972,7 @@ export interface operations {
             /** @description The device was created */
             201: {
                 headers: {
-                    /** @description Revision of the attributes */
+                    /** @description The revision of the attributes */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -11441,19 +11985,21 @@ export interface operations {
     deleteDevice: {
         parameters: {
             query?: {
-                /** @description Whether the shadows are deleted with the device. */
+                /** @description Whether to delete the device's shadows too. */
                 shadows?: boolean;
+                /** @description Whether to also delete the retained messages that count against the device's quota. */
+                retained?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -11462,7 +12008,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is forgotten */
+            /** @description The device was deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -11476,14 +12022,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -11496,10 +12042,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description The attributes were changed */
+            /** @description The attributes were updated */
             200: {
                 headers: {
-                    /** @description Revision of the attributes */
+                    /** @description The revision of the attributes */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -11512,15 +12058,15 @@ export interface operations {
     listDeviceCertificates: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -11548,7 +12094,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -11561,7 +12107,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It may come */
+            /** @description The device was readmitted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -11576,7 +12122,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -11589,7 +12135,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Who was thrown out */
+            /** @description The result of the change */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -11604,21 +12150,21 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description Only those with one of these.
+                 * @description Only executions with one of these statuses.
                  * @example [
                  *       "failed"
                  *     ]
                  */
                 status?: string[];
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -11644,7 +12190,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -11657,10 +12203,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Its execution, also if there was one with this id */
+            /** @description The new execution, or the existing one with this ID */
             201: {
                 headers: {
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -11675,16 +12221,16 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description The device. */
+                /** @description The device ID. */
                 id: string;
-                /** @description The id of the command. */
+                /** @description The command ID. */
                 execution: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
-            /** @description Its execution */
+            /** @description The execution */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -11700,9 +12246,9 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description The device. */
+                /** @description The device ID. */
                 id: string;
-                /** @description The id of the command. */
+                /** @description The command ID. */
                 execution: string;
             };
             cookie?: never;
@@ -11713,7 +12259,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Its execution */
+            /** @description The execution */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -11728,17 +12274,17 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description The `config_version` that the device has. Whoever asks with one says that the device runs it.
+                 * @description The device's current `config_version`. Sending it reports that the device runs this version.
                  * @example v2.3
                  */
                 version?: string;
-                /** @description Whether to tell who says each value, and what the device reports. */
+                /** @description Whether to include the origin of each value and the reported configuration. */
                 origin?: boolean;
             };
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -11747,7 +12293,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description What it should run */
+            /** @description The desired configuration */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -11756,7 +12302,7 @@ export interface operations {
                     "application/json": components["schemas"]["DeviceConfiguration"];
                 };
             };
-            /** @description It has that */
+            /** @description The device already has this version */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -11768,13 +12314,13 @@ export interface operations {
     getDeviceEnrollmentStatus: {
         parameters: {
             query?: {
-                /** @description Which of the site's lists. */
+                /** @description The name of the site's enrollment list. */
                 list?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -11783,7 +12329,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description How far it is */
+            /** @description The sync status */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -11797,13 +12343,13 @@ export interface operations {
     countEventsOfDevice: {
         parameters: {
             query?: {
-                /** @description From then on. */
+                /** @description Count events at or after this time. */
                 from?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -11812,7 +12358,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description How many */
+            /** @description The number of events */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -11826,31 +12372,31 @@ export interface operations {
     listEventsOfDevice: {
         parameters: {
             query?: {
-                /** @description About this person. */
+                /** @description Only events about this person. */
                 person?: string;
-                /** @description Of this kind. */
+                /** @description Only events of this kind. */
                 kind?: string;
                 /**
-                 * @description From then on: RFC 3339, a date, `-24h`, or seconds or milliseconds since 1970.
+                 * @description Only events at or after this time: RFC 3339, a date, `-24h`, or Unix time in seconds or milliseconds.
                  * @example -24h
                  */
                 from?: string;
                 /**
-                 * @description Before then.
+                 * @description Only events before this time.
                  * @example now
                  */
                 to?: string;
-                /** @description `time`: the latest first, by the device's clock. `arrival`: as they came, the first one first; it takes no filters. */
+                /** @description `time`: newest first, by the device's clock. `arrival`: in order of arrival, oldest first. `arrival` allows no filters. */
                 order?: string;
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -11859,7 +12405,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page */
+            /** @description A page of results */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -11876,7 +12422,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -11889,7 +12435,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description All are stored */
+            /** @description All events are stored */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -11898,7 +12444,7 @@ export interface operations {
                     "application/json": components["schemas"]["EventsTaken"];
                 };
             };
-            /** @description Some were rejected, and the others are stored */
+            /** @description Some events were rejected, and the others are stored */
             207: {
                 headers: {
                     [name: string]: unknown;
@@ -11915,12 +12461,12 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
                 /**
-                 * @description The event, as the device calls it.
+                 * @description The event ID that the device assigned.
                  * @example e-1
                  */
                 event: string;
@@ -11946,12 +12492,12 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
                 /**
-                 * @description The event, as the device calls it.
+                 * @description The event ID that the device assigned.
                  * @example e-1
                  */
                 event: string;
@@ -11960,7 +12506,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is deleted */
+            /** @description The event was deleted */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -11977,17 +12523,17 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
                 /**
-                 * @description The event, as the device calls it.
+                 * @description The event ID that the device assigned.
                  * @example e-1
                  */
                 event: string;
                 /**
-                 * @description The attachment.
+                 * @description The attachment name.
                  * @example image
                  */
                 name: string;
@@ -11996,7 +12542,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its bytes */
+            /** @description The file */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12005,7 +12551,7 @@ export interface operations {
                     "*/*": components["schemas"]["FileContent"];
                 };
             };
-            /** @description Some of them */
+            /** @description The requested range */
             206: {
                 headers: {
                     [name: string]: unknown;
@@ -12022,17 +12568,17 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
                 /**
-                 * @description The event, as the device calls it.
+                 * @description The event ID that the device assigned.
                  * @example e-1
                  */
                 event: string;
                 /**
-                 * @description The attachment.
+                 * @description The attachment name.
                  * @example image
                  */
                 name: string;
@@ -12045,7 +12591,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is stored */
+            /** @description The attachment is stored */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12060,21 +12606,21 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description Only those with one of these.
+                 * @description Only executions with one of these statuses.
                  * @example [
                  *       "failed"
                  *     ]
                  */
                 status?: string[];
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -12100,7 +12646,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -12113,7 +12659,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is noted */
+            /** @description The heartbeat was recorded */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12128,22 +12674,27 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description The beginning: RFC 3339, a date, a date and time in UTC, `now`, `-24h`, or seconds or milliseconds since 1970.
+                 * @description The start: RFC 3339, a date, a local date and time, `now`, `-24h`, or Unix time in seconds or milliseconds.
                  * @example -24h
                  */
                 from?: string;
                 /**
-                 * @description The end, which is not included; now, unless it is said.
+                 * @description The end, exclusive. Default: now.
                  * @example now
                  */
                 to?: string;
-                /** @description The `next` of the page before, unchanged. */
+                /**
+                 * @description The IANA time zone of times without an offset, and of days and weeks as steps. Default: UTC.
+                 * @example Europe/Berlin
+                 */
+                time_zone?: string;
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -12169,20 +12720,25 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description The beginning: RFC 3339, a date, a date and time in UTC, `now`, `-24h`, or seconds or milliseconds since 1970.
+                 * @description The start: RFC 3339, a date, a local date and time, `now`, `-24h`, or Unix time in seconds or milliseconds.
                  * @example -24h
                  */
                 from?: string;
                 /**
-                 * @description The end, which is not included; now, unless it is said.
+                 * @description The end, exclusive. Default: now.
                  * @example now
                  */
                 to?: string;
+                /**
+                 * @description The IANA time zone of times without an offset, and of days and weeks as steps. Default: UTC.
+                 * @example Europe/Berlin
+                 */
+                time_zone?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -12206,32 +12762,37 @@ export interface operations {
         parameters: {
             query: {
                 /**
-                 * @description Its name.
+                 * @description The metric name.
                  * @example temperature
                  */
                 metric: string;
                 /**
-                 * @description The beginning: RFC 3339, a date, a date and time in UTC, `now`, `-24h`, or seconds or milliseconds since 1970.
+                 * @description The start: RFC 3339, a date, a local date and time, `now`, `-24h`, or Unix time in seconds or milliseconds.
                  * @example -24h
                  */
                 from?: string;
                 /**
-                 * @description The end, which is not included; now, unless it is said.
+                 * @description The end, exclusive. Default: now.
                  * @example now
                  */
                 to?: string;
                 /**
-                 * @description Like `10s`, `5m`, `1h` or `1d`; `auto` for at most 500 steps; `raw` for single samples, where there can be such.
+                 * @description The IANA time zone of times without an offset, and of days and weeks as steps. Default: UTC.
+                 * @example Europe/Berlin
+                 */
+                time_zone?: string;
+                /**
+                 * @description The step, such as `10s`, `5m`, `1h` or `1d`. `auto` gives at most 500 steps. `raw` gives single samples, where supported.
                  * @example 1h
                  */
                 step?: string;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -12240,7 +12801,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its points */
+            /** @description The time series */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12255,20 +12816,25 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description The beginning: RFC 3339, a date, a date and time in UTC, `now`, `-24h`, or seconds or milliseconds since 1970.
+                 * @description The start: RFC 3339, a date, a local date and time, `now`, `-24h`, or Unix time in seconds or milliseconds.
                  * @example -24h
                  */
                 from?: string;
                 /**
-                 * @description The end, which is not included; now, unless it is said.
+                 * @description The end, exclusive. Default: now.
                  * @example now
                  */
                 to?: string;
+                /**
+                 * @description The IANA time zone of times without an offset, and of days and weeks as steps. Default: UTC.
+                 * @example Europe/Berlin
+                 */
+                time_zone?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -12277,7 +12843,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Their names */
+            /** @description The metric names */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12294,7 +12860,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -12303,7 +12869,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its latest values */
+            /** @description The latest values */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12318,7 +12884,7 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description RFC 3339, a date, a date and time in UTC, `now`, `-3h`, or seconds or milliseconds since 1970.
+                 * @description The time: RFC 3339, a date, a date and time in UTC, `now`, `-3h`, or Unix time in seconds or milliseconds.
                  * @example -3h
                  */
                 at?: string;
@@ -12326,7 +12892,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -12335,7 +12901,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description How it was */
+            /** @description The presence at that time */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12352,7 +12918,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -12361,7 +12927,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its profile, if it has one */
+            /** @description The profile, if the device has one */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12375,15 +12941,15 @@ export interface operations {
     listShadows: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -12409,26 +12975,26 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description `stale`: any copy may answer, even one that is behind or cannot be sure. Otherwise the owner answers, and only
-                 *     while nobody else can be the owner.
+                 * @description With `stale`, any replica can respond, even if it might be out of date. By default, the shard owner responds, and only
+                 *     while no other node can be the owner.
                  */
                 consistency?: string;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
                 /**
-                 * @description The shadow; `$classic` is the one without a name.
+                 * @description The shadow name, or `$classic` for the classic shadow.
                  * @example $classic
                  */
                 name: string;
@@ -12440,7 +13006,7 @@ export interface operations {
             /** @description The shadow */
             200: {
                 headers: {
-                    /** @description Its version */
+                    /** @description The shadow version */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -12448,7 +13014,7 @@ export interface operations {
                     "application/json": components["schemas"]["Shadow"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -12462,24 +13028,24 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
                 /**
-                 * @description The shadow; `$classic` is the one without a name.
+                 * @description The shadow name, or `$classic` for the classic shadow.
                  * @example $classic
                  */
                 name: string;
@@ -12492,7 +13058,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Replaced */
+            /** @description The shadow was replaced */
             200: {
                 headers: {
                     /** @description The new version */
@@ -12503,7 +13069,7 @@ export interface operations {
                     "application/json": components["schemas"]["ShadowWritten"];
                 };
             };
-            /** @description Created */
+            /** @description The shadow was created */
             201: {
                 headers: {
                     /** @description The new version */
@@ -12521,19 +13087,19 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
                 /**
-                 * @description The shadow; `$classic` is the one without a name.
+                 * @description The shadow name, or `$classic` for the classic shadow.
                  * @example $classic
                  */
                 name: string;
@@ -12556,19 +13122,19 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
                 /**
-                 * @description The shadow; `$classic` is the one without a name.
+                 * @description The shadow name, or `$classic` for the classic shadow.
                  * @example $classic
                  */
                 name: string;
@@ -12581,7 +13147,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The shadow was updated */
             200: {
                 headers: {
                     /** @description The new version */
@@ -12597,27 +13163,32 @@ export interface operations {
     getDeviceTimeline: {
         parameters: {
             query?: {
-                /** @description Any of these: `presence`, `configuration`, `execution`, `error`, `registry`, `event`. */
+                /** @description Only entries of these kinds: `presence`, `configuration`, `execution`, `error`, `registry`, `event`. */
                 kind?: string[];
                 /**
-                 * @description The beginning: RFC 3339, a date, a date and time in UTC, `now`, `-24h`, or seconds or milliseconds since 1970.
+                 * @description The start: RFC 3339, a date, a local date and time, `now`, `-24h`, or Unix time in seconds or milliseconds.
                  * @example -24h
                  */
                 from?: string;
                 /**
-                 * @description The end, which is not included; now, unless it is said.
+                 * @description The end, exclusive. Default: now.
                  * @example now
                  */
                 to?: string;
-                /** @description Most entries to answer. */
+                /**
+                 * @description The IANA time zone of times without an offset, and of days and weeks as steps. Default: UTC.
+                 * @example Europe/Berlin
+                 */
+                time_zone?: string;
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -12642,13 +13213,13 @@ export interface operations {
     readTrace: {
         parameters: {
             query?: {
-                /** @description The `cursor` of the answer before */
+                /** @description The `cursor` of the previous response */
                 cursor?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -12674,7 +13245,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -12687,7 +13258,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It runs */
+            /** @description The trace is running */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12704,7 +13275,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -12713,7 +13284,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description None runs */
+            /** @description No trace is running */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12730,7 +13301,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The device.
+                 * @description The device ID.
                  * @example camera-1
                  */
                 id: string;
@@ -12739,7 +13310,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its wiring; empty if the metadata does not have it */
+            /** @description The wiring. Empty if the controller is not in the metadata */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12753,7 +13324,7 @@ export interface operations {
     publishEnrollment: {
         parameters: {
             query?: {
-                /** @description Which of the site's lists. */
+                /** @description The name of the site's enrollment list. */
                 list?: string;
             };
             header?: never;
@@ -12766,7 +13337,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is published */
+            /** @description The message was published */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12780,15 +13351,15 @@ export interface operations {
     syncEnrollments: {
         parameters: {
             query?: {
-                /** @description Which device asks; otherwise the header `X-Device-ID` or its certificate says so. */
+                /** @description The device ID. Default: the ID in the `X-Device-ID` header or the certificate. */
                 device_id?: string;
-                /** @description The `sync_version` that it has; 0 if it holds nothing. */
+                /** @description The device's current `sync_version`, or 0 if it has no entries. */
                 since_version?: number;
-                /** @description Whether it wants to begin anew. */
+                /** @description Whether to force a full sync. */
                 force_full?: boolean;
-                /** @description Leaves out the entries of other models. */
+                /** @description Only entries of this model. */
                 model?: string;
-                /** @description Which of the site's lists. */
+                /** @description The name of the site's enrollment list. */
                 list?: string;
             };
             header?: never;
@@ -12797,7 +13368,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description What it lacks */
+            /** @description The changes to apply */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12811,14 +13382,14 @@ export interface operations {
     streamEvents: {
         parameters: {
             query?: {
-                /** @description Only of this kind. */
+                /** @description Only events of this kind. */
                 kind?: string;
-                /** @description Only of this device or application. */
+                /** @description Only events of this device or app. */
                 client?: string;
             };
             header?: {
                 /**
-                 * @description Go on after this event
+                 * @description Resume after this event
                  * @example 42
                  */
                 "Last-Event-ID"?: string | null;
@@ -12828,7 +13399,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A stream without end; `data` is an Event */
+            /** @description An event stream. Each `data` is an Event */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12844,7 +13415,7 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Which device this is; otherwise its certificate or the body says so.
+                 * @description The device ID. Default: the ID in the certificate or the body.
                  * @example camera-1
                  */
                 "X-Device-ID"?: string;
@@ -12858,7 +13429,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description All are stored */
+            /** @description All events are stored */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12867,7 +13438,7 @@ export interface operations {
                     "application/json": components["schemas"]["FaceEventsTaken"];
                 };
             };
-            /** @description Some were rejected, and the others are stored */
+            /** @description Some events were rejected, and the others are stored */
             207: {
                 headers: {
                     [name: string]: unknown;
@@ -12881,7 +13452,7 @@ export interface operations {
     streamDigests: {
         parameters: {
             query?: {
-                /** @description Of this device or application, in the place of the fleet. */
+                /** @description Report on this device or app instead of the fleet. */
                 client?: string;
             };
             header?: never;
@@ -12890,7 +13461,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A stream without end; each event is called `digest`, and its `data` is a Digest */
+            /** @description An event stream. Each event is named `digest`, and its `data` is a Digest */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12904,14 +13475,14 @@ export interface operations {
     postFaceMedia: {
         parameters: {
             query?: {
-                /** @description The event of a body that is the picture or the clip itself. */
+                /** @description The event ID, if the body is the raw picture or clip. */
                 event_id?: string;
-                /** @description Which device this is, where no header says so. */
+                /** @description The device ID, if no header has it. */
                 device_id?: string;
             };
             header?: {
                 /**
-                 * @description Which device this is; otherwise its certificate or the body says so.
+                 * @description The device ID. Default: the ID in the certificate or the body.
                  * @example camera-1
                  */
                 "X-Device-ID"?: string;
@@ -12943,7 +13514,7 @@ export interface operations {
                     "application/json": components["schemas"]["FaceFileTaken"];
                 };
             };
-            /** @description Some were rejected, and the others are stored */
+            /** @description Some events were rejected, and the others are stored */
             207: {
                 headers: {
                     [name: string]: unknown;
@@ -12963,7 +13534,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description The numbers */
+            /** @description The device counts */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -12977,9 +13548,9 @@ export interface operations {
     listGroups: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -12988,7 +13559,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -13004,7 +13575,7 @@ export interface operations {
     createGroup: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -13017,12 +13588,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -13037,14 +13608,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -13056,7 +13627,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -13064,7 +13635,7 @@ export interface operations {
                     "application/json": components["schemas"]["GroupResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -13076,24 +13647,24 @@ export interface operations {
     putGroup: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -13106,10 +13677,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -13117,10 +13688,10 @@ export interface operations {
                     "application/json": components["schemas"]["GroupResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -13133,19 +13704,21 @@ export interface operations {
     deleteGroup: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -13154,7 +13727,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -13166,19 +13739,19 @@ export interface operations {
     patchGroup: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -13191,10 +13764,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -13210,7 +13783,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -13219,7 +13792,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -13234,46 +13807,51 @@ export interface operations {
         parameters: {
             query: {
                 /**
-                 * @description Its name.
+                 * @description The metric name.
                  * @example temperature
                  */
                 metric: string;
-                /** @description Any of these states. */
+                /** @description Only devices in one of these states. */
                 state?: components["schemas"]["State"][];
-                /** @description Attribute `type`. */
+                /** @description Only devices of this type. */
                 type?: string;
-                /** @description Attribute `site`. */
+                /** @description Only devices at this site. */
                 site?: string;
-                /** @description Attribute `region`. */
+                /** @description Only devices in this region. */
                 region?: string;
                 tag?: string[];
                 /**
-                 * @description Within so many kilometres of a position: `LAT,LNG,KM`.
+                 * @description Only devices within a radius in kilometres of a position: `LAT,LNG,KM`.
                  * @example 52.52,13.405,2.5
                  */
                 near?: string;
                 /**
-                 * @description Within a bounding box: `WEST,SOUTH,EAST,NORTH`.
+                 * @description Only devices within a bounding box: `WEST,SOUTH,EAST,NORTH`.
                  * @example 13.0,52.3,13.8,52.7
                  */
                 bbox?: string;
                 /**
-                 * @description Those that a query wants, in the language of AWS fleet indexing.
+                 * @description A device query in the AWS fleet indexing syntax.
                  * @example state:offline AND group:floor-3
                  */
                 q?: string;
                 /**
-                 * @description The beginning: RFC 3339, a date, a date and time in UTC, `now`, `-24h`, or seconds or milliseconds since 1970.
+                 * @description The start: RFC 3339, a date, a local date and time, `now`, `-24h`, or Unix time in seconds or milliseconds.
                  * @example -24h
                  */
                 from?: string;
                 /**
-                 * @description The end, which is not included; now, unless it is said.
+                 * @description The end, exclusive. Default: now.
                  * @example now
                  */
                 to?: string;
                 /**
-                 * @description Like `10s`, `5m`, `1h` or `1d`; `auto` for at most 500 steps; `raw` for single samples, where there can be such.
+                 * @description The IANA time zone of times without an offset, and of days and weeks as steps. Default: UTC.
+                 * @example Europe/Berlin
+                 */
+                time_zone?: string;
+                /**
+                 * @description The step, such as `10s`, `5m`, `1h` or `1d`. `auto` gives at most 500 steps. `raw` gives single samples, where supported.
                  * @example 1h
                  */
                 step?: string;
@@ -13284,7 +13862,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its points */
+            /** @description The time series */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -13298,48 +13876,53 @@ export interface operations {
     exportHistory: {
         parameters: {
             query?: {
-                /** @description One device, instead of a filter. It need not exist any more. */
+                /** @description Export one device instead of using a filter. The device can be a deleted one. */
                 device?: string;
-                /** @description These metrics; all, unless it is said. */
+                /** @description The metrics to export. Default: all. */
                 metric?: string[];
-                /** @description `csv`, unless this or the header `Accept` says otherwise. */
+                /** @description The output format. Default: the format in the `Accept` header, or else `csv`. */
                 format?: string;
-                /** @description Any of these states. */
+                /** @description Only devices in one of these states. */
                 state?: components["schemas"]["State"][];
-                /** @description Attribute `type`. */
+                /** @description Only devices of this type. */
                 type?: string;
-                /** @description Attribute `site`. */
+                /** @description Only devices at this site. */
                 site?: string;
-                /** @description Attribute `region`. */
+                /** @description Only devices in this region. */
                 region?: string;
                 tag?: string[];
                 /**
-                 * @description Within so many kilometres of a position: `LAT,LNG,KM`.
+                 * @description Only devices within a radius in kilometres of a position: `LAT,LNG,KM`.
                  * @example 52.52,13.405,2.5
                  */
                 near?: string;
                 /**
-                 * @description Within a bounding box: `WEST,SOUTH,EAST,NORTH`.
+                 * @description Only devices within a bounding box: `WEST,SOUTH,EAST,NORTH`.
                  * @example 13.0,52.3,13.8,52.7
                  */
                 bbox?: string;
                 /**
-                 * @description Those that a query wants, in the language of AWS fleet indexing.
+                 * @description A device query in the AWS fleet indexing syntax.
                  * @example state:offline AND group:floor-3
                  */
                 q?: string;
                 /**
-                 * @description The beginning: RFC 3339, a date, a date and time in UTC, `now`, `-24h`, or seconds or milliseconds since 1970.
+                 * @description The start: RFC 3339, a date, a local date and time, `now`, `-24h`, or Unix time in seconds or milliseconds.
                  * @example -24h
                  */
                 from?: string;
                 /**
-                 * @description The end, which is not included; now, unless it is said.
+                 * @description The end, exclusive. Default: now.
                  * @example now
                  */
                 to?: string;
                 /**
-                 * @description Like `10s`, `5m`, `1h` or `1d`; `auto` for at most 500 steps; `raw` for single samples, where there can be such.
+                 * @description The IANA time zone of times without an offset, and of days and weeks as steps. Default: UTC.
+                 * @example Europe/Berlin
+                 */
+                time_zone?: string;
+                /**
+                 * @description The step, such as `10s`, `5m`, `1h` or `1d`. `auto` gives at most 500 steps. `raw` gives single samples, where supported.
                  * @example 1h
                  */
                 step?: string;
@@ -13350,7 +13933,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A line for each sample or step */
+            /** @description One line per sample or step */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -13365,40 +13948,45 @@ export interface operations {
     listFleetHistoryMetrics: {
         parameters: {
             query?: {
-                /** @description Any of these states. */
+                /** @description Only devices in one of these states. */
                 state?: components["schemas"]["State"][];
-                /** @description Attribute `type`. */
+                /** @description Only devices of this type. */
                 type?: string;
-                /** @description Attribute `site`. */
+                /** @description Only devices at this site. */
                 site?: string;
-                /** @description Attribute `region`. */
+                /** @description Only devices in this region. */
                 region?: string;
                 tag?: string[];
                 /**
-                 * @description Within so many kilometres of a position: `LAT,LNG,KM`.
+                 * @description Only devices within a radius in kilometres of a position: `LAT,LNG,KM`.
                  * @example 52.52,13.405,2.5
                  */
                 near?: string;
                 /**
-                 * @description Within a bounding box: `WEST,SOUTH,EAST,NORTH`.
+                 * @description Only devices within a bounding box: `WEST,SOUTH,EAST,NORTH`.
                  * @example 13.0,52.3,13.8,52.7
                  */
                 bbox?: string;
                 /**
-                 * @description Those that a query wants, in the language of AWS fleet indexing.
+                 * @description A device query in the AWS fleet indexing syntax.
                  * @example state:offline AND group:floor-3
                  */
                 q?: string;
                 /**
-                 * @description The beginning: RFC 3339, a date, a date and time in UTC, `now`, `-24h`, or seconds or milliseconds since 1970.
+                 * @description The start: RFC 3339, a date, a local date and time, `now`, `-24h`, or Unix time in seconds or milliseconds.
                  * @example -24h
                  */
                 from?: string;
                 /**
-                 * @description The end, which is not included; now, unless it is said.
+                 * @description The end, exclusive. Default: now.
                  * @example now
                  */
                 to?: string;
+                /**
+                 * @description The IANA time zone of times without an offset, and of days and weeks as steps. Default: UTC.
+                 * @example Europe/Berlin
+                 */
+                time_zone?: string;
             };
             header?: never;
             path?: never;
@@ -13406,7 +13994,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Their names */
+            /** @description The metric names */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -13420,42 +14008,47 @@ export interface operations {
     getOutages: {
         parameters: {
             query?: {
-                /** @description Any of these states. */
+                /** @description Only devices in one of these states. */
                 state?: components["schemas"]["State"][];
-                /** @description Attribute `type`. */
+                /** @description Only devices of this type. */
                 type?: string;
-                /** @description Attribute `site`. */
+                /** @description Only devices at this site. */
                 site?: string;
-                /** @description Attribute `region`. */
+                /** @description Only devices in this region. */
                 region?: string;
                 tag?: string[];
                 /**
-                 * @description Within so many kilometres of a position: `LAT,LNG,KM`.
+                 * @description Only devices within a radius in kilometres of a position: `LAT,LNG,KM`.
                  * @example 52.52,13.405,2.5
                  */
                 near?: string;
                 /**
-                 * @description Within a bounding box: `WEST,SOUTH,EAST,NORTH`.
+                 * @description Only devices within a bounding box: `WEST,SOUTH,EAST,NORTH`.
                  * @example 13.0,52.3,13.8,52.7
                  */
                 bbox?: string;
                 /**
-                 * @description Those that a query wants, in the language of AWS fleet indexing.
+                 * @description A device query in the AWS fleet indexing syntax.
                  * @example state:offline AND group:floor-3
                  */
                 q?: string;
                 /**
-                 * @description The beginning: RFC 3339, a date, a date and time in UTC, `now`, `-24h`, or seconds or milliseconds since 1970.
+                 * @description The start: RFC 3339, a date, a local date and time, `now`, `-24h`, or Unix time in seconds or milliseconds.
                  * @example -24h
                  */
                 from?: string;
                 /**
-                 * @description The end, which is not included; now, unless it is said.
+                 * @description The end, exclusive. Default: now.
                  * @example now
                  */
                 to?: string;
                 /**
-                 * @description Like `10s`, `5m`, `1h` or `1d`; `auto` for at most 500 steps; `raw` for single samples, where there can be such.
+                 * @description The IANA time zone of times without an offset, and of days and weeks as steps. Default: UTC.
+                 * @example Europe/Berlin
+                 */
+                time_zone?: string;
+                /**
+                 * @description The step, such as `10s`, `5m`, `1h` or `1d`. `auto` gives at most 500 steps. `raw` gives single samples, where supported.
                  * @example 1h
                  */
                 step?: string;
@@ -13466,7 +14059,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Their numbers */
+            /** @description The outage counts */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -13481,39 +14074,39 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description RFC 3339, a date, a date and time in UTC, `now`, `-3h`, or seconds or milliseconds since 1970.
+                 * @description The time: RFC 3339, a date, a date and time in UTC, `now`, `-3h`, or Unix time in seconds or milliseconds.
                  * @example -3h
                  */
                 at?: string;
-                /** @description Those that had this state then. All other filters are about how devices are now. */
+                /** @description Only devices that had this state at that time. All other filters apply to the current state. */
                 was?: components["schemas"]["State"];
-                /** @description Any of these states. */
+                /** @description Only devices in one of these states. */
                 state?: components["schemas"]["State"][];
-                /** @description Attribute `type`. */
+                /** @description Only devices of this type. */
                 type?: string;
-                /** @description Attribute `site`. */
+                /** @description Only devices at this site. */
                 site?: string;
-                /** @description Attribute `region`. */
+                /** @description Only devices in this region. */
                 region?: string;
                 tag?: string[];
                 /**
-                 * @description Within so many kilometres of a position: `LAT,LNG,KM`.
+                 * @description Only devices within a radius in kilometres of a position: `LAT,LNG,KM`.
                  * @example 52.52,13.405,2.5
                  */
                 near?: string;
                 /**
-                 * @description Within a bounding box: `WEST,SOUTH,EAST,NORTH`.
+                 * @description Only devices within a bounding box: `WEST,SOUTH,EAST,NORTH`.
                  * @example 13.0,52.3,13.8,52.7
                  */
                 bbox?: string;
                 /**
-                 * @description Those that a query wants, in the language of AWS fleet indexing.
+                 * @description A device query in the AWS fleet indexing syntax.
                  * @example state:offline AND group:floor-3
                  */
                 q?: string;
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -13544,7 +14137,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description The ways in */
+            /** @description The login methods */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -13568,10 +14161,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Come in */
+            /** @description Logged in */
             200: {
                 headers: {
-                    /** @description `__Host-umbel`, for browsers */
+                    /** @description The session cookie `__Host-umbel` */
                     "Set-Cookie"?: string;
                     [name: string]: unknown;
                 };
@@ -13594,10 +14187,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Come in */
+            /** @description Logged in */
             200: {
                 headers: {
-                    /** @description `__Host-umbel`, as after a login with a password */
+                    /** @description The session cookie `__Host-umbel` */
                     "Set-Cookie"?: string;
                     [name: string]: unknown;
                 };
@@ -13610,7 +14203,7 @@ export interface operations {
     authorize: {
         parameters: {
             query?: {
-                /** @description A path of this server, for after the login. */
+                /** @description The path on this server to open after the login. */
                 return_to?: string;
             };
             header?: never;
@@ -13619,10 +14212,10 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description To the identity provider */
+            /** @description A redirect to the identity provider */
             303: {
                 headers: {
-                    /** @description Its page */
+                    /** @description The provider's login page */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -13633,13 +14226,13 @@ export interface operations {
     callback: {
         parameters: {
             query?: {
-                /** @description To be exchanged for who they are. */
+                /** @description The authorization code. */
                 code?: string;
-                /** @description Which login this belongs to. */
+                /** @description Identifies the login attempt. */
                 state?: string;
-                /** @description Why there is no code. */
+                /** @description The error code, if the provider returned no authorization code. */
                 error?: string;
-                /** @description The same in words. */
+                /** @description A description of the error. */
                 error_description?: string;
             };
             header?: never;
@@ -13648,10 +14241,10 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Come in: a page that goes on to where the login began */
+            /** @description Logged in. Opens the page where login began */
             200: {
                 headers: {
-                    /** @description `__Host-umbel`, as after a login with a password */
+                    /** @description The session cookie `__Host-umbel` */
                     "Set-Cookie"?: string;
                     [name: string]: unknown;
                 };
@@ -13670,7 +14263,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description The session is over, everywhere */
+            /** @description The session has ended on all nodes */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -13683,38 +14276,41 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description The part of the earth, `WEST,SOUTH,EAST,NORTH`; all of it otherwise.
+                 * @description The bounding box: `WEST,SOUTH,EAST,NORTH`. Default: the whole world.
                  * @example 13.0,52.3,13.8,52.7
                  */
                 view?: string;
-                /** @description Devices in a square of 360° / 2^`level` are one cluster. It is lowered until the view has at most 16,384 squares. */
+                /**
+                 * @description The grid level. Devices in a square of 360° / 2^`level` form one cluster. The server lowers the level until the view has
+                 *     at most 16,384 squares.
+                 */
                 level?: number;
                 /**
-                 * @description The states of this time, like `-3h` or `2026-12-05T08:00:00Z`. Positions, and what a query finds, are those of now.
+                 * @description Show the states at this time, such as `-3h` or `2026-12-05T08:00:00Z`. Positions and query matches are always current.
                  * @example -3h
                  */
                 at?: string;
                 /**
-                 * @description Those that a query wants, in the language of AWS fleet indexing.
+                 * @description A device query in the AWS fleet indexing syntax.
                  * @example state:offline AND group:floor-3
                  */
                 q?: string;
-                /** @description Any of these states. */
+                /** @description Only devices in one of these states. */
                 state?: components["schemas"]["State"][];
-                /** @description Attribute `type`. */
+                /** @description Only devices of this type. */
                 type?: string;
-                /** @description Attribute `site`. */
+                /** @description Only devices at this site. */
                 site?: string;
-                /** @description Attribute `region`. */
+                /** @description Only devices in this region. */
                 region?: string;
                 tag?: string[];
                 /**
-                 * @description Within so many kilometres of a position: `LAT,LNG,KM`.
+                 * @description Only devices within a radius in kilometres of a position: `LAT,LNG,KM`.
                  * @example 52.52,13.405,2.5
                  */
                 near?: string;
                 /**
-                 * @description Within a bounding box: `WEST,SOUTH,EAST,NORTH`.
+                 * @description Only devices within a bounding box: `WEST,SOUTH,EAST,NORTH`.
                  * @example 13.0,52.3,13.8,52.7
                  */
                 bbox?: string;
@@ -13745,7 +14341,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Who asks */
+            /** @description The caller */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -13769,7 +14365,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description The next password is the present one now */
+            /** @description The password was changed */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -13793,7 +14389,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A stream without end; `data` of an event `message` is an MqttMessage */
+            /** @description An event stream. The `data` of a `message` event is an MqttMessage */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -13817,7 +14413,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is published */
+            /** @description The message was published */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -13829,13 +14425,13 @@ export interface operations {
     deletePerson: {
         parameters: {
             query?: {
-                /** @description Only counts. */
+                /** @description Count without deleting anything. */
                 dry_run?: boolean;
             };
             header?: never;
             path: {
                 /**
-                 * @description The id that events and enrolments have.
+                 * @description The person ID used in events and enrollments.
                  * @example EMP-20417
                  */
                 person: string;
@@ -13844,7 +14440,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description All is deleted */
+            /** @description The events and enrollments were deleted */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -13858,13 +14454,13 @@ export interface operations {
     deleteEventsOfPerson: {
         parameters: {
             query?: {
-                /** @description Only counts. */
+                /** @description Count without deleting anything. */
                 dry_run?: boolean;
             };
             header?: never;
             path: {
                 /**
-                 * @description The id that events and enrolments have.
+                 * @description The person ID used in events and enrollments.
                  * @example EMP-20417
                  */
                 person: string;
@@ -13873,7 +14469,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description They are deleted */
+            /** @description The events were deleted */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -13887,9 +14483,9 @@ export interface operations {
     listPolicies: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -13898,7 +14494,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -13914,7 +14510,7 @@ export interface operations {
     createPolicy: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -13927,12 +14523,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -13947,14 +14543,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -13966,7 +14562,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -13974,7 +14570,7 @@ export interface operations {
                     "application/json": components["schemas"]["PolicyResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -13986,24 +14582,24 @@ export interface operations {
     putPolicy: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14016,10 +14612,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -14027,10 +14623,10 @@ export interface operations {
                     "application/json": components["schemas"]["PolicyResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -14043,19 +14639,21 @@ export interface operations {
     deletePolicy: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14064,7 +14662,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -14076,19 +14674,19 @@ export interface operations {
     patchPolicy: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14101,10 +14699,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -14120,7 +14718,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14129,7 +14727,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -14143,9 +14741,9 @@ export interface operations {
     listProfiles: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -14154,7 +14752,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -14170,7 +14768,7 @@ export interface operations {
     createProfile: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -14183,12 +14781,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -14203,14 +14801,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14222,7 +14820,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -14230,7 +14828,7 @@ export interface operations {
                     "application/json": components["schemas"]["ProfileResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -14242,24 +14840,24 @@ export interface operations {
     putProfile: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14272,10 +14870,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -14283,10 +14881,10 @@ export interface operations {
                     "application/json": components["schemas"]["ProfileResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -14299,19 +14897,21 @@ export interface operations {
     deleteProfile: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14320,7 +14920,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -14332,19 +14932,19 @@ export interface operations {
     patchProfile: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14357,10 +14957,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -14376,7 +14976,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14385,7 +14985,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -14402,7 +15002,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example f2
                  */
                 name: string;
@@ -14415,7 +15015,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description What came of it */
+            /** @description The result */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -14429,21 +15029,21 @@ export interface operations {
     listProvisioningLog: {
         parameters: {
             query?: {
-                /** @description Done by this one: a person, `token:…`, `local`. */
+                /** @description Only entries by this actor: a user, `token:…` or `local`. */
                 by?: string;
-                /** @description Done to this kind of thing: `device`, `shadow`, `client`, `node`, or a kind of the catalog. */
+                /** @description Only entries about this kind of object: `device`, `shadow`, `client`, `node` or a resource kind. */
                 kind?: string;
-                /** @description Done to something of this name. */
+                /** @description Only entries about an object with this name. */
                 name?: string;
-                /** @description Done to this device, or to what belongs to it. */
+                /** @description Only entries about this device or an object that belongs to it. */
                 device?: string;
-                /** @description Not before this time. */
+                /** @description Only entries at or after this time. */
                 since?: components["schemas"]["Moment"];
-                /** @description Before this time. */
+                /** @description Only entries before this time. */
                 until?: components["schemas"]["Moment"];
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -14491,7 +15091,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The client id.
+                 * @description The client ID.
                  * @example app-1
                  */
                 id: string;
@@ -14500,7 +15100,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is released */
+            /** @description The device was released */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -14512,9 +15112,9 @@ export interface operations {
     listRetainedMessages: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -14523,7 +15123,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page */
+            /** @description A page of results */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -14537,9 +15137,9 @@ export interface operations {
     listRoles: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -14548,7 +15148,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -14564,7 +15164,7 @@ export interface operations {
     createRole: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -14577,12 +15177,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -14597,14 +15197,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14616,7 +15216,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -14624,7 +15224,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoleResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -14636,24 +15236,24 @@ export interface operations {
     putRole: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14666,10 +15266,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -14677,10 +15277,10 @@ export interface operations {
                     "application/json": components["schemas"]["RoleResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -14693,19 +15293,21 @@ export interface operations {
     deleteRole: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14714,7 +15316,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -14726,19 +15328,19 @@ export interface operations {
     patchRole: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14751,10 +15353,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -14770,7 +15372,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14779,7 +15381,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -14793,9 +15395,9 @@ export interface operations {
     listRolloutStatuses: {
         parameters: {
             query?: {
-                /** @description Whether those that are done, aborted or rolled back are among them. */
+                /** @description Whether to include rollouts that are done, aborted or rolled back. */
                 ended?: boolean;
-                /** @description Most rollouts to answer. */
+                /** @description Maximum number of rollouts to return. */
                 limit?: number;
             };
             header?: never;
@@ -14804,7 +15406,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Their statuses */
+            /** @description The statuses */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -14818,9 +15420,9 @@ export interface operations {
     listRollouts: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -14829,7 +15431,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -14845,7 +15447,7 @@ export interface operations {
     createRollout: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -14858,12 +15460,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -14878,14 +15480,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14897,7 +15499,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -14905,7 +15507,7 @@ export interface operations {
                     "application/json": components["schemas"]["RolloutResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -14917,24 +15519,24 @@ export interface operations {
     putRollout: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14947,10 +15549,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -14958,10 +15560,10 @@ export interface operations {
                     "application/json": components["schemas"]["RolloutResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -14974,19 +15576,21 @@ export interface operations {
     deleteRollout: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -14995,7 +15599,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -15007,19 +15611,19 @@ export interface operations {
     patchRollout: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15032,10 +15636,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -15051,7 +15655,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15064,7 +15668,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Its status now */
+            /** @description The new status of the rollout */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -15081,7 +15685,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15094,7 +15698,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Its status now */
+            /** @description The new status of the rollout */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -15109,21 +15713,21 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description Only those with one of these.
+                 * @description Only executions with one of these statuses.
                  * @example [
                  *       "failed"
                  *     ]
                  */
                 status?: string[];
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15149,7 +15753,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15162,7 +15766,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Its status now */
+            /** @description The new status of the rollout */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -15179,7 +15783,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15192,7 +15796,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Its status now */
+            /** @description The new status of the rollout */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -15209,7 +15813,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15218,7 +15822,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -15235,7 +15839,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15248,7 +15852,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Its status now */
+            /** @description The new status of the rollout */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -15265,7 +15869,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15278,7 +15882,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Its status now */
+            /** @description The new status of the rollout */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -15295,7 +15899,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15304,7 +15908,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its status */
+            /** @description The status of the rollout */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -15324,7 +15928,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Their sessions */
+            /** @description The caller's sessions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -15340,14 +15944,14 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description Its public id. */
+                /** @description The public ID of the session. */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
-            /** @description It is over */
+            /** @description The session has ended */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -15359,9 +15963,9 @@ export interface operations {
     listSettings: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -15370,7 +15974,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -15386,7 +15990,7 @@ export interface operations {
     createSetting: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -15399,12 +16003,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -15419,14 +16023,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15438,7 +16042,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -15446,7 +16050,7 @@ export interface operations {
                     "application/json": components["schemas"]["SettingResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -15458,24 +16062,24 @@ export interface operations {
     putSetting: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15488,10 +16092,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -15499,10 +16103,10 @@ export interface operations {
                     "application/json": components["schemas"]["SettingResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -15515,19 +16119,21 @@ export interface operations {
     deleteSetting: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15536,7 +16142,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -15548,19 +16154,19 @@ export interface operations {
     patchSetting: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15573,10 +16179,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -15592,7 +16198,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15601,7 +16207,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -15615,9 +16221,9 @@ export interface operations {
     listSilences: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -15626,7 +16232,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -15642,7 +16248,7 @@ export interface operations {
     createSilence: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -15655,12 +16261,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -15675,14 +16281,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15694,7 +16300,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -15702,7 +16308,7 @@ export interface operations {
                     "application/json": components["schemas"]["SilenceResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -15714,24 +16320,24 @@ export interface operations {
     putSilence: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15744,10 +16350,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -15755,10 +16361,10 @@ export interface operations {
                     "application/json": components["schemas"]["SilenceResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -15771,19 +16377,21 @@ export interface operations {
     deleteSilence: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15792,7 +16400,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -15804,19 +16412,19 @@ export interface operations {
     patchSilence: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15829,10 +16437,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -15848,7 +16456,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15857,7 +16465,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -15871,9 +16479,9 @@ export interface operations {
     listSinks: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -15882,7 +16490,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -15898,7 +16506,7 @@ export interface operations {
     createSink: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -15911,12 +16519,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -15931,14 +16539,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -15950,7 +16558,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -15958,7 +16566,7 @@ export interface operations {
                     "application/json": components["schemas"]["SinkResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -15970,24 +16578,24 @@ export interface operations {
     putSink: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -16000,10 +16608,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -16011,10 +16619,10 @@ export interface operations {
                     "application/json": components["schemas"]["SinkResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -16027,19 +16635,21 @@ export interface operations {
     deleteSink: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -16048,7 +16658,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -16060,19 +16670,19 @@ export interface operations {
     patchSink: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -16085,10 +16695,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -16101,13 +16711,13 @@ export interface operations {
     listDeadLetters: {
         parameters: {
             query?: {
-                /** @description Most dead letters. */
+                /** @description Maximum number of dead letters to return. */
                 limit?: number;
             };
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -16133,7 +16743,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -16142,7 +16752,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description How many are gone */
+            /** @description The number of deleted records */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -16159,7 +16769,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -16168,7 +16778,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description How many wait again */
+            /** @description The number of requeued records */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -16185,7 +16795,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -16194,7 +16804,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -16238,7 +16848,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It has joined */
+            /** @description The site has joined */
             201: {
                 headers: {
                     [name: string]: unknown;
@@ -16252,9 +16862,9 @@ export interface operations {
     listSites: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -16263,7 +16873,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -16279,7 +16889,7 @@ export interface operations {
     createSite: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -16292,12 +16902,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -16312,14 +16922,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -16331,7 +16941,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -16339,7 +16949,7 @@ export interface operations {
                     "application/json": components["schemas"]["SiteResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -16351,24 +16961,24 @@ export interface operations {
     putSite: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -16381,10 +16991,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -16392,10 +17002,10 @@ export interface operations {
                     "application/json": components["schemas"]["SiteResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -16408,19 +17018,21 @@ export interface operations {
     deleteSite: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -16429,7 +17041,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -16441,19 +17053,19 @@ export interface operations {
     patchSite: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -16466,10 +17078,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -16482,17 +17094,17 @@ export interface operations {
     listSiteConflicts: {
         parameters: {
             query?: {
-                /** @description Only those of this device. */
+                /** @description Only conflicts of this device. */
                 device?: string;
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The site, as its devices have it.
+                 * @description The site name, as in the records of its devices.
                  * @example hq
                  */
                 name: string;
@@ -16501,7 +17113,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page */
+            /** @description A page of results */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -16515,17 +17127,17 @@ export interface operations {
     listEnrollmentStatus: {
         parameters: {
             query?: {
-                /** @description Which of the site's lists. */
+                /** @description The name of the site's enrollment list. */
                 list?: string;
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The site, as its devices have it.
+                 * @description The site name, as in the records of its devices.
                  * @example hq
                  */
                 name: string;
@@ -16534,7 +17146,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of its devices */
+            /** @description A page of devices */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -16548,17 +17160,17 @@ export interface operations {
     listEnrollments: {
         parameters: {
             query?: {
-                /** @description Which of the site's lists. */
+                /** @description The name of the site's enrollment list. */
                 list?: string;
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The site, as its devices have it.
+                 * @description The site name, as in the records of its devices.
                  * @example hq
                  */
                 name: string;
@@ -16567,7 +17179,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page */
+            /** @description A page of results */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -16581,13 +17193,13 @@ export interface operations {
     changeEnrollments: {
         parameters: {
             query?: {
-                /** @description Which of the site's lists. */
+                /** @description The name of the site's enrollment list. */
                 list?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The site, as its devices have it.
+                 * @description The site name, as in the records of its devices.
                  * @example hq
                  */
                 name: string;
@@ -16600,7 +17212,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is done */
+            /** @description The changes were applied */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -16614,18 +17226,18 @@ export interface operations {
     getEnrollment: {
         parameters: {
             query?: {
-                /** @description Which of the site's lists. */
+                /** @description The name of the site's enrollment list. */
                 list?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The site, as its devices have it.
+                 * @description The site name, as in the records of its devices.
                  * @example hq
                  */
                 name: string;
                 /**
-                 * @description The id of the entry.
+                 * @description The entry ID.
                  * @example EMP-20417
                  */
                 user_id: string;
@@ -16648,18 +17260,18 @@ export interface operations {
     putEnrollment: {
         parameters: {
             query?: {
-                /** @description Which of the site's lists. */
+                /** @description The name of the site's enrollment list. */
                 list?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The site, as its devices have it.
+                 * @description The site name, as in the records of its devices.
                  * @example hq
                  */
                 name: string;
                 /**
-                 * @description The id of the entry.
+                 * @description The entry ID.
                  * @example EMP-20417
                  */
                 user_id: string;
@@ -16672,7 +17284,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is replaced, or was so already */
+            /** @description The entry was replaced, or was already up to date */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -16681,7 +17293,7 @@ export interface operations {
                     "application/json": components["schemas"]["EnrollmentsChanged"];
                 };
             };
-            /** @description It is added */
+            /** @description The entry was added */
             201: {
                 headers: {
                     [name: string]: unknown;
@@ -16695,18 +17307,18 @@ export interface operations {
     deleteEnrollment: {
         parameters: {
             query?: {
-                /** @description Which of the site's lists. */
+                /** @description The name of the site's enrollment list. */
                 list?: string;
             };
             header?: never;
             path: {
                 /**
-                 * @description The site, as its devices have it.
+                 * @description The site name, as in the records of its devices.
                  * @example hq
                  */
                 name: string;
                 /**
-                 * @description The id of the entry.
+                 * @description The entry ID.
                  * @example EMP-20417
                  */
                 user_id: string;
@@ -16715,7 +17327,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is removed */
+            /** @description The entry was removed */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -16730,7 +17342,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The site, as its devices have it.
+                 * @description The site name, as in the records of its devices.
                  * @example hq
                  */
                 name: string;
@@ -16756,7 +17368,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The site, as its devices have it.
+                 * @description The site name, as in the records of its devices.
                  * @example hq
                  */
                 name: string;
@@ -16765,7 +17377,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is ended */
+            /** @description The link was deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -16780,7 +17392,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The site, as its devices have it.
+                 * @description The site name, as in the records of its devices.
                  * @example hq
                  */
                 name: string;
@@ -16810,7 +17422,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The site, as its devices have it.
+                 * @description The site name, as in the records of its devices.
                  * @example hq
                  */
                 name: string;
@@ -16819,7 +17431,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description An exchange that began after the request is over */
+            /** @description A sync that started after the request has finished */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -16828,7 +17440,7 @@ export interface operations {
                     "application/json": components["schemas"]["SiteLink"];
                 };
             };
-            /** @description It goes on */
+            /** @description The sync is still running */
             202: {
                 headers: {
                     [name: string]: unknown;
@@ -16845,7 +17457,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The site, as its devices have it.
+                 * @description The site name, as in the records of its devices.
                  * @example hq
                  */
                 name: string;
@@ -16875,7 +17487,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -16884,7 +17496,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -16901,7 +17513,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description The site, as its devices have it.
+                 * @description The site name, as in the records of its devices.
                  * @example hq
                  */
                 name: string;
@@ -16910,7 +17522,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its zones */
+            /** @description The zones */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -16964,9 +17576,9 @@ export interface operations {
     listStreams: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -16975,7 +17587,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -16991,7 +17603,7 @@ export interface operations {
     createStream: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -17004,12 +17616,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -17024,14 +17636,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17043,7 +17655,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -17051,7 +17663,7 @@ export interface operations {
                     "application/json": components["schemas"]["StreamResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -17063,24 +17675,24 @@ export interface operations {
     putStream: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17093,10 +17705,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -17104,10 +17716,10 @@ export interface operations {
                     "application/json": components["schemas"]["StreamResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -17120,19 +17732,21 @@ export interface operations {
     deleteStream: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17141,7 +17755,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -17153,19 +17767,19 @@ export interface operations {
     patchStream: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17178,10 +17792,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -17197,7 +17811,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17206,7 +17820,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -17223,7 +17837,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example telemetry
                  */
                 name: string;
@@ -17236,7 +17850,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description What came of it */
+            /** @description The result */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -17250,9 +17864,9 @@ export interface operations {
     listTemplates: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -17261,7 +17875,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -17277,7 +17891,7 @@ export interface operations {
     createTemplate: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -17290,12 +17904,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -17310,14 +17924,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17329,7 +17943,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -17337,7 +17951,7 @@ export interface operations {
                     "application/json": components["schemas"]["TemplateResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -17349,24 +17963,24 @@ export interface operations {
     putTemplate: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17379,10 +17993,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -17390,10 +18004,10 @@ export interface operations {
                     "application/json": components["schemas"]["TemplateResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -17406,19 +18020,21 @@ export interface operations {
     deleteTemplate: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17427,7 +18043,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -17439,19 +18055,19 @@ export interface operations {
     patchTemplate: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17464,10 +18080,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -17483,7 +18099,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17492,7 +18108,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -17509,7 +18125,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example lamps
                  */
                 name: string;
@@ -17522,7 +18138,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description What would come of it */
+            /** @description The test result */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -17536,9 +18152,9 @@ export interface operations {
     listTokens: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -17547,7 +18163,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -17563,7 +18179,7 @@ export interface operations {
     createToken: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -17576,12 +18192,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -17596,14 +18212,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17615,7 +18231,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -17623,7 +18239,7 @@ export interface operations {
                     "application/json": components["schemas"]["TokenResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -17635,24 +18251,24 @@ export interface operations {
     putToken: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17665,10 +18281,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -17676,10 +18292,10 @@ export interface operations {
                     "application/json": components["schemas"]["TokenResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -17692,19 +18308,21 @@ export interface operations {
     deleteToken: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17713,7 +18331,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -17725,19 +18343,19 @@ export interface operations {
     patchToken: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17750,10 +18368,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -17769,7 +18387,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17778,7 +18396,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -17792,9 +18410,9 @@ export interface operations {
     listTypes: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -17803,7 +18421,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -17819,7 +18437,7 @@ export interface operations {
     createType: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -17832,12 +18450,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -17852,14 +18470,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17871,7 +18489,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -17879,7 +18497,7 @@ export interface operations {
                     "application/json": components["schemas"]["TypeResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -17891,24 +18509,24 @@ export interface operations {
     putType: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17921,10 +18539,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -17932,10 +18550,10 @@ export interface operations {
                     "application/json": components["schemas"]["TypeResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -17948,19 +18566,21 @@ export interface operations {
     deleteType: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -17969,7 +18589,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -17981,19 +18601,19 @@ export interface operations {
     patchType: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -18006,10 +18626,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -18025,7 +18645,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -18034,7 +18654,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -18049,13 +18669,13 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description Of this user only.
+                 * @description Only sessions of this user.
                  * @example anna
                  */
                 user?: string;
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -18082,14 +18702,14 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description Its public id. */
+                /** @description The public ID of the session. */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
-            /** @description It is over */
+            /** @description The session has ended */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -18101,9 +18721,9 @@ export interface operations {
     listUsers: {
         parameters: {
             query?: {
-                /** @description Most entries to answer. */
+                /** @description Maximum number of items to return. */
                 limit?: number;
-                /** @description The `next` of the page before, unchanged. */
+                /** @description The `next` value of the previous page, unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -18112,7 +18732,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of them */
+            /** @description A page of resources */
             200: {
                 headers: {
                     /** @description The next page, `rel="next"` */
@@ -18128,7 +18748,7 @@ export interface operations {
     createUser: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: never;
@@ -18141,12 +18761,12 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
-                    /** @description Its path */
+                    /** @description The URL path */
                     Location?: string;
                     [name: string]: unknown;
                 };
@@ -18161,14 +18781,14 @@ export interface operations {
             query?: never;
             header?: {
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -18180,7 +18800,7 @@ export interface operations {
             /** @description The resource */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -18188,7 +18808,7 @@ export interface operations {
                     "application/json": components["schemas"]["UserResource"];
                 };
             };
-            /** @description It has not changed */
+            /** @description Not modified */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -18200,24 +18820,24 @@ export interface operations {
     putUser: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
                 /**
-                 * @description Only if the entity tag is another one.
+                 * @description Return the content only if its entity tag differs from this one.
                  * @example "1"
                  */
                 "If-None-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -18230,10 +18850,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description It is so now, or was already */
+            /** @description The resource was updated, or was already up to date */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -18241,10 +18861,10 @@ export interface operations {
                     "application/json": components["schemas"]["UserResource"];
                 };
             };
-            /** @description Made */
+            /** @description The resource was created */
             201: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -18257,19 +18877,21 @@ export interface operations {
     deleteUser: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -18278,7 +18900,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It is gone */
+            /** @description Deleted */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -18290,19 +18912,19 @@ export interface operations {
     patchUser: {
         parameters: {
             query?: {
-                /** @description Answer as if it were done, and change nothing. */
+                /** @description Return the response without changing anything. */
                 dry_run?: boolean;
             };
             header?: {
                 /**
-                 * @description Only if the entity tag is one of these.
+                 * @description Apply the change only if the entity tag matches one of these.
                  * @example "1"
                  */
                 "If-Match"?: string;
             };
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -18315,10 +18937,10 @@ export interface operations {
             };
         };
         responses: {
-            /** @description Merged */
+            /** @description The resource was updated */
             200: {
                 headers: {
-                    /** @description Its revision */
+                    /** @description The revision */
                     ETag?: string;
                     [name: string]: unknown;
                 };
@@ -18334,7 +18956,7 @@ export interface operations {
             header?: never;
             path: {
                 /**
-                 * @description Its name.
+                 * @description The name.
                  * @example hq
                  */
                 name: string;
@@ -18343,7 +18965,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description Its revisions */
+            /** @description The revisions */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -18363,7 +18985,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It lives */
+            /** @description The process is alive */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -18397,7 +19019,7 @@ export interface operations {
     readyz: {
         parameters: {
             query?: {
-                /** @description Show the checks that are well, too; `?verbose` is enough. */
+                /** @description Also list the checks that pass. `?verbose` needs no value. */
                 verbose?: string;
             };
             header?: never;
@@ -18406,7 +19028,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description It can */
+            /** @description The node is ready */
             200: {
                 headers: {
                     [name: string]: unknown;
