@@ -104,7 +104,7 @@ def server_sources() -> dict[Path, str]:
             for name in sorted(names):
                 if name.endswith(".rs") and name != "tests.rs":
                     path = Path(folder, name)
-                    found[path] = path.read_text().split("#[cfg(test)]\nmod tests {")[0]
+                    found[path] = re.split(r"#\[cfg\(test\)\]\n(?:pub\S* )?mod tests \{", path.read_text())[0]
     return found
 
 

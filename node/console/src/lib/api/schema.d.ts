@@ -8182,6 +8182,11 @@ export interface components {
              */
             time_pointer?: string;
             /**
+             * @description The IANA time zone of timestamps without an offset. Default: UTC.
+             * @example Europe/Berlin
+             */
+            time_zone?: string;
+            /**
              * @description Topic filters. A `{device}` level names the device, which otherwise is the publishing client. A `{metric}` level names the
              *     metric of a payload that is a plain number.
              * @example [
