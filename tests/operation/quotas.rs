@@ -185,14 +185,18 @@ fn a_device_that_floods_the_api_with_slow_uploads_harms_nobody() {
     for n in 0..300 {
         uploads.push(bad.begin("PUT", &path(n), 1_000_000));
         if dripped.elapsed() > Duration::from_secs(2) {
-            uploads.iter_mut().for_each(|upload| upload.send(b"x"));
+            for upload in &mut uploads {
+                upload.send(b"x");
+            }
             dripped = Instant::now();
         }
     }
     thread::scope(|scope| {
         let others = scope.spawn(|| fleet.is_unharmed("requests_per_caller"));
         while !others.is_finished() {
-            uploads.iter_mut().for_each(|upload| upload.send(b"x"));
+            for upload in &mut uploads {
+                upload.send(b"x");
+            }
             thread::park_timeout(Duration::from_millis(500));
         }
     });
@@ -235,6 +239,7 @@ fn a_caller_that_floods_streams_events_or_the_audit_log_harms_nobody() {
     }
     assert_eq!(script.call("GET", "events", NONE).status, 503);
     fleet.is_unharmed("streams_per_caller");
+    assert_eq!(streams.len(), 128);
 }
 
 #[test]

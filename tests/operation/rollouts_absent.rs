@@ -33,7 +33,7 @@ fn connect(node: &Node, device: &str) -> Session {
 
 /// Waits until the execution on a device has a status.
 fn reaches(node: &Node, rollout: &str, device: &str, status: &str) -> Value {
-    eventually(&format!("{rollout} is {status} on {device}"), || {
+    eventually(format!("{rollout} is {status} on {device}"), || {
         let page = node.get(&format!("/api/v1/rollouts/{rollout}/executions"));
         let mut all = page["items"].as_array()?.iter();
         all.find(|one| one["device"] == device && one["status"] == status)

@@ -197,7 +197,7 @@ fn survey_shard(
             // An evaluator of release 0.2 does not say which devices have crossed the limit.
             let is_tracked = tracked
                 .as_ref()
-                .map_or(latest.is_some(), |all| all.contains(device.as_str()));
+                .map_or_else(|| latest.is_some(), |all| all.contains(device.as_str()));
             probe.concern.judge_latest(
                 latest,
                 History {

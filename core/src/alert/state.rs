@@ -275,10 +275,7 @@ impl Alerts {
             return;
         };
         let level = finding.as_ref().map_or(Level::Clear, |found| found.level);
-        let named = finding.iter().flat_map(|found| &found.named).flatten();
-        let lacks_data = named
-            .into_iter()
-            .any(|(_, standing)| *standing == Standing::NoData);
+        let lacks_data = finding.as_ref().is_some_and(names_silent_device);
         let was_incomplete =
             std::mem::replace(&mut alert.is_incomplete, !is_complete || lacks_data);
         alert.severity = rule.severity;
@@ -297,14 +294,13 @@ impl Alerts {
             alert.note(alert.state(), None, Some(&summary), now);
             self.changed.insert(Key::Alert(id));
         }
-        let mut is_held = false;
-        if (alert.fired_at, level) == (None, Level::Breached) {
+        let is_held = if (alert.fired_at, level) == (None, Level::Breached) {
             let watched = now.since(*self.watched.entry(id).or_insert(now));
-            is_held =
-                now.since(alert.since) >= rule.hold && watched >= rule.hold.min(HOLD_AFTER_GAP);
+            now.since(alert.since) >= rule.hold && watched >= rule.hold.min(HOLD_AFTER_GAP)
         } else {
             self.watched.remove(&id);
-        }
+            false
+        };
         match (alert.fired_at, level) {
             (None, Level::Breached) if is_held => {
                 alert.fired_at = Some(now);
@@ -434,4 +430,9 @@ impl Alerts {
         }
         Ok(alert)
     }
+}
+
+fn names_silent_device(finding: &Finding) -> bool {
+    let mut named = finding.named.iter().flatten();
+    named.any(|(_, standing)| *standing == Standing::NoData)
 }

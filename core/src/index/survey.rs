@@ -74,7 +74,7 @@ impl Index {
                 }
                 for (number, device) in sure.iter().filter_map(|at| Some((at, self.device(at)?))) {
                     sorted.add(by_value(device, !never.contains(number)), |set| {
-                        set.insert(number)
+                        set.insert(number);
                     });
                 }
                 sure.leave_out(&sorted.uncounted);

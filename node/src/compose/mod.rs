@@ -129,14 +129,9 @@ impl Node {
         };
         health.listening();
         edges.add_cluster_endpoints(cluster.addresses());
-        let listeners = edges.tls_listeners().clone();
+        let (listeners, sources) = (edges.tls_listeners().clone(), (&cluster, &services.broker));
         let followers = [
-            people::follow(
-                &access,
-                (&cluster, &services.broker),
-                &signers,
-                listeners.clone(),
-            ),
+            people::follow(&access, sources, &signers, listeners.clone()),
             renewal::start(&signers, listeners.clone(), cluster.catalog.watch()),
             revocations::follow(&access, &cluster, &services.broker, listeners),
             revocations::look_after(&access, certificates),

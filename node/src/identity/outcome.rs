@@ -45,12 +45,11 @@ impl AccessControl {
                 .filter(|_| denied.kind == Kind::Device);
         }
         let named = DeviceId::parse(&bearer.common_name).ok();
-        let device = match named.filter(|_| !self.wants_record_of(chain)) {
-            Some(device) => device,
-            None => {
-                let id = bearer.certificate_id.parse().ok()?;
-                self.registry.get()?.certificate(&id).await.ok()??.device?
-            },
+        let device = if let Some(device) = named.filter(|_| !self.wants_record_of(chain)) {
+            device
+        } else {
+            let id = bearer.certificate_id.parse().ok()?;
+            self.registry.get()?.certificate(&id).await.ok()??.device?
         };
         let is_at_site = matches!(self.wrong_site(&device, chain).await, Ok(None));
         is_at_site.then_some(device)

@@ -113,7 +113,9 @@ impl Gatekeeper for People {
     fn confirm(&self) -> BoxFuture<'_, Result<(), Denied>> {
         Box::pin(async move {
             let is_current = self.freshness.confirm().await;
-            is_current.then_some(()).ok_or(Refused::NoQuorum.into())
+            is_current
+                .then_some(())
+                .ok_or_else(|| Refused::NoQuorum.into())
         })
     }
 
