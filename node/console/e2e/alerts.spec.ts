@@ -18,8 +18,13 @@ test('on a phone an alert leads to its devices, and is acknowledged and silenced
     },
   });
   await page.setViewportSize({ width: 390, height: 800 });
+  // The built-in rule `site-offline` has an alert about the same site.
+  const own = async () =>
+    (await api.get<{ items: Schemas['Alert'][] }>('alerts')).items.find((alert) => alert.rule === 'port-dark')?.id;
+  await expect.poll(own, { timeout: 120_000 }).toBeDefined();
+  const ownLink = page.locator(`a[href$="/alerts/${String(await own())}"]`);
   await page.goto('/alerts');
-  const row = page.getByRole('listitem').filter({ hasText: 'site cape-town-port' });
+  const row = page.getByRole('listitem').filter({ has: ownLink });
   await expect(row).toContainText(/firing.*Device or network/s, { timeout: 120_000 });
   await expectAccessible(page);
   await row.getByRole('link').click();

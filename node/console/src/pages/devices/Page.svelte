@@ -56,7 +56,8 @@
     <span class="muted" role="status">
       {#if counted.value}{const total = $derived(
           partialCount(counted.value.count, counted.value.missing_shards),
-        )}{total === UNKNOWN ? 'Count unknown' : `${total}${query ? ' found' : ''}`}{/if}
+        )}{total === UNKNOWN ? 'Count unknown' : `${total}${query ? ' found' : ''}`}{:else if counted.error}Count
+        unknown{/if}
     </span>
   {/snippet}
   {#snippet actions()}
