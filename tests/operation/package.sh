@@ -38,7 +38,7 @@ umbel ca --dir /etc/umbel server localhost
 $as_user test -r /etc/umbel/server.key
 not $as_user test -r /etc/umbel/ca.key
 # Everything that the shipped file offers, the cluster aside: a line without a space behind its # is a setting.
-sed -i -e '/^# --- Devices/,/^# --- Cluster/ { /^# /d; s/^#// }' $config
+sed -i -e '/^# --- Remote devices/,/^# --- Cluster/ { /^# /d; s/^#// }' $config
 umbel config check --config $config
 
 serve() {
