@@ -416,8 +416,11 @@ fn a_box_lives_its_life_and_a_person_is_deleted() {
     keeps_an_event_with_a_blemish_and_mixes_nobody_up(&site);
     is_offline_after_three_missed_heartbeats(&site);
 
-    let timeline = eventually("the timeline has the events", || {
-        Some(site.items("devices/cam-007/timeline?kind=event")).filter(|all| all.len() == 5)
+    let timeline = eventually("the timeline has the events and the status", || {
+        let all = site.items("devices/cam-007/timeline?kind=event");
+        let is_status = |one: &&Value| one["details"]["heartbeat"]["status"].is_string();
+        let statuses = all.iter().filter(is_status).count();
+        (statuses > 0 && all.len() == 5 + statuses).then_some(all)
     });
     let posted = hook.wait_for("/", 8).into_iter().map(|one| one.body);
     let elsewhere = [
