@@ -1,5 +1,7 @@
 //! What a device's actor does for the link of its site: takes in what the other end has, and finds what that lacks.
 
+mod foreign;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use parking_lot::Mutex;
@@ -8,7 +10,7 @@ use umbel_core::{
     device::{DeviceRecord, Input, Kind, Mirror, RecordChange},
     ids::{ClientId, DeviceId},
     shadow::{Origin, Request, Shadow, ShadowKind, Verb},
-    site_sync::{Clash, Content, End, Item, Side, Why, content, retract},
+    site_sync::{Content, End, Item, content},
     time::Timestamp,
 };
 use umbel_storage::table::{Operation, Table, Write};
@@ -278,80 +280,6 @@ impl Turn<'_> {
             let own = of_device(hot.record()).and_then(content::of_presence);
             stored.replica.observe(own.as_ref(), party.end, now);
             changes.store(stored, true)?;
-        }
-        Ok(changes.writes)
-    }
-
-    /// A certificate that a site revoked before it knew of the move. Those that the device got since have no replica, and are
-    /// beyond its reach; a ban would hit them, too.
-    fn late_revocation(
-        &self,
-        device: &DeviceId,
-        party: &Party,
-        incoming: &Incoming,
-    ) -> Result<Option<Content>, Refused> {
-        if !matches!(incoming.item, Item::Certificate(..)) {
-            return Ok(None);
-        }
-        let changes = Changes::new(self.shard.rows(), party, self.now());
-        let may = changes.is_leaving(device)? && changes.load(&incoming.item)?.replica.exists();
-        let said = incoming.replica.content();
-        Ok(said.filter(|said| may && content::is_revoked(said)))
-    }
-
-    /// What the cloud writes of an item whose device is not the site's.
-    fn refusal(
-        &self,
-        device: &DeviceId,
-        party: &Party,
-        incoming: &Incoming,
-        hot: &Hot,
-    ) -> Result<Vec<Write>, Refused> {
-        let (item, theirs, now) = (&incoming.item, &incoming.replica, self.now());
-        let mut changes = Changes::new(self.shard.rows(), party, now);
-        let (mut stored, is_leaving) = (changes.load(item)?, changes.is_leaving(device)?);
-        stored.replica.observe(None, party.end, now);
-        let is_unaware = !theirs.has_seen(&stored.replica) || theirs.has_outlived(&stored.replica);
-        let was_moved = (stored.queued > 0 || is_leaving) && is_unaware;
-        let is_record = matches!(item, Item::Device(_));
-        if was_moved && (is_record || matches!(item, Item::Shadow(..))) {
-            let retracted = retract(&stored.replica, theirs, now);
-            stored.replica = retracted.replica;
-            changes.clashed(item, retracted.clashes)?;
-            if is_record && is_leaving {
-                changes.store_moved(stored)?;
-            } else {
-                changes.store(stored, true)?;
-            }
-            return Ok(changes.writes);
-        }
-        let (why, at) = if is_record {
-            (
-                Why::NameTaken,
-                hot.record().map_or(now, |record| record.created_at),
-            )
-        } else if matches!(item, Item::Certificate(..) | Item::Ban(_))
-            && !stored.replica.has_seen(theirs)
-            && changes.load(&Item::Device(device.clone()))?.queued > 0
-        {
-            (Why::Moved, now)
-        } else {
-            return Ok(Vec::new());
-        };
-        if let Some(lost) = theirs.side().filter(|_| theirs.exists()) {
-            // The site must not learn what the cloud has.
-            let kept = Side {
-                end: End::Cloud,
-                at,
-                value: Some("{}".to_owned()),
-            };
-            let clash = Clash {
-                member: String::new(),
-                why,
-                kept,
-                lost,
-            };
-            changes.clashed(item, vec![clash])?;
         }
         Ok(changes.writes)
     }
