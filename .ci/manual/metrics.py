@@ -28,7 +28,7 @@ MENTION = re.compile(r"\b(?P<name>[A-Z][A-Z_]+)\b")
 
 @dataclass
 class Metric:
-    """What the sources say about a metric."""
+    """A metric as the sources declare it."""
 
     type: str
     description: str

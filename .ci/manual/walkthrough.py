@@ -125,7 +125,7 @@ class Reader:
         elif name := re.search(r"Save this program as `([^`]+)`", block.before):
             (self.directory / name[1]).write_text(block.code)
         else:
-            raise ManualError(f"cannot tell what a reader does with this {block.language} block")
+            raise ManualError(f"no rule for running this {block.language} block")
         self._prose(block.after)
 
 

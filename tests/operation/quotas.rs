@@ -1,4 +1,4 @@
-//! G9, G11: a device or token that floods a shared resource reaches its own quota, and nobody else notices.
+//! G9, G11: a device or token that floods a shared resource reaches its own quota, and other callers are unaffected.
 
 use std::{
     fs,

@@ -104,7 +104,7 @@ impl LatestTable {
         }
     }
 
-    /// The current value of a metric with its arrival time, whatever the clock of the device says.
+    /// The current value of a metric with its arrival time, which does not depend on the device's clock.
     pub(crate) fn last_arrival(&self, device: &DeviceId, metric: &str) -> Option<Latest> {
         self.arrivals
             .get(device)

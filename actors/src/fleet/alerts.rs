@@ -194,7 +194,7 @@ fn survey_shard(
     let by_value = |device: &DeviceId, was_online| {
         probe.concern.metric().map_or(Verdict::Fine, |metric| {
             let latest = shard.latest.read().last_arrival(device, metric);
-            // An evaluator of release 0.2 does not say which devices have crossed the limit.
+            // Requests from release 0.2 lack the list of devices that have crossed the limit.
             let is_tracked = tracked
                 .as_ref()
                 .map_or_else(|| latest.is_some(), |all| all.contains(device.as_str()));
@@ -232,7 +232,7 @@ fn survey_shard(
         }
     }
     if probe.concern.metric().is_some() {
-        // A gateway can publish for a device that nobody has registered.
+        // A gateway can publish for an unregistered device.
         let unregistered: Vec<_> = shard.latest.read().unregistered().cloned().collect();
         let blank = DeviceRecord::new(Kind::Device, now);
         for device in unregistered

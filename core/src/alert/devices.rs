@@ -203,7 +203,7 @@ impl DeviceRule {
 }
 
 impl Evaluation {
-    /// Says in the findings that resolve alerts that a maintenance window hides devices, which may not have recovered.
+    /// Adds a note to resolving findings if a maintenance window hides devices, because these may not have recovered.
     pub fn mention_maintenance(&mut self, rule: &Name, silences: &[Silence], now: Timestamp) {
         let window = silences
             .iter()

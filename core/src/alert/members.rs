@@ -96,13 +96,13 @@ pub struct Members {
     quiet_until: Timestamp,
 }
 
-/// What one evaluation found out about the devices of an alert.
+/// The result of one evaluation for the devices of an alert.
 pub(super) struct Sighting<'a> {
     pub(super) named: &'a BTreeMap<String, Standing>,
     pub(super) affected: u64,
     /// Whether all shards answered. Otherwise a device that is not named may still be affected.
     pub(super) is_complete: bool,
-    /// How long a newcomer must stay affected. `None` while nobody has been notified of the alert, and
+    /// How long a newcomer must stay affected. `None` before the alert's first notification, and
     /// [`Duration::MAX`] while nothing may be announced.
     pub(super) hold: Option<Duration>,
 }

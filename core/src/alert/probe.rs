@@ -81,7 +81,7 @@ pub enum Verdict {
     Uncounted,
 }
 
-/// What is known about a device beside its latest value.
+/// The state of a device, apart from its latest value.
 #[derive(Clone, Copy, Debug)]
 pub struct History {
     /// How long the owner has received values. It knows no older ones.
@@ -124,7 +124,7 @@ impl Concern {
         }
     }
 
-    /// Judges a device by its latest value and the time at which that value arrived.
+    /// Evaluates a device's latest value and its arrival time.
     pub fn judge_latest(
         &self,
         latest: Option<Latest>,
@@ -171,7 +171,7 @@ impl Bound {
 }
 
 impl Probe {
-    /// Counts a device by its record, where the index cannot say. `by_value` judges its latest value, given whether it was ever
+    /// Counts a device by its record, if the index is not enough. `by_value` evaluates its latest value, given whether it was ever
     /// online.
     pub fn count(
         &self,

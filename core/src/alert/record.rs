@@ -218,7 +218,7 @@ impl Alert {
         }
     }
 
-    /// Is silenced by the longest silence that means it; tells whether that is another one than before.
+    /// Applies the longest matching silence. Returns whether the silence changed.
     pub(super) fn follow(&mut self, silences: &[Silence], now: Timestamp) -> bool {
         let muting = silences.iter().filter(|silence| silence.mutes(self, now));
         let silence = muting.max_by_key(|silence| silence.ends_at);

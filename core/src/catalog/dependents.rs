@@ -20,7 +20,7 @@ use crate::{
 /// The most dependents that a refusal lists.
 pub const DEPENDENTS_MAX: usize = 100;
 
-/// What a text in a spec refers to.
+/// The target of a reference in a spec.
 #[derive(Clone, Copy)]
 enum Target {
     /// The resource of this kind and name.

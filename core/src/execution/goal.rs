@@ -162,7 +162,7 @@ impl Batch<'_> {
         Ok(self.standing(action, device, record)?.missing.is_none())
     }
 
-    /// Ends a rollback that the device has confirmed. No delta tells a device about a deleted field, so it keeps that value.
+    /// Ends a rollback that the device has confirmed. A delta omits deleted fields, so the device keeps their values.
     fn end_rollback(
         &mut self,
         execution: &mut Execution,
@@ -416,7 +416,7 @@ fn is_same(one: &Json, other: &Json) -> bool {
     }
 }
 
-/// What a device runs or is told to run: its desired values, and its reported values where none is desired.
+/// The effective state of a device: its desired values, and its reported values where none is desired.
 fn effective(held: &Held) -> Members {
     merged(&held.reported, &held.desired)
 }

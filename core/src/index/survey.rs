@@ -45,7 +45,7 @@ impl Sorted {
 
 impl Index {
     /// Adds its devices to `groups`, and returns those that only their records can tell of: see [`Probe::count`]. `by_value`
-    /// judges the latest value of a device, given whether it was ever online.
+    /// evaluates the latest value of a device, given whether it was ever online.
     pub fn survey(
         &self,
         probe: &Probe,

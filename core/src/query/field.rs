@@ -95,7 +95,7 @@ impl Field {
         matches!(self, Self::Fact(name) if &**name == "firmware" || name.starts_with("models."))
     }
 
-    /// Whether the name of a tag, an attribute or a shadow field says that it holds a version.
+    /// Whether the name of a tag, an attribute or a shadow field indicates a version.
     pub(super) fn is_named_version(&self) -> bool {
         let (Self::Tag(name) | Self::Attribute(name) | Self::Fact(name)) = self else {
             return false;

@@ -28,7 +28,7 @@ pub(super) struct Rewritten {
     pub(super) added_terms: usize,
 }
 
-/// What the values of a field are.
+/// The type of a field's values.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Type {
     Text,

@@ -135,7 +135,7 @@ impl Word {
     pub(super) fn bound(written: &str, field: &Field) -> Self {
         let digits = written.trim_start_matches(['v', 'V']);
         let is_dotted = digits.starts_with(|c: char| c.is_ascii_digit()) && digits.contains('.');
-        // `2.10.1` and `v2.10` can only be versions. `2.10` is a number, unless the field says otherwise.
+        // `2.10.1` and `v2.10` can only be versions. `2.10` is a number, unless the field's name indicates a version.
         let is_version = is_dotted
             && (field.is_named_version() || number(written).is_none() && !written.contains(':'));
         Self {

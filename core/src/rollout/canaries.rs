@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Action, Rollout, spread};
 use crate::{execution::Counts, ids::ShardId};
 
-/// What the driver has learned about the current stage. A new driver starts without it, and learns it again.
+/// The driver's in-memory state for the current stage. A new driver rebuilds it.
 #[derive(Debug, Default)]
 pub struct Canaries {
     stage: usize,

@@ -200,7 +200,7 @@ impl Delivery {
         sent
     }
 
-    /// Sends a later record while one has used up its attempts. That tells a bad record from an outage.
+    /// Sends a later record while one has used up its attempts. Its result distinguishes a bad record from an outage.
     async fn probe(&mut self) -> Result<(), Failure> {
         let is_blocked = |batch: &Batch| batch.items.iter().any(Item::is_exhausted);
         if !self.batch.as_ref().is_some_and(is_blocked) {

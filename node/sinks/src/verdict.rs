@@ -4,7 +4,7 @@ use hyper::StatusCode;
 use rdkafka::error::RDKafkaErrorCode as Kafka;
 use rumqttc::v5::mqttbytes::v5::PubAckReason as Mqtt;
 
-/// What an error says about the records that were sent. A batch is split until the error is about one record.
+/// The classification of a delivery error. A batch is split until the error is about one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// The destination is unavailable. Retry without limit.

@@ -1,4 +1,4 @@
-//! What a connect leaves behind: the record of a new certificate, or the reason of a rejection on its device.
+//! Records the outcome of a connect: a new certificate, or the reason for a rejection.
 
 use umbel_core::{device::Kind, ids::DeviceId};
 use umbel_mqtt::authenticate::{Credentials, Denied, Identity};

@@ -154,7 +154,7 @@ impl Sites {
             .collect()
     }
 
-    /// In the cloud: what the site ever signed lets nobody in any more.
+    /// In the cloud: deletes the site's current and retired CAs, which invalidates their certificates.
     pub(super) async fn distrust(&self, site: &str) -> Result<(), LinkError> {
         for (name, _) in self.retired(site) {
             self.delete_authority(&name).await?;

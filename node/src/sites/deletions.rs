@@ -98,7 +98,7 @@ impl Sites {
                 break;
             };
             for (number, filter) in ordered {
-                // Never all events, whatever the cloud says.
+                // A filter without a person would delete all events.
                 if filter.person.is_some() {
                     self.desk
                         .router

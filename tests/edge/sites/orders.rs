@@ -1,4 +1,4 @@
-//! What is ordered in the cloud for a site, and what the cloud says about it.
+//! Operations that the cloud sends to a site, and the cloud's view of the site's devices.
 
 use serde_json::{Value, json};
 use umbel_tests::Member;

@@ -1,4 +1,4 @@
-//! What the cloud does with a site's changes to a device that is not, or no longer, that site's.
+//! Handles, in the cloud, a site's changes to a device that does not belong to that site.
 
 use umbel_core::{
     ids::DeviceId,
@@ -31,7 +31,7 @@ impl Turn<'_> {
         Ok(said.filter(|said| may && content::is_revoked(said)))
     }
 
-    /// What the cloud writes of an item whose device is not the site's.
+    /// Returns the writes that reject such a change and log the conflict.
     pub(super) fn refusal(
         &self,
         device: &DeviceId,

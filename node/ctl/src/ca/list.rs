@@ -36,7 +36,7 @@ const CSR_HEADERS: [&str; 5] = [
 /// The most rows above the header.
 const TITLE_ROWS_MAX: usize = 10;
 
-/// What a list says about one device.
+/// One row of a device list.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Row {

@@ -122,7 +122,7 @@ pub(super) async fn send(
     Ok((Extension(Change::Nothing), Json(answer)).into_response())
 }
 
-/// What is kept of a heartbeat, and whether it had to be shortened. A stack trace must not make its device offline.
+/// Returns the body to store, and whether it had to be shortened. A stack trace must not make its device offline.
 fn fitted(words: &Value) -> Result<(Option<String>, bool), Problem> {
     let mut fitted = said(words).map(|text| (text, false));
     for items in [32, 16, 8, 4, 2, 1] {
@@ -155,7 +155,7 @@ fn shortened(value: &Value, bytes: usize, items: usize) -> Value {
     }
 }
 
-/// The text of a heartbeat that is within the limits, if it says anything.
+/// The text of a heartbeat that is within the limits; `None` if it is empty.
 fn said(words: &Value) -> Result<Option<String>, Problem> {
     let values = count(words);
     let mut text = String::new();

@@ -173,7 +173,7 @@ pub(super) async fn recognise(
     response
 }
 
-/// Tells the edge whose quota a request with a valid token or session uses, before the edge reads its body.
+/// Assigns a request with a valid token or session to its caller's quota, before its body is read.
 pub(crate) async fn name_requester(State(guard): State<Guard>, mut request: Request) -> Request {
     let asker = guard.proven(request.headers());
     if let Some(asker) = asker.filter(|asker| asker.why_not.is_none()) {

@@ -2,7 +2,7 @@
 
 use umbel_actors::ports::BoxFuture;
 
-/// Tells whether this node's copy of the catalog is current. A stale node must not accept a message: its sender may be revoked,
+/// Reports whether this node's copy of the catalog is current. A stale node must not accept a message: its sender may be revoked,
 /// and a new sink would miss it.
 pub trait CatalogLease: Send + Sync + 'static {
     /// Called for every message, so it must be cheap.

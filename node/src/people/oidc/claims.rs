@@ -45,7 +45,7 @@ impl Claims {
         })
     }
 
-    /// `None` if the provider does not say. Cognito and Apple send a string instead of a boolean.
+    /// `None` if the provider omits the claim. Cognito and Apple send a string instead of a boolean.
     fn is_email_verified(&self) -> Option<bool> {
         let said = self
             .0
@@ -55,7 +55,7 @@ impl Claims {
         Some(said.as_bool() == Some(true) || said.as_str().is_some_and(is_true))
     }
 
-    /// Whether the claim that decides the roles is present. An address counts only if the provider says that it is verified.
+    /// Whether the claim that decides the roles is present. An address counts only if the provider has verified it.
     pub(super) fn has_groups(&self, claim: &str) -> bool {
         self.get(claim).is_some() && (claim != "email" || self.is_email_verified() == Some(true))
     }

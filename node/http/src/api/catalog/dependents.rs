@@ -1,4 +1,4 @@
-//! What prevents the deletion of a resource, and the 409 response that lists it.
+//! Finds the dependents of a resource, and lists them in a 409 response.
 
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use umbel_actors::Filter as DeviceFilter;
