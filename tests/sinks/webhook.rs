@@ -29,6 +29,8 @@ struct Taken {
 struct State {
     /// Answers everything so; without it a record is answered with its metric `status`, or 200.
     status: Option<u16>,
+    /// `status` ends when a record with this metric `n` arrives.
+    recovers_at: Option<f64>,
     taken: Vec<Taken>,
 }
 
@@ -80,6 +82,9 @@ fn answer(stream: &mut BufReader<TcpStream>, state: &Mutex<State>) -> Option<()>
     let data = body.parse::<Value>().ok()?["data"].take();
     let wanted = data["metrics"]["status"].as_f64().unwrap_or(200.0);
     let mut state = state.lock().ok()?;
+    if state.recovers_at.is_some() && state.recovers_at == data["metrics"]["n"].as_f64() {
+        state.status = None;
+    }
     let status = state.status.map_or(wanted, f64::from).to_string();
     // As a careless server does.
     let said = format!(
@@ -203,16 +208,14 @@ fn an_outage_creates_no_dead_letter_and_keeps_the_order() {
     api.put("sinks/hook", &spec);
     api.delivered("hook", 0);
     endpoint.answer_with(Some(502));
+    // The worst moment: the endpoint accepts a probe while the earlier records have used up their attempts.
+    endpoint.state.lock().unwrap().recovers_at = Some(2.0);
     let mut device = client(node.at.mqtt, "d");
     for n in 0..3 {
         publish(&mut device, &telemetry("d"), &json!({"n": n}));
     }
-    // By now the pause between attempts is long, so the recovery does not fall between an attempt and its probe.
-    let failing = api.until("hook", |status| status["retries"].as_u64() > Some(4));
-    assert_eq!(failing["dead_letters"], 0);
-    endpoint.answer_with(Some(200));
     assert_eq!(api.delivered("hook", 3)["dead_letters"], 0);
-    assert_eq!(numbers(&endpoint.take()).last(), Some(&2.0));
+    assert_eq!(numbers(&endpoint.take()), [2.0, 0.0, 1.0, 2.0]);
 }
 
 fn metrics_show_what_alerts_and_dashboard_read(node: &Node) {

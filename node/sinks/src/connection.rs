@@ -28,6 +28,8 @@ pub(crate) struct Item {
     pub(crate) sent_at: Instant,
     /// Set by the first failure that this record may have caused.
     pub(crate) suspicion: Option<Suspicion>,
+    /// The destination accepted it as a probe, ahead of earlier records of its device.
+    pub(crate) is_ahead: bool,
     /// Nothing while it is still to be sent.
     pub(crate) outcome: Option<Outcome>,
 }

@@ -167,6 +167,7 @@ impl Delivery {
                 failures: 0,
                 sent_at: Instant::now(),
                 suspicion: None,
+                is_ahead: false,
                 outcome: None,
             })
         };
@@ -232,15 +233,14 @@ impl Delivery {
         let sent = connection.send(std::slice::from_mut(probe)).await;
         if probe.outcome == Some(Outcome::Delivered) {
             let key = probe.record.key();
-            let mut must_repeat = false;
             for item in earlier.iter_mut().filter(|item| item.record.key() == key) {
                 item.record.is_late = true;
-                must_repeat |= !item.is_exhausted();
+                probe.is_ahead = true;
             }
             self.accepted_at = Some(probe.sent_at);
-            // It overtook good records of its device, so it is sent again after them.
-            if must_repeat {
-                probe.outcome = None;
+            // It is sent again after the records that it overtook, unless they all become dead letters.
+            if probe.is_ahead {
+                (probe.outcome, probe.suspicion, probe.failures) = (None, None, 0);
             }
         }
         self.settle().await?;
@@ -265,6 +265,7 @@ impl Delivery {
                 .iter_mut()
                 .for_each(|item| item.convict(accepted_at));
         }
+        settle_probes(&mut batch.items);
         let (mut delivered, mut skipped) = (0, 0);
         for item in batch.items.extract_if(.., |item| item.outcome.is_some()) {
             match item.outcome {
@@ -292,6 +293,27 @@ impl Delivery {
             self.queue.commit(done.end, done.dead).await?;
         }
         Ok(())
+    }
+}
+
+/// Finishes each accepted probe whose earlier records will never arrive. One that they follow stays to be repeated.
+fn settle_probes(items: &mut [Item]) {
+    let probes = items.iter().enumerate().filter(|(_, item)| item.is_ahead);
+    for at in probes.map(|(at, _)| at).collect::<Vec<_>>() {
+        let (earlier, [probe, ..]) = items.split_at_mut(at) else {
+            continue;
+        };
+        let key = probe.record.key();
+        let same = earlier.iter().filter(|item| item.record.key() == key);
+        let mut outcomes = same.map(|item| item.outcome.as_ref());
+        if outcomes
+            .clone()
+            .any(|outcome| outcome == Some(&Outcome::Delivered))
+        {
+            probe.is_ahead = false;
+        } else if probe.outcome.is_none() && outcomes.all(|outcome| outcome.is_some()) {
+            probe.outcome = Some(Outcome::Delivered);
+        }
     }
 }
 
