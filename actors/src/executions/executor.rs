@@ -22,6 +22,7 @@ use umbel_storage::{ledger::Refusal, table::Write};
 use super::{
     inbox::{Asker, Outcome, Work},
     rows,
+    sites::SiteIndex,
 };
 use crate::{
     feed::FleetEventKind,
@@ -167,9 +168,11 @@ impl Executor<'_> {
         }
         let shard = Arc::clone(self.shard);
         let tracker = spawn_blocking(move || rows::load(&shard)).await;
+        let tracker = tracker.unwrap_or(Err(Refused::Stopping))?;
+        *self.shard.executions.sites.lock() = SiteIndex::of(tracker.open());
         Ok(Tenure {
             term,
-            tracker: tracker.unwrap_or(Err(Refused::Stopping))?,
+            tracker,
             effects: VecDeque::new(),
             applying: JoinSet::new(),
         })
@@ -186,6 +189,7 @@ impl Executor<'_> {
         let writes = rows::writes(&changes)?;
         if !writes.is_empty() {
             self.propose(tenure.term, writes).await?;
+            self.shard.executions.sites.lock().apply(&changes);
         }
         Ok(changes)
     }

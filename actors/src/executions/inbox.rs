@@ -12,6 +12,7 @@ use umbel_core::{
     ids::ClientId,
 };
 
+use super::sites::SiteIndex;
 use crate::model::Refused;
 
 /// Requests that may wait in one shard.
@@ -35,6 +36,7 @@ pub(crate) struct Inbox {
     activities: Mutex<BTreeMap<ClientId, Activity>>,
     is_watching: AtomicBool,
     pub(super) prompt: Notify,
+    pub(super) sites: Mutex<SiteIndex>,
 }
 
 impl Inbox {

@@ -8,6 +8,7 @@ mod executor;
 pub(crate) mod inbox;
 pub(crate) mod lists;
 pub(crate) mod rows;
+mod sites;
 
 use std::sync::Arc;
 
@@ -20,6 +21,7 @@ use crate::{
     fleet::LocalFleet,
     model::Refused,
     remote::executions::{Ask, Told},
+    shard::Shard,
 };
 
 impl LocalFleet {
@@ -55,6 +57,11 @@ pub(crate) async fn serve(fleet: &LocalFleet, ask: Ask) -> Result<Told, Refused>
             let shards = fleet.owned(&shards)?;
             let read = spawn_blocking(move || lists::progress(&shards, &rollouts)).await;
             read.unwrap_or(Err(Refused::Stopping)).map(Told::Progress)
+        },
+        Ask::DevicesOfSite(shards, listing) => {
+            let shards = fleet.owned(&shards)?;
+            let of = |shard: &Arc<Shard>| shard.executions.sites.lock().devices(&listing);
+            Ok(Told::Devices(shards.iter().flat_map(of).collect()))
         },
         Ask::List(shards, listing) => {
             let shards = fleet.owned(&shards)?;

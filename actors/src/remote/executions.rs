@@ -21,6 +21,8 @@ pub enum Ask {
     List(Vec<ShardId>, Listing),
     /// Like [`Ask::Release`], without absent devices. Since release 0.3.
     ReleasePresent(u64, Vec<(ShardId, u64)>),
+    /// The first devices of each of these shards that have open commands for a site. Since release 0.3.
+    DevicesOfSite(Vec<ShardId>, SiteListing),
 }
 
 /// Its answer.
@@ -34,6 +36,8 @@ pub enum Told {
     Progress(Vec<ShardProgress>),
     /// To [`Ask::List`].
     Page(ExecutionPage),
+    /// To [`Ask::DevicesOfSite`].
+    Devices(Vec<ClientId>),
 }
 
 /// How far a rollout is in a shard.
@@ -73,6 +77,19 @@ pub struct Listing {
     pub limit: usize,
 }
 
+/// Selects devices whose commands an edge site sends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteListing {
+    /// The site's name.
+    pub site: String,
+    /// Only devices with a command or cancellation that the site has not confirmed.
+    pub is_only_unconfirmed: bool,
+    /// The last device of the previous page.
+    pub after: Option<ClientId>,
+    /// The page size.
+    pub limit: usize,
+}
+
 /// A page of executions. With a filter it may be short, or empty, and still have a next one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecutionPage {
@@ -87,9 +104,11 @@ impl Ask {
     pub(crate) const fn device(&self) -> Option<&ClientId> {
         match self {
             Self::Device(device, ..) => Some(device),
-            Self::Release(..) | Self::ReleasePresent(..) | Self::Progress(..) | Self::List(..) => {
-                None
-            },
+            Self::Release(..)
+            | Self::ReleasePresent(..)
+            | Self::Progress(..)
+            | Self::List(..)
+            | Self::DevicesOfSite(..) => None,
         }
     }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use umbel_core::{
     cluster::Release,
-    execution::{Counts, Rejection, Reply, Request},
+    execution::{Counts, Rejection, Reply, Request, SiteReport},
     ids::{ClientId, ShardId},
     message::Message,
     rollout::{Observed, Rollout},
@@ -16,7 +16,7 @@ use crate::{
     model::Refused,
     remote::{
         Answer, Verb,
-        executions::{Ask, ExecutionPage, Listing, Of, Told},
+        executions::{Ask, ExecutionPage, Listing, Of, SiteListing, Told},
     },
 };
 
@@ -99,12 +99,49 @@ impl Executions {
         };
         let pages = told.into_iter().map(|told| match told {
             Told::Page(page) => Ok(page),
-            Told::Reply(_) | Told::Released | Told::Progress(_) => Err(Refused::Unknown),
+            Told::Reply(_) | Told::Released | Told::Progress(_) | Told::Devices(_) => {
+                Err(Refused::Unknown)
+            },
         });
         Ok(lists::merge(
             pages.collect::<Result<_, _>>()?,
             listing.limit,
         ))
+    }
+
+    /// A page of the devices that have open commands for a site. Fails until every node runs release 0.3.
+    pub async fn devices_of_site(&self, listing: SiteListing) -> Result<Vec<ClientId>, Refused> {
+        self.check_forwarding()?;
+        let mut devices = Vec::new();
+        for told in self
+            .ask_all(|shards| Ask::DevicesOfSite(shards, listing.clone()))
+            .await?
+        {
+            let Told::Devices(some) = told else {
+                return Err(Refused::Unknown);
+            };
+            devices.extend(some);
+        }
+        devices.sort();
+        devices.truncate(listing.limit);
+        Ok(devices)
+    }
+
+    /// Stores the status that a site reports for a command. Fails until every node runs release 0.3.
+    pub async fn report_of_site(
+        &self,
+        device: &ClientId,
+        site: &str,
+        report: SiteReport,
+    ) -> Result<(), Refused> {
+        self.check_forwarding()?;
+        let request = Request::ReportOfSite(site.to_owned(), Box::new(report));
+        self.request(device, request).await.map(drop)
+    }
+
+    fn check_forwarding(&self) -> Result<(), Refused> {
+        let is_known = self.0.0.nodes.oldest_release() >= Release::V0_3;
+        is_known.then_some(()).ok_or(Refused::Unavailable)
     }
 
     /// Whether this node drives rollouts: the owner of the first shard does. Two that both think so do no harm.

@@ -106,6 +106,12 @@ impl DeviceRecord {
     pub fn is_here(&self) -> bool {
         self.may_be_connected() || self.is_heard_only()
     }
+
+    /// In the cloud: the edge site that the device connects to.
+    pub fn remote_site(&self) -> Option<&str> {
+        let site = self.attributes.site.as_deref();
+        site.filter(|_| self.evidence == Evidence::Site && !self.is_here())
+    }
 }
 
 impl Turn<'_> {

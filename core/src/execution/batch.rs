@@ -269,12 +269,17 @@ impl<'a> Batch<'a> {
         self.set(execution, Status::Queued);
     }
 
-    /// Notes that the device has begun, unless it had; gives back when its time is up at the latest.
-    pub(super) fn start(&self, execution: &mut Execution) -> Option<Timestamp> {
-        let timeout = match self.rollout(&execution.key) {
+    /// How long the device may take after it has started.
+    pub(super) fn timeout(&self, execution: &Execution) -> Option<Duration> {
+        match self.rollout(&execution.key) {
             Some(rollout) => rollout.definition.timeout,
             None => execution.invocation().and_then(|one| one.timeout),
-        };
+        }
+    }
+
+    /// Notes that the device has begun, unless it had; gives back when its time is up at the latest.
+    pub(super) fn start(&self, execution: &mut Execution) -> Option<Timestamp> {
+        let timeout = self.timeout(execution);
         let is_new = execution.started_at.is_none();
         let started_at = *execution.started_at.get_or_insert(self.context.now);
         let limit = timeout.map(|timeout| started_at + timeout);

@@ -7,6 +7,7 @@
 
 mod batch;
 pub mod commands;
+mod forward;
 mod goal;
 pub mod jobs;
 mod profile;
@@ -14,6 +15,7 @@ mod record;
 mod request;
 mod review;
 mod serve;
+mod site;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -26,5 +28,6 @@ pub use record::{
     ABSENT, COMMAND_RETENTION, Command, Delivery, Details, Execution, Invocation, Key, Source, Task,
 };
 pub use request::{Code, Rejection, Reply, Request, RequestId, Response, StepTimer, Update};
+pub use site::{SiteCommand, SiteReport};
 pub use status::{Counts, Status};
 pub use tracker::{Activity, Progress, Tracker};

@@ -4,16 +4,19 @@
 //! published once, and at once unless its profile says `queue`. Parameters that are desired state are committed to the shadow
 //! first, so that they are not lost with the message.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use serde_json::json;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{Batch, Command, Execution, RequestId, Status, batch::Read, commands, goal::desire};
+use super::{
+    Batch, Command, Execution, RequestId, Status, batch::Read, commands, forward::DESIRED_STATE,
+    goal::desire,
+};
 use crate::{
     catalog::members,
     configuration::Held,
-    device::{DeviceRecord, Evidence, Presence, Reason},
+    device::{DeviceRecord, Presence, Reason},
     ids::ClientId,
     json::{Json, Members},
     message::Message,
@@ -24,6 +27,8 @@ use crate::{
 /// In the details of an execution: where it was published, and which answer it waits for.
 const TOPIC: &str = "topic";
 pub(super) const AWAITS: &str = "awaits";
+/// The longest that a command which is not queued waits for its site: two default sync intervals.
+const SITE_WAIT_MAX: Duration = Duration::from_mins(10);
 
 /// A command that its profile takes.
 struct Order<'a> {
@@ -80,9 +85,6 @@ impl Batch<'_> {
             .find_command(command.name.as_str())
             .and_then(|rule| {
                 let (device, record) = client.as_device().zip(record).ok_or("it is no device")?;
-                if rule.desired.is_none() && is_at_site(Some(&record)) {
-                    return Err("the device connects to its site, and commands are not synchronized: send it at the site".to_owned());
-                }
                 let given = rule.check(&parameters(command)?)?;
                 let all = rule.complete(&given, &desired)?;
                 let (id, now) = (request_id(execution), self.context.now);
@@ -99,6 +101,35 @@ impl Batch<'_> {
                 })
             });
         Ok(order)
+    }
+
+    /// Validates a command that a site will send, and records its topic and payload.
+    pub(super) fn prepare_for_site(
+        &self,
+        execution: &mut Execution,
+        record: Option<&DeviceRecord>,
+    ) -> Read<Result<(), String>> {
+        let profile = self.profile_for(execution, record);
+        let Some((profile, command)) = profile.zip(self.command(execution)) else {
+            return Ok(Ok(()));
+        };
+        let order = self.order(&profile, execution, &command)?;
+        Ok(order.map(
+            |Order {
+                 rule, published, ..
+             }| {
+                execution.details.insert(TOPIC.to_owned(), published.topic);
+                execution.before = Some(published.payload);
+                if rule.desired.is_some() {
+                    execution
+                        .details
+                        .insert(DESIRED_STATE.to_owned(), "true".to_owned());
+                } else if !rule.is_queued {
+                    let limit = self.context.now + SITE_WAIT_MAX;
+                    execution.deadline = Some(execution.deadline.map_or(limit, |at| at.min(limit)));
+                }
+            },
+        ))
     }
 
     /// Takes a command as far as it can go.
@@ -126,13 +157,6 @@ impl Batch<'_> {
                 self.tracker.applying.insert(key.clone(), Status::Queued);
                 let effect = desire(&ShadowKind::Classic, &patch);
                 self.changes.effects.push((key, effect));
-            },
-            Ok(Order { published, .. }) if is_at_site(record) => {
-                execution.details.insert(TOPIC.to_owned(), published.topic);
-                execution.before = Some(published.payload);
-                let why =
-                    "it is kept as desired state, which the site sends after its next exchange";
-                self.end_with(execution, Status::Succeeded, why);
             },
             Ok(order) if order.rule.is_queued && !is_online => {},
             // What the device says unasked when it is back would pass for the answer.
@@ -226,11 +250,6 @@ impl Batch<'_> {
 /// Whether a command has somebody to hear it.
 fn is_online(record: Option<&DeviceRecord>) -> bool {
     record.is_some_and(|record| record.presence == Presence::Online || record.is_connected())
-}
-
-/// Whether this is the cloud, and the device speaks to its site instead.
-fn is_at_site(record: Option<&DeviceRecord>) -> bool {
-    record.is_some_and(|record| record.evidence == Evidence::Site && !record.is_here())
 }
 
 /// Whether it is known to be gone. One that speaks through a bridge may listen although it was not heard of lately, or ever.

@@ -229,11 +229,17 @@ impl Execution {
         )
     }
 
-    /// Gives the absence of the device as the reason for waiting. It changes with the presence, so it is shown and not stored.
+    /// Gives an absent device or site as the reason for waiting. It changes with the presence, so it is shown and not stored.
     pub fn explain_wait(&mut self, record: &DeviceRecord) {
-        if let Some(why) = absence(record).filter(|_| self.awaits_device() && self.reason.is_none())
-        {
+        if !self.awaits_device() || self.reason.is_some() {
+            return;
+        }
+        if let Some(why) = absence(record) {
             (self.code, self.reason) = (Some(ABSENT.to_owned()), Some(why.to_owned()));
+        } else if let Some(site) = self.site().filter(|_| self.awaits_site()) {
+            self.reason = Some(format!(
+                "waiting for the next exchange with the site `{site}`"
+            ));
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Details, Execution, Invocation, Source, Status};
+use super::{Details, Execution, Invocation, SiteReport, Source, Status};
 use crate::{catalog::Name, profile::Answer};
 
 /// Names one request, however often it is sent: a node, its life, and a number.
@@ -63,6 +63,10 @@ pub enum Request {
     },
     /// Of the device, through its profile: something that a command may wait for.
     Answer(Answer),
+    /// Get the open commands that this site has to send, and record that it may have them. Since release 0.3.
+    FetchForSite(String),
+    /// Adopt the status that this site reports. Since release 0.3.
+    ReportOfSite(String, Box<SiteReport>),
 }
 
 impl Request {

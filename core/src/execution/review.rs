@@ -303,6 +303,9 @@ impl Batch<'_> {
                 self.notify(&key.device, namespace.as_ref(), &[]);
             }
         }
+        if self.forward(execution, record.as_deref())? {
+            return Ok(());
+        }
         if let Some(profile) = self.profile_for(execution, record.as_deref()) {
             return self.send_through(&profile, execution, record.as_deref());
         }
@@ -313,9 +316,13 @@ impl Batch<'_> {
     }
 
     fn time_out(&mut self, execution: &mut Execution) -> Read {
-        let (status, why) = if execution.is_sent_once() {
+        let (status, why) = if execution.is_fetched() {
+            (Status::TimedOut, "the site did not report the result")
+        } else if execution.is_sent_once() {
             execution.code = Some(NO_RESPONSE.to_owned());
             (Status::TimedOut, "the device did not answer in time")
+        } else if execution.site().is_some() {
+            (Status::Expired, "the site did not fetch it in time")
         } else if execution.is_command() && execution.details.contains_key(AWAITS) {
             (Status::TimedOut, "the device did not answer in time")
         } else if execution.status == Status::InProgress {
@@ -361,7 +368,9 @@ impl Batch<'_> {
 /// Whether nothing has been sent to the device or stored for it. A queued change is already being stored.
 fn is_untouched(execution: &Execution) -> bool {
     execution.status == Status::Waiting
-        || execution.status == Status::Queued && execution.task != Task::Change
+        || execution.status == Status::Queued
+            && execution.task != Task::Change
+            && !execution.is_fetched()
 }
 
 /// A change that is `sent` waits in a shadow for its device, and can still be withdrawn.

@@ -92,6 +92,16 @@ impl Batch<'_> {
             Request::Update(update) => Some(self.update(device, id, update)?),
             Request::Respond(response) => Some(self.respond(device, id, response)?),
             Request::Answer(answer) => self.answered(device, id, answer),
+            Request::FetchForSite(site) => {
+                return Ok(Reply {
+                    executions: self.fetch_for_site(device, &site),
+                    document: None,
+                });
+            },
+            Request::ReportOfSite(site, report) => {
+                self.adopt_report(&site, *report);
+                None
+            },
             Request::Listening => {
                 self.tracker
                     .notice(device, Activity::Connected, self.context.now);
@@ -298,7 +308,8 @@ impl Batch<'_> {
             let why = "the execution is in progress: it is canceled only by force";
             return Err(about(execution, Code::InvalidStateTransition, why.into()));
         }
-        if let Some(details) = details.filter(|_| execution.withdrawal().is_none()) {
+        let is_final = execution.withdrawal().is_none() && !execution.is_fetched();
+        if let Some(details) = details.filter(|_| is_final) {
             execution.details = details;
         }
         Ok(self.call_off(execution, Status::Canceled, None)?)

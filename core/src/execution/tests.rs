@@ -1,6 +1,7 @@
 //! One device `d` in a shard of maps: what it is told, and what it may say.
 
 mod profiles;
+mod sites;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -92,6 +92,11 @@ impl Tracker {
         seen.max().unwrap_or_default()
     }
 
+    /// The executions that are released and not finished.
+    pub fn open(&self) -> impl Iterator<Item = &Execution> {
+        self.open.values()
+    }
+
     /// Whether it matters what happens to devices.
     pub fn is_watching(&self) -> bool {
         !self.open.is_empty() || self.has_continuous()

@@ -37,6 +37,10 @@ impl Batch<'_> {
             return Ok(());
         }
         execution.reason = why.map(str::to_owned).or_else(|| execution.reason.take());
+        if execution.is_fetched() {
+            self.cancel_at_site(execution);
+            return Ok(());
+        }
         let is_stored = execution.task == Task::Change
             && matches!(
                 execution.status,

@@ -57,7 +57,12 @@ impl Sites {
             Call::Fetch(keys) => self.fetch(site, &keys).await?,
             Call::Certify(certificate) => Reply::Certified(self.certify(site, &certificate).await?),
             Call::Deletions(done) => Box::pin(self.exchange_deletions(site, &done)).await?,
-            Call::Wait(edition) => Reply::Waited(self.wait_for_news(site, edition).await?),
+            Call::Commands(after) => Box::pin(self.list_commands(site, after)).await?,
+            Call::Report(reports) => Box::pin(self.adopt_reports(site, reports)).await?,
+            Call::Wait(edition) | Call::WaitWithCommands(edition) => {
+                let with_commands = matches!(call, Call::WaitWithCommands(_));
+                Reply::Waited(Box::pin(self.wait_for_news(site, edition, with_commands)).await?)
+            },
         };
         let reply = wire::encode(&reply)?;
         metrics::count_bytes(site, reply.len(), body.len());
@@ -129,14 +134,22 @@ impl Sites {
         })
     }
 
-    async fn wait_for_news(&self, site: &str, edition: u64) -> Result<bool, LinkError> {
+    async fn wait_for_news(
+        &self,
+        site: &str,
+        edition: u64,
+        with_commands: bool,
+    ) -> Result<bool, LinkError> {
         let _place = self
             .waiting
             .try_acquire()
             .map_err(|_full| Refused::Overloaded)?;
         let (rows, until) = (self.rows()?, Instant::now() + Pace::WAIT);
         while Instant::now() < until {
-            if self.edition() != edition || rows.backlog(site, 1).await?.count > 0 {
+            if self.edition() != edition
+                || rows.backlog(site, 1).await?.count > 0
+                || with_commands && self.has_new_commands(site).await?
+            {
                 return Ok(true);
             }
             sleep(LOOK_EVERY).await;

@@ -17,6 +17,7 @@ use umbel_http::sites::LinkError;
 use super::{
     Sites,
     cloud::settled,
+    commands::Commands,
     dialer::Dialer,
     events::Unsent,
     links::place,
@@ -52,6 +53,8 @@ pub(super) async fn run(sites: Arc<Sites>, site: String, cloud: Cloud) {
         failures: 0,
         mirrored: None,
         began: Timestamp::default(),
+        commands: Commands::Unknown,
+        follow_up: BACKOFF_MIN,
     };
     let mut dialer = None;
     loop {
@@ -62,10 +65,18 @@ pub(super) async fn run(sites: Arc<Sites>, site: String, cloud: Cloud) {
         };
         this.note(outcome.err().map(|why| why.to_string()), requested)
             .await;
+        let waiting = Instant::now();
         tokio::select! {
             () = Box::pin(this.until_due()) => {},
             () = Box::pin(this.until_news(dialer.as_ref())) => {},
         }
+        // An earlier exchange has another cause, such as a device that has connected and will now answer.
+        this.follow_up =
+            if this.commands == Commands::Waiting && waiting.elapsed() >= this.follow_up {
+                this.follow_up.saturating_mul(2)
+            } else {
+                BACKOFF_MIN
+            };
     }
 }
 
@@ -82,6 +93,9 @@ struct Exchanges {
     mirrored: Option<(u64, u64, Instant)>,
     /// When the last exchange began.
     began: Timestamp,
+    commands: Commands,
+    /// The pause after which a live site looks for results of open commands.
+    follow_up: Duration,
 }
 
 /// Whether it deletes a record or a shadow: a move does both.
@@ -137,10 +151,25 @@ impl Exchanges {
     }
 
     async fn exchange(&mut self, dialer: &Dialer) -> Result<(), LinkError> {
-        let (mut in_step, mut stuck) = (0, 0);
         self.began = self.sites.now();
         // First, so that deleted events are not sent.
         Box::pin(self.sites.carry_out_deletions(dialer)).await?;
+        // Before the changes, so that a long sync delays no command. A failure here must not stop the sync.
+        let first = Box::pin(self.sites.run_commands(dialer)).await;
+        self.commands = *first.as_ref().unwrap_or(&Commands::Unknown);
+        Box::pin(self.sync(dialer)).await?;
+        // Devices may have answered meanwhile.
+        if first.is_err() || self.commands == Commands::Moving {
+            let second = Box::pin(self.sites.run_commands(dialer)).await?;
+            if first.is_err() || !second.are_open() {
+                self.commands = second;
+            }
+        }
+        Ok(())
+    }
+
+    async fn sync(&mut self, dialer: &Dialer) -> Result<(), LinkError> {
+        let (mut in_step, mut stuck) = (0, 0);
         loop {
             let is_last = in_step + 1 >= ROUNDS_IN_STEP;
             let round = Box::pin(self.round(dialer, is_last)).await?;
@@ -360,7 +389,9 @@ impl Exchanges {
             if began.elapsed() >= pause || link.requested > link.served {
                 return;
             }
-            if link.pace.is_live && backoff.is_none() && self.has_news(&link).await == Ok(true) {
+            let may_have_results = self.commands.are_open() && began.elapsed() >= self.follow_up;
+            let is_live = link.pace.is_live && backoff.is_none();
+            if is_live && (may_have_results || self.has_news(&link).await == Ok(true)) {
                 return;
             }
         }
@@ -378,7 +409,12 @@ impl Exchanges {
         if let (Some(dialer), Some((edition, ..)), true) = (dialer, self.mirrored, is_live) {
             // A busy site that gave up each of these calls at once would need a handshake for each exchange.
             sleep(LOOK_EVERY * 2).await;
-            if dialer.call(&Call::Wait(edition)).await.is_err() {
+            let call = if self.commands == Commands::Unknown {
+                Call::Wait(edition)
+            } else {
+                Call::WaitWithCommands(edition)
+            };
+            if dialer.call(&call).await.is_err() {
                 sleep(BACKOFF_MIN).await;
             }
             return;

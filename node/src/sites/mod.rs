@@ -3,10 +3,11 @@
 //!
 //! The site dials ([`exchange`], [`dialer`]) and any node of the cloud answers ([`cloud`]), in calls that may all be repeated
 //! ([`wire`]). Both take changes in and out in the same way ([`transfer`]); [`resources`] and trust ([`authority`]) go down,
-//! [`events`] up. The owner of the first shard looks after the links ([`upkeep`]), and people ask for [`links`].
+//! [`events`] up, and [`commands`] down and their results up. The owner of the first shard looks after the links ([`upkeep`]), and people ask for [`links`].
 
 mod authority;
 mod cloud;
+mod commands;
 mod deletions;
 mod dialer;
 mod events;

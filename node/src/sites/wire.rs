@@ -8,7 +8,8 @@ use umbel_actors::remote::site_sync::{Change, Ticket, Verdict};
 use umbel_core::{
     certificate::CertificateId,
     event::{Filter, Part},
-    ids::DeviceId,
+    execution::{SiteCommand, SiteReport},
+    ids::{ClientId, DeviceId},
     site_sync::{Digest, Greeting},
     time::Timestamp,
 };
@@ -43,6 +44,12 @@ pub(super) enum Call {
     Wait(u64),
     /// I carried out these deletions; which are next? Since release 0.3.
     Deletions(Vec<u64>),
+    /// List the open commands of the devices after this one. Since release 0.3.
+    Commands(Option<ClientId>),
+    /// Store these statuses of commands. Since release 0.3.
+    Report(Vec<SiteReport>),
+    /// Like [`Call::Wait`], and a new command is news too. Since release 0.3.
+    WaitWithCommands(u64),
 }
 
 /// What the cloud answers, in the same order.
@@ -60,6 +67,9 @@ pub(super) enum Reply {
     /// Whether there is news.
     Waited(bool),
     Deletions(Vec<Deletion>),
+    /// Ordered by device, then by age.
+    Commands(Vec<SiteCommand>),
+    Reported,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

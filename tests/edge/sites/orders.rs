@@ -1,7 +1,7 @@
 //! Operations that the cloud sends to a site, and the cloud's view of the site's devices.
 
 use serde_json::{Value, json};
-use umbel_tests::Member;
+use umbel_tests::{Member, PATIENCE, Session, eventually};
 
 use super::{Pair, done, get, write};
 
@@ -17,6 +17,138 @@ fn post(node: &Member, path: &str, body: &Value) {
     let headers = [("content-type", "application/json"), ("x-device-id", "box")];
     let answer = node.http("POST", path, &headers, body.to_string().as_bytes());
     assert_eq!(answer.unwrap().status, 200);
+}
+
+fn send(cloud: &Member, id: &str) {
+    write(
+        cloud,
+        "POST",
+        "devices/box/commands",
+        &json!({"name": "reboot", "id": id}),
+    );
+}
+
+fn command(cloud: &Member, id: &str) -> Value {
+    get(cloud, &format!("devices/box/commands/{id}"))
+}
+
+/// Waits until the cloud has the site's word that a device is online.
+fn await_online(pair: &Pair, device: &str) {
+    eventually("the cloud shows the device as online", || {
+        pair.sync();
+        (get(pair.cloud(), &format!("devices/{device}"))["state"] == "online").then_some(())
+    });
+}
+
+/// Answers the next command, and returns its topic.
+fn succeed(device: &mut Session) -> String {
+    let request = device.message(PATIENCE).unwrap();
+    let response = json!({"status": "SUCCEEDED", "result": {"uptime": {"s": "0"}}});
+    device.publish(
+        &request.topic.replace("request", "response"),
+        &response.to_string(),
+    );
+    request.topic
+}
+
+#[test]
+fn a_command_reaches_the_site_and_is_pending_until_its_device_answers() {
+    let pair = joined();
+    let (site, cloud) = (pair.site(), pair.cloud());
+    let mut device = site.connect(Session::new("box"));
+    device.subscribe("$aws/commands/things/box/executions/+/request/json", 1);
+    await_online(&pair, "box");
+    pair.line.cut();
+    for id in ["canceled", "first"] {
+        send(cloud, id);
+        assert_eq!(command(cloud, id)["status"], "queued");
+    }
+    write(
+        cloud,
+        "POST",
+        "devices/box/commands/canceled/cancel",
+        &Value::Null,
+    );
+    pair.line.mend();
+    pair.sync();
+    assert_eq!(command(cloud, "first")["status"], "sent");
+    assert_eq!(
+        get(site, "devices/box/commands")["items"]
+            .as_array()
+            .unwrap()
+            .len(),
+        1
+    );
+    succeed(&mut device);
+
+    // A live site needs no exchange by hand.
+    done(site, "umbel ctl sites set --live");
+    let succeeds = |id| {
+        eventually(id, || {
+            (command(cloud, id)["status"] == "succeeded").then_some(())
+        });
+    };
+    succeeds("first");
+    assert!(
+        command(cloud, "first")["result"]
+            .to_string()
+            .contains("uptime")
+    );
+    send(cloud, "second");
+    while !succeed(&mut device).contains("second") {}
+    succeeds("second");
+}
+
+#[test]
+fn a_camera_mode_is_pending_until_the_site_sends_it_and_a_later_mode_at_the_site_wins() {
+    let pair = joined();
+    let (site, cloud) = (pair.site(), pair.cloud());
+    done(cloud, "umbel ctl profile apply hive-cam");
+    pair.sync();
+    write(site, "PUT", "devices/CAM1", &json!({"type": "hive-cam"}));
+    let mut camera = site.connect(Session::new("CAM1"));
+    camera.subscribe("prod/honeycomb/CAM1/#", 1);
+    await_online(&pair, "CAM1");
+    let set = |node: &Member, mode: &str| {
+        let path = format!("/api/control/mode/CAM1/{mode}");
+        let answer = node.http("POST", &path, &[], b"").unwrap();
+        assert_eq!(answer.status, 200, "{}", answer.text());
+        answer.json()
+    };
+    let ends = |answer: &Value| {
+        let path = format!(
+            "devices/CAM1/commands/{}",
+            answer["execution"].as_str().unwrap()
+        );
+        eventually("the site reports the end", || {
+            pair.sync();
+            Some(get(cloud, &path)["status"].clone()).filter(|status| status != "queued")
+        })
+    };
+    let mode = || get(cloud, &super::shadow("CAM1"))["desired"]["mode"].clone();
+
+    pair.line.cut();
+    let privacy = set(cloud, "privacy");
+    assert_eq!(
+        (&privacy["pending_site"], mode()),
+        (&json!("hq"), Value::Null)
+    );
+    pair.line.mend();
+    assert_eq!(ends(&privacy), "succeeded");
+    assert!(
+        camera
+            .message(PATIENCE)
+            .unwrap()
+            .payload
+            .contains("PRIVACY")
+    );
+
+    pair.line.cut();
+    let armed = set(cloud, "armed");
+    assert_eq!(set(site, "livestreamonly")["pending_site"], Value::Null);
+    pair.line.mend();
+    assert_eq!(ends(&armed), "skipped");
+    assert_eq!(pair.shadow("CAM1")["desired"]["mode"], "LIVESTREAMONLY");
 }
 
 #[test]
@@ -94,7 +226,7 @@ fn a_new_machine_corrects_presence_and_keeps_the_old_ca_trusted() {
     super::has_authority(pair.site());
     pair.join("");
     let trusts = |node: &Member| done(node, "umbel ctl get authorities -o json").contains(&old);
-    umbel_tests::eventually("the cloud shows the device as offline", || {
+    eventually("the cloud shows the device as offline", || {
         pair.sync();
         let is_offline = get(pair.cloud(), "devices/box")["state"] == "offline";
         (is_offline && trusts(pair.cloud()) && trusts(pair.site())).then_some(())

@@ -6,7 +6,10 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 use umbel_core::{
     catalog::Name,
-    execution::{Code, Command, Delivery, Invocation, Rejection, Request, Source},
+    execution::{
+        COMMAND_RETENTION, Code, Command, Delivery, Execution, Invocation, Rejection, Request,
+        Source,
+    },
     ids::{ClientId, DeviceId},
     json::{Json, Members},
     profile::{Profile, Published, RESTORE},
@@ -25,6 +28,16 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 const SUBSCRIBED_WITHIN: Duration = Duration::from_secs(10);
 
 fn invoke(id: Name, command: Name, parameters: &Members, by: &str) -> Request {
+    invoke_within(PUBLISHED_WITHIN, id, command, parameters, by)
+}
+
+fn invoke_within(
+    expires: Duration,
+    id: Name,
+    command: Name,
+    parameters: &Members,
+    by: &str,
+) -> Request {
     let invocation = Invocation {
         command: Command {
             name: command,
@@ -33,7 +46,7 @@ fn invoke(id: Name, command: Name, parameters: &Members, by: &str) -> Request {
             is_serial: false,
         },
         delivery: Delivery::UntilAnswered,
-        expires: PUBLISHED_WITHIN,
+        expires,
         timeout: None,
         by: by.to_owned(),
         annotations: String::new(),
@@ -42,14 +55,14 @@ fn invoke(id: Name, command: Name, parameters: &Members, by: &str) -> Request {
 }
 
 impl Executions {
-    /// Sends a command of a device's profile, and returns when it is published.
+    /// Sends a command of a device's profile. Returns when it is published, or is queued for the device's site.
     pub async fn order(
         &self,
         device: &DeviceId,
         command: &str,
         parameters: &Members,
         by: &str,
-    ) -> Result<Result<Published, Rejection>, Refused> {
+    ) -> Result<Result<(Published, Execution), Rejection>, Refused> {
         let (router, client) = (&self.0, ClientId::from(device.clone()));
         let Some(view) = router.device(device).await? else {
             return Ok(Err(
@@ -74,14 +87,19 @@ impl Executions {
                 Code::InvalidRequest.because("the command name is not valid")
             ));
         };
-        let (mut request, began) = (invoke(id.clone(), command, parameters, by), Instant::now());
+        let expires = view
+            .record
+            .remote_site()
+            .map_or(PUBLISHED_WITHIN, |_| COMMAND_RETENTION);
+        let mut request = invoke_within(expires, id.clone(), command, parameters, by);
+        let began = Instant::now();
         loop {
             let execution = match self.request(&client, request).await? {
                 Ok(mut reply) => reply.executions.pop().ok_or(Refused::Unknown)?,
                 Err(rejection) => return Ok(Err(rejection)),
             };
             if let Some(published) = execution.published() {
-                return Ok(Ok(published));
+                return Ok(Ok((published, execution)));
             }
             if !execution.status.is_open() {
                 let why = execution

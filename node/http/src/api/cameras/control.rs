@@ -49,7 +49,7 @@ pub(super) struct ModePath {
     mode: String,
 }
 
-/// A command that was published.
+/// A command that was published, or that waits for the camera's site.
 #[derive(Serialize, ToSchema)]
 struct CameraCommand {
     /// Always `true`.
@@ -58,6 +58,12 @@ struct CameraCommand {
     topic: String,
     /// A human-readable message.
     message: String,
+    /// The edge site that has yet to send the command to the camera.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pending_site: Option<String>,
+    /// With `pending_site`: the ID under which `/api/v1/devices/{id}/commands` shows the result.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    execution: Option<String>,
 }
 
 /// The settings that Umbel sends to a camera.
@@ -202,12 +208,13 @@ async fn order(
             .await
     };
     let ordered = ordered.await.map_err(|refused| ours(refused.into()))?;
-    let published =
+    let (published, execution) =
         ordered.map_err(|why| Problem::new(Kind::InvalidRequest).with_detail(why.message))?;
     let name = camera::name(id.as_str(), &camera.record.attributes);
+    let pending_site = execution.site().map(str::to_owned);
     let message = match (camera.record.presence == Presence::Online, command) {
-        _ if camera.record.evidence == umbel_core::device::Evidence::Site => {
-            format!("{name} gets its {command} after the next exchange with its site")
+        _ if pending_site.is_some() => {
+            format!("The {command} command for {name} waits for the next exchange with its site")
         },
         (true, "reboot") => format!("{name} was told to reboot"),
         (true, _) => format!("{name} was sent its {command}"),
@@ -218,6 +225,8 @@ async fn order(
         success: true,
         topic: published.topic,
         message,
+        execution: pending_site.as_ref().map(|_| execution.name.to_string()),
+        pending_site,
     };
     Ok((
         Extension(About(id)),

@@ -1,0 +1,216 @@
+//! Commands that the cloud sends to the devices of a site. The rules are in [`umbel_core::execution`].
+
+use futures_util::future::try_join_all;
+use umbel_actors::{
+    Executions, Refused,
+    remote::executions::{Listing, Of, SiteListing},
+};
+use umbel_core::{
+    execution::{Execution, Rejection, Request, SiteCommand, SiteReport},
+    ids::ClientId,
+    time::Timestamp,
+};
+use umbel_http::sites::LinkError;
+
+use super::{
+    Sites,
+    dialer::Dialer,
+    wire::{BATCH_BYTES, Call, Reply, unfitting},
+};
+
+/// The most devices in one reply.
+const DEVICES_MAX: usize = 128;
+
+/// The state of the cloud's commands after an exchange.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Commands {
+    /// The cloud did not list them. Release 0.2 cannot.
+    Unknown,
+    /// All have finished.
+    Finished,
+    /// Some are open, and none has a new status.
+    Waiting,
+    /// Some are open, and a status has changed.
+    Moving,
+}
+
+impl Commands {
+    pub(super) const fn are_open(self) -> bool {
+        matches!(self, Self::Waiting | Self::Moving)
+    }
+}
+
+impl Sites {
+    /// In the cloud: whether a site has yet to confirm a command or a cancellation.
+    pub(super) async fn has_new_commands(&self, site: &str) -> Result<bool, LinkError> {
+        let listing = SiteListing {
+            site: site.to_owned(),
+            is_only_unconfirmed: true,
+            after: None,
+            limit: 1,
+        };
+        let executions = self.desk.router.executions()?;
+        Ok(!executions.devices_of_site(listing).await?.is_empty())
+    }
+
+    /// In the cloud: the open commands of the devices after `after`. An empty page is the last.
+    pub(super) async fn list_commands(
+        &self,
+        site: &str,
+        mut after: Option<ClientId>,
+    ) -> Result<Reply, LinkError> {
+        let executions = self.desk.router.executions()?;
+        loop {
+            let listing = SiteListing {
+                site: site.to_owned(),
+                is_only_unconfirmed: false,
+                after: after.take(),
+                limit: DEVICES_MAX,
+            };
+            let mut devices = executions.devices_of_site(listing).await?;
+            let fetch = |device| executions.request(device, Request::FetchForSite(site.to_owned()));
+            let (mut page, mut bytes) = (Vec::new(), 0);
+            for reply in try_join_all(devices.iter().map(fetch)).await? {
+                let open = reply.map_err(|why| LinkError::Conflict(why.message))?;
+                for execution in &open.executions {
+                    let command = SiteCommand::new(execution, self.now());
+                    bytes += command.as_ref().map_or(0, SiteCommand::weight);
+                    page.extend(command);
+                }
+                if bytes >= BATCH_BYTES as usize {
+                    break;
+                }
+            }
+            after = devices.pop();
+            if !page.is_empty() || after.is_none() {
+                return Ok(Reply::Commands(page));
+            }
+        }
+    }
+
+    /// In the cloud: stores the statuses that a site reports.
+    pub(super) async fn adopt_reports(
+        &self,
+        site: &str,
+        reports: Vec<SiteReport>,
+    ) -> Result<Reply, LinkError> {
+        let executions = &self.desk.router.executions()?;
+        let adopted = reports.into_iter().map(|report| async move {
+            let device = report.key.device.clone();
+            executions.report_of_site(&device, site, report).await
+        });
+        try_join_all(adopted).await?;
+        Ok(Reply::Reported)
+    }
+
+    /// At the site: starts or cancels the cloud's commands, and reports each new status.
+    pub(super) async fn run_commands(&self, dialer: &Dialer) -> Result<Commands, LinkError> {
+        let executions = self.desk.router.executions()?;
+        let (mut after, mut is_open, mut has_moved) = (None, false, false);
+        loop {
+            let asked_at = self.now();
+            let page = match dialer.call(&Call::Commands(after.clone())).await {
+                Ok(Reply::Commands(page)) => page,
+                Ok(_) => return Err(unfitting()),
+                // A cloud of release 0.2 rejects this call. After any other failure, the commands stay pending there.
+                Err(_) if after.is_none() => return Ok(Commands::Unknown),
+                Err(why) => return Err(why),
+            };
+            let Some(last) = page.last() else {
+                return Ok(match (is_open, has_moved) {
+                    (false, _) => Commands::Finished,
+                    (true, false) => Commands::Waiting,
+                    (true, true) => Commands::Moving,
+                });
+            };
+            after = Some(last.key.device.clone());
+            let by_device = page.chunk_by(|one, next| one.key.device == next.key.device);
+            let run = by_device.map(|commands| self.run_in_order(&executions, commands, asked_at));
+            let reports = try_join_all(run.collect::<Vec<_>>()).await?;
+            let reports: Vec<_> = reports.into_iter().flatten().collect();
+            is_open |= reports.len() < page.len() || reports.iter().any(SiteReport::is_open);
+            has_moved |= !reports.is_empty();
+            send_reports(dialer, reports).await?;
+        }
+    }
+
+    async fn run_in_order(
+        &self,
+        executions: &Executions,
+        commands: &[SiteCommand],
+        asked_at: Timestamp,
+    ) -> Result<Vec<SiteReport>, Refused> {
+        let mut reports = Vec::new();
+        for command in commands {
+            let device = &command.key.device;
+            if let Some(skipped) = superseded(executions, command, asked_at).await? {
+                reports.push(skipped);
+                continue;
+            }
+            let mut outcome = ask(executions, device, command.request()).await?;
+            if let Ok(local) = &outcome
+                && let Some(cancel) = command.cancellation(local)
+                && let Ok(canceled) = ask(executions, device, cancel).await?
+            {
+                outcome = Ok(canceled);
+            }
+            reports.extend(command.report(outcome));
+        }
+        Ok(reports)
+    }
+}
+
+async fn superseded(
+    executions: &Executions,
+    command: &SiteCommand,
+    asked_at: Timestamp,
+) -> Result<Option<SiteReport>, Refused> {
+    let Some(name) = command.new_state() else {
+        return Ok(None);
+    };
+    let mut listing = Listing {
+        of: Of::CommandsOf(command.key.device.clone()),
+        statuses: Vec::new(),
+        command: Some(name.clone()),
+        among: None,
+        after: None,
+        limit: usize::MAX,
+    };
+    let mut same_name = Vec::new();
+    loop {
+        let page = executions.list(listing.clone()).await?;
+        same_name.extend(page.executions);
+        listing.after = page.next;
+        if listing.after.is_none() {
+            return Ok(command.superseded(&same_name, asked_at));
+        }
+    }
+}
+
+async fn ask(
+    executions: &Executions,
+    device: &ClientId,
+    request: Request,
+) -> Result<Result<Execution, Rejection>, Refused> {
+    match executions.request(device, request).await? {
+        Ok(mut reply) => reply.executions.pop().map(Ok).ok_or(Refused::Unknown),
+        Err(rejection) => Ok(Err(rejection)),
+    }
+}
+
+/// Sends reports in calls that fit the body limit of a request.
+async fn send_reports(dialer: &Dialer, mut reports: Vec<SiteReport>) -> Result<(), LinkError> {
+    while !reports.is_empty() {
+        let mut bytes = 0;
+        let fitting = reports.iter().take_while(|report| {
+            bytes += report.weight();
+            bytes <= BATCH_BYTES as usize
+        });
+        let count = fitting.count().max(1);
+        let call = Call::Report(reports.drain(..count).collect());
+        if dialer.call(&call).await? != Reply::Reported {
+            return Err(unfitting());
+        }
+    }
+    Ok(())
+}
