@@ -225,6 +225,10 @@ impl SessionDriver for Session {
         Self::wants_input(self)
     }
 
+    fn on_read(&mut self) {
+        self.forget_confirmation();
+    }
+
     fn client(&self) -> &str {
         Self::client(self).as_str()
     }

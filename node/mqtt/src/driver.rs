@@ -38,6 +38,9 @@ pub trait SessionDriver: Send + Unpin + Sized + 'static {
     /// False while so much of this client is unfinished that reading on would only fill memory.
     fn wants_input(&self) -> bool;
 
+    /// Called after each read from the socket, before its packets are handled.
+    fn on_read(&mut self) {}
+
     /// Whose connection it is, for logs.
     fn client(&self) -> &str;
 

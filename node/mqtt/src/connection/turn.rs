@@ -214,6 +214,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             return Poll::Ready(Err(Close::silent(end_of(received.err().as_ref()))));
         }
         self.edge.counters.bytes_in.increment(bytes.len() as u64);
+        self.session.on_read();
         if self.partial.is_empty() {
             let used = self.consume(bytes, now, budget)?;
             self.keep_partial(bytes.get(used..).unwrap_or_default(), now);

@@ -1,4 +1,7 @@
 //! A PUBLISH that waits until this node's catalog is current. The session reads nothing meanwhile, which keeps the order.
+//!
+//! One confirmation covers all packets that the connection had read before the wait. If each waited for its own, a node with slow
+//! renewals would process one message per round trip, and a PINGREQ behind them would time out.
 
 use std::{
     fmt,
@@ -24,7 +27,8 @@ const POLL_EVERY: Duration = Duration::from_millis(250);
 const STALE: &str = "this node cannot confirm that its catalog is current: connect to another node";
 
 pub(super) struct Held {
-    publish: Publish,
+    /// `None` from the confirmation until the next read.
+    publish: Option<Publish>,
     /// Locked only to make the session `Sync`.
     is_current: parking_lot::Mutex<BoxFuture<'static, bool>>,
 }
@@ -36,18 +40,32 @@ impl fmt::Debug for Held {
 }
 
 impl Session {
+    pub(super) fn is_holding(&self) -> bool {
+        self.held
+            .as_ref()
+            .is_some_and(|held| held.publish.is_some())
+    }
+
+    /// Ends the confirmation of earlier packets, because new bytes have arrived.
+    pub(crate) fn forget_confirmation(&mut self) {
+        if !self.is_holding() {
+            self.held = None;
+        }
+    }
+
     pub(super) fn publish_or_hold(
         &mut self,
         publish: Publish,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
-        let Some(lease) = self.broker.common.expired_lease() else {
+        let is_confirmed = self.held.is_some() && !self.is_holding();
+        let Some(lease) = self.broker.common.expired_lease().filter(|_| !is_confirmed) else {
             return self.on_publish(publish, out);
         };
         // MQTT 3.1.1 can reject a message only by closing the connection, so it waits longer.
         let is_patient = !self.speaks_v5() && publish.qos > Qos::AtMostOnce;
         self.held = Some(Box::new(Held {
-            publish,
+            publish: Some(publish),
             is_current: parking_lot::Mutex::new(Box::pin(confirm(lease, is_patient))),
         }));
         Ok(())
@@ -59,20 +77,24 @@ impl Session {
         cx: &mut Context<'_>,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
-        let held = self.held.as_mut().filter(|_| !out.is_full());
+        let held = self
+            .held
+            .as_mut()
+            .filter(|held| held.publish.is_some() && !out.is_full());
         let polled = held.map(|held| held.is_current.get_mut().as_mut().poll(cx));
         let Some(Poll::Ready(is_current)) = polled else {
             return Ok(());
         };
-        let Some(held) = self.held.take() else {
+        let Some(publish) = self.held.as_mut().and_then(|held| held.publish.take()) else {
             return Ok(());
         };
         // The connection has to read again, also if there is nothing to answer.
         cx.waker().wake_by_ref();
         if is_current {
-            return self.on_publish(held.publish, out);
+            return self.on_publish(publish, out);
         }
-        let publish = self.resolve_alias(held.publish)?;
+        self.held = None;
+        let publish = self.resolve_alias(publish)?;
         if self.is_known(&publish)? {
             return self.answer_again(&publish, out);
         }

@@ -181,7 +181,7 @@ impl Session {
     /// they would be sent away for it each time. And reading does not wait for *their* part of QoS 2, because PUBREL comes
     /// behind what is not read.
     pub fn wants_input(&self) -> bool {
-        self.held.is_none()
+        !self.is_holding()
             && self.pace.has_room()
             && self.replies.len() < usize::from(self.broker.config().receive_maximum.max(1)) * 2
     }

@@ -1,10 +1,21 @@
 //! A client library of other people against listener, driver, session, broker and fleet together.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use rumqttc::{
     AsyncClient, Event, EventLoop, Incoming, MqttOptions, QoS,
     v5::{self, mqttbytes::v5::Packet as PacketV5},
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
 };
 use umbel_actors::{
     Config as FleetConfig, FleetRouter, LocalFleet, Rounds, Running, Timing,
@@ -24,7 +35,7 @@ use super::world::TestClock;
 use crate::{
     admission::BrokerAdmission,
     authenticate::{AuthError, Authenticator, Credentials, Identity},
-    broker::{Broker, Config},
+    broker::{Broker, CatalogLease, Config},
     edge::Edge,
     limits::Limits,
     listener::{ListenerConfig, Listeners, Wire},
@@ -149,6 +160,40 @@ async fn until_five<T>(events: &mut v5::EventLoop, seen: impl Fn(&PacketV5) -> O
     tokio::time::timeout(PATIENCE, turning)
         .await
         .expect("seen in time")
+}
+
+/// A lease whose renewals arrive after they have expired. It counts the waits.
+#[derive(Default)]
+struct SlowLease(AtomicUsize);
+
+impl CatalogLease for SlowLease {
+    fn is_current(&self) -> bool {
+        false
+    }
+
+    fn confirm(&self) -> BoxFuture<'_, bool> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Box::pin(std::future::ready(true))
+    }
+}
+
+#[tokio::test]
+async fn messages_that_arrive_together_wait_for_one_confirmation_of_the_catalog() {
+    const CONNECT: &[u8] = b"\x10\x0d\0\x04MQTT\x04\x02\0\x3c\0\x01d";
+    const PUBLISH: &[u8] = b"\x30\x04\0\x01tx";
+    const PINGREQ: &[u8] = b"\xc0\0";
+    let (node, lease) = (Node::start().await, Arc::new(SlowLease::default()));
+    node.broker.require(Arc::clone(&lease) as _);
+    let mut stream = TcpStream::connect(node.address).await.expect("connects");
+    stream.write_all(CONNECT).await.expect("sent");
+    assert_eq!(stream.read_u32().await.expect("CONNACK"), 0x2002_0000);
+    for waits in 1..=2 {
+        let burst = [PUBLISH, PUBLISH, PUBLISH, PINGREQ].concat();
+        stream.write_all(&burst).await.expect("sent");
+        let answer = tokio::time::timeout(PATIENCE, stream.read_u16()).await;
+        assert_eq!(answer.expect("in time").expect("PINGRESP"), 0xd000);
+        assert_eq!(lease.0.load(Ordering::Relaxed), waits);
+    }
 }
 
 #[tokio::test]
