@@ -46,7 +46,7 @@ const LEASE: Duration = Duration::from_secs(1);
 const RENEW_EVERY: Duration = Duration::from_millis(250);
 /// How long the node waits for the presumed leader before it asks all nodes, and for more answers after the first usable one.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(250);
-/// Timeout for asking all nodes, and for adopting what they report.
+/// How long the node waits for a usable answer after an unusable one, and for adopting what the answers report.
 const LONG_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long requests wait after the lease has expired. Later requests fail at once.
 const GRACE: Duration = Duration::from_secs(5);
@@ -238,16 +238,20 @@ async fn survey(inner: &Arc<Inner>) -> Option<Progress> {
     }
     let peers = inner.nodes.peers().into_iter();
     let peers = peers.filter(|peer| peer.reach == Reach::Connected);
-    let mut answers: FuturesUnordered<_> = peers
-        .map(|peer| ask(inner, peer.node, LONG_TIMEOUT))
-        .collect();
-    let mut deadline = Instant::now() + LONG_TIMEOUT;
+    // A late answer still releases the requests that waited for it, so an overloaded node waits as long as they do.
+    let mut answers: FuturesUnordered<_> = peers.map(|peer| ask(inner, peer.node, GRACE)).collect();
+    let mut deadline = Instant::now() + GRACE;
     while !all.leads_meta
         && let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await
     {
         all = answer.map_or(all, |answer| all.merge(answer));
-        if answer.is_some() && all.leads_shard {
-            deadline = deadline.min(Instant::now() + SHORT_TIMEOUT);
+        if answer.is_some() {
+            let rest = if all.leads_shard {
+                SHORT_TIMEOUT
+            } else {
+                LONG_TIMEOUT
+            };
+            deadline = deadline.min(Instant::now() + rest);
         }
     }
     Some(all)
