@@ -31,6 +31,16 @@ fn connect(node: &Node, device: &str) -> Session {
     session
 }
 
+/// Connects a device, and waits until queries find it online. A CONNACK does not wait for that.
+fn online(node: &Node, device: &str) -> Session {
+    let session = connect(node, device);
+    eventually(format!("{device} is online"), || {
+        let page = node.get("/api/v1/devices?q=state:online");
+        (page["items"][0]["id"] == device).then_some(())
+    });
+    session
+}
+
 /// Waits until the execution on a device has a status.
 fn reaches(node: &Node, rollout: &str, device: &str, status: &str) -> Value {
     eventually(format!("{rollout} is {status} on {device}"), || {
@@ -72,7 +82,7 @@ fn a_canceled_or_expired_change_is_withdrawn_from_an_absent_device() {
     start(
         &node,
         "night",
-        &json!({"targets": targets, "action": action, "expires": "1s"}),
+        &json!({"targets": targets, "action": action, "expires": "3s"}),
     );
     reaches(&node, "night", "pump", "expired");
     assert_eq!(
@@ -84,7 +94,7 @@ fn a_canceled_or_expired_change_is_withdrawn_from_an_absent_device() {
 #[test]
 fn a_rollback_restores_the_reported_value_of_a_device_that_clears_desired() {
     let node = Node::start();
-    let mut lamp = connect(&node, "lamp");
+    let mut lamp = online(&node, "lamp");
     let mut report = |state: &str| {
         lamp.publish(
             "$aws/things/lamp/shadow/update",
@@ -122,7 +132,7 @@ fn online_devices_are_the_canaries_and_absent_ones_can_be_skipped() {
     for number in 0..12 {
         put(&node, &format!("devices/spare-{number}"), &json!({}));
     }
-    let mut meter = connect(&node, "meter");
+    let mut meter = online(&node, "meter");
     let stages = json!([{"size": 1}, {"size": "100%"}]);
     start(
         &node,
