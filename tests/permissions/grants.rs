@@ -1,6 +1,7 @@
 //! A caller can cause a grant only if the caller holds it.
 
 use serde_json::{Value, json};
+use umbel_tests::eventually;
 
 use super::fleet::{Fleet, policy, registration};
 
@@ -198,6 +199,10 @@ fn provisioning_permission_does_not_take_over_a_device_in_service() {
     let station = fleet.token_for("station", &["devices"]);
     fleet.enrol(&station, "new-lamp").unwrap();
     fleet.connect("plant-door").disconnect();
+    eventually("the connect is recorded", || {
+        let device = fleet.get(&fleet.admin, "devices/plant-door").json();
+        (device["state"] == "offline").then_some(())
+    });
     assert_eq!(fleet.enrol(&station, "plant-door").unwrap_err(), 403);
     let deleted = fleet.ask(
         &station,
