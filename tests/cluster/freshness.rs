@@ -29,15 +29,31 @@ fn key(node: &Member) -> String {
 
 /// Repeats a request of the node's administrator until it succeeds.
 fn change(node: &Member, request: (&str, &str), body: &Value) -> Answer {
+    // An attempt that timed out may have taken effect.
+    let is_done =
+        |answer: &Answer| answer.status < 300 || request.0 == "DELETE" && answer.status == 404;
     eventually(request.1, || {
-        Some(call(node, &key(node), request, body)).filter(|answer| answer.status < 300)
+        Some(call(node, &key(node), request, body)).filter(is_done)
     })
 }
 
-fn token(node: &Member) -> String {
-    let spec = json!({ "spec": { "user": "admin" } });
-    let made = change(node, ("PUT", "tokens/script"), &spec).json();
-    made["token"].as_str().unwrap().to_owned()
+/// Creates a token, and waits until every node accepts it.
+fn token(cluster: &Cluster) -> String {
+    let (node, spec) = (cluster.node(0), json!({ "spec": { "user": "admin" } }));
+    let token = eventually("the response has the secret", || {
+        let made = change(node, ("PUT", "tokens/script"), &spec).json();
+        if made["token"].is_null() {
+            change(node, ("DELETE", "tokens/script"), &json!({}));
+        }
+        made["token"].as_str().map(str::to_owned)
+    });
+    for node in cluster.running() {
+        eventually("the node accepts the token", || {
+            let status = call(node, &token, ("GET", "sites"), &json!({})).status;
+            (status == 200).then_some(())
+        });
+    }
+    token
 }
 
 fn pass(span: Duration) {
@@ -61,11 +77,7 @@ fn a_resumed_node_rejects_what_was_revoked_during_its_pause_and_feeds_a_new_sink
     let [ca, pem, private] = ["ca.pem", "stolen.pem", "stolen.key"].map(|name| folder.join(name));
     let certificate = json!({ "pem": fs::read_to_string(&pem).unwrap() });
     let id = change(awake, ("POST", "certificates"), &certificate).json()["id"].clone();
-    let token = token(awake);
-    assert_eq!(
-        call(paused, &token, ("GET", "sites"), &json!({})).status,
-        200
-    );
+    let token = token(&cluster);
     let mut app = paused.connect(Session::new(&cluster.name_at(0, "app")));
 
     paused.pause();
@@ -97,7 +109,7 @@ fn a_resumed_node_rejects_what_was_revoked_during_its_pause_and_feeds_a_new_sink
 #[test]
 fn a_node_without_quorum_rejects_tokens_and_messages_but_can_be_diagnosed() {
     let mut cluster = Cluster::start();
-    let token = token(cluster.node(0));
+    let token = token(&cluster);
     let mut app = cluster.node(0).connect(Session::new("app"));
     cluster.node_mut(1).kill();
     cluster.node_mut(2).kill();
@@ -135,8 +147,8 @@ fn devices_connect_while_only_the_meta_group_has_no_leader() {
         cluster.join(n, &token);
         cluster.node_mut(n).start();
     }
-    let token = token(cluster.node(0));
     cluster.settled();
+    let token = token(&cluster);
     cluster.node_mut(0).kill();
     let node = cluster.node(1);
     let write = call(

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{Read as _, Write as _},
+    io::{self, Read, Write as _},
     net::{SocketAddr, TcpStream},
     path::{Path, PathBuf},
     sync::Arc,
@@ -103,6 +103,21 @@ impl Https {
     }
 }
 
+/// Reads without writing. The stream of rustls first sends what is pending, which fails after an early rejection.
+impl Read for Exchange {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        let StreamOwned { conn, sock } = &mut self.stream;
+        loop {
+            match conn.reader().read(bytes) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {},
+                done => return done,
+            }
+            conn.read_tls(sock)?;
+            conn.process_new_packets().map_err(io::Error::other)?;
+        }
+    }
+}
+
 impl Exchange {
     /// Sends more of the body. The server may have answered and closed the connection already.
     pub fn send(&mut self, bytes: &[u8]) {
@@ -112,7 +127,7 @@ impl Exchange {
     /// Waits for the status of the response.
     pub fn status(&mut self) -> u16 {
         let mut start = [0; "HTTP/1.0 200".len()];
-        self.stream.read_exact(&mut start).unwrap();
+        self.read_exact(&mut start).unwrap();
         self.received.extend(start);
         String::from_utf8_lossy(&start[9..]).parse().unwrap()
     }
@@ -120,7 +135,7 @@ impl Exchange {
     /// Reads the response to its end. Panics if the server keeps it open.
     pub fn finish(mut self) -> Answer {
         let (began, mut chunk) = (std::time::Instant::now(), [0; 4096]);
-        while let Ok(count @ 1..) = self.stream.read(&mut chunk) {
+        while let Ok(count @ 1..) = self.read(&mut chunk) {
             self.received.extend(&chunk[..count]);
             assert!(began.elapsed() < PATIENCE, "the response does not end");
         }

@@ -47,6 +47,10 @@ fn streams_and_uploads_end_with_their_token_session_or_user() {
     let ends_with = |caller: &Https, withdraw: &dyn Fn() -> Value| {
         let (open, running) = (streams(caller), upload(&node, caller));
         let answer = withdraw();
+        // The node adopts a change shortly after it has acknowledged it.
+        umbel_tests::eventually("the node rejects the credential", || {
+            (caller.call("GET", "devices/cam", NONE).status == 401).then_some(())
+        });
         is_rejected(running, &admin);
         for stream in open {
             stream.finish();
