@@ -79,6 +79,8 @@ pub struct Catalog {
     needed_by: SharedMap<(Key, Option<Key>), ()>,
     /// The groups that have a query.
     pub(super) dynamic_groups: Resources,
+    /// Pairs of a parent group, which may be missing, and its child. `None` is never stored: it is where a lookup starts.
+    children: SharedMap<(Name, Option<Name>), ()>,
     /// The type and the site of each configuration.
     pub(super) reaches: SharedMap<Name, Reach>,
     resources: usize,
@@ -175,6 +177,10 @@ impl Catalog {
             let group = Group::of(resource);
             let has_policies = !group.policies.is_empty();
             count(&mut self.groups_with_policies, has_policies.into());
+            if let Some(parent) = &group.parent {
+                let pair = (parent.clone(), Some(name.clone()));
+                self.children.set(&pair, is_added.then_some(()));
+            }
             let is_dynamic = is_added && group.query.is_some();
             self.dynamic_groups
                 .set(name, is_dynamic.then(|| Arc::clone(resource)));
@@ -182,6 +188,14 @@ impl Catalog {
             let reach = is_added.then(|| configuration::reach(&resource.members()));
             self.reaches.set(name, reach);
         }
+    }
+
+    /// The groups whose parent is this group.
+    pub(super) fn children_of(&self, group: &Name) -> Vec<Name> {
+        let start = (group.clone(), None);
+        let pairs = self.children.after(Some(&start));
+        let pairs = pairs.take_while(|((parent, _), ())| parent == group);
+        pairs.filter_map(|((_, child), ())| child.clone()).collect()
     }
 
     /// The resources that are invalid without this one.

@@ -1,5 +1,7 @@
 //! A group: devices that belong together, because somebody says so or because they match a query.
 
+use std::collections::BTreeSet;
+
 use super::{
     copy::{Catalog, Resource},
     kind::{Kind, Name},
@@ -150,13 +152,15 @@ impl Catalog {
 
     /// The groups whose parent is this one, with all that are below them if `is_deep`.
     pub fn below(&self, group: &Name, is_deep: bool) -> Vec<Name> {
-        // Most groups have no parent, and reading them all would take long.
-        let all = self.list(Kind::Group, None);
-        let all = all.filter(|(_, one)| one.spec.contains("\"parent\":"));
-        let below = all.filter(|(name, _)| {
-            let above = self.above(name);
-            above.first() == Some(group) || is_deep && above.contains(group)
-        });
-        below.map(|(name, _)| name.clone()).collect()
+        let levels = if is_deep { LEVELS_MAX } else { 1 };
+        let (mut found, mut level) = (BTreeSet::new(), vec![group.clone()]);
+        for _ in 0..levels {
+            level = level
+                .iter()
+                .flat_map(|parent| self.children_of(parent))
+                .collect();
+            found.extend(level.iter().cloned());
+        }
+        found.into_iter().collect()
     }
 }

@@ -4,11 +4,14 @@
 //! was taken over. Rows are read one by one while others may be written: what was read too early is read again, because its
 //! change is noted behind.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
-use umbel_core::catalog::{Catalog, Change, Kind, Name, Outcome};
+use umbel_core::{
+    catalog::{Catalog, Change, Kind, Name, Outcome},
+    cluster::RequestId,
+};
 use umbel_storage::Ledger;
 
 use super::{
@@ -38,23 +41,35 @@ pub(super) struct Known {
     /// The last change.
     pub(super) revision: u64,
     notes: BTreeMap<u64, Note>,
+    /// The request and the revision of each note. Every change is looked up here, to detect a retry.
+    requests: BTreeSet<(RequestId, u64)>,
 }
 
 impl Known {
     /// What came of a change that was asked for before.
     pub(super) fn remembered(&self, request: &CatalogRequest) -> Option<Outcome> {
         let Change { kind, name, .. } = &request.change;
-        let mut newest_first = self.notes.values().rev();
+        let own = self
+            .requests
+            .range((request.id, 0)..=(request.id, u64::MAX));
+        let mut newest_first = own
+            .rev()
+            .filter_map(|(_, revision)| self.notes.get(revision));
         // What went with it has a note of its own.
-        let is_it =
-            |note: &&Note| note.request == request.id && note.kind == *kind && note.name == *name;
+        let is_it = |note: &&Note| note.kind == *kind && note.name == *name;
         Some(newest_first.find(is_it)?.outcome)
     }
 
     fn note(&mut self, revision: u64, note: Note) {
-        self.notes.insert(revision, note);
-        while self.notes.len() as u64 > NOTES_MAX {
-            self.notes.pop_first();
+        let request = note.request;
+        if let Some(replaced) = self.notes.insert(revision, note) {
+            self.requests.remove(&(replaced.request, revision));
+        }
+        self.requests.insert((request, revision));
+        if self.notes.len() as u64 > NOTES_MAX
+            && let Some((oldest, dropped)) = self.notes.pop_first()
+        {
+            self.requests.remove(&(dropped.request, oldest));
         }
     }
 }
@@ -137,5 +152,43 @@ impl Copy {
             *self.known.write() = known;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use umbel_core::catalog::{Conditions, Verb};
+
+    use super::*;
+
+    #[test]
+    fn a_retry_gets_the_outcome_of_its_own_resource_until_the_note_is_dropped() {
+        let note = |request: u64, kind, revision| Note {
+            request: RequestId(request.into()),
+            kind,
+            name: Name::parse("anna").unwrap(),
+            outcome: Outcome::Deleted(revision),
+        };
+        let retry = CatalogRequest {
+            id: RequestId(1),
+            change: Change {
+                kind: Kind::User,
+                name: Name::parse("anna").unwrap(),
+                verb: Verb::Delete,
+                conditions: Conditions::default(),
+                by: "test".to_owned(),
+            },
+        };
+        let mut known = Known::default();
+        known.note(1, note(1, Kind::User, 1));
+        known.note(2, note(1, Kind::Token, 2));
+        for revision in 3..=NOTES_MAX {
+            known.note(revision, note(revision, Kind::User, revision));
+        }
+        assert_eq!(known.remembered(&retry), Some(Outcome::Deleted(1)));
+        let next = NOTES_MAX + 1;
+        known.note(next, note(next, Kind::User, next));
+        assert_eq!(known.remembered(&retry), None);
+        assert_eq!(known.requests.len(), known.notes.len());
     }
 }

@@ -154,3 +154,18 @@ fn a_right_for_a_group_follows_its_query() {
     let asked = world.catalog.asked(&query).unwrap();
     assert!(asked.as_str().contains("type:lamp"), "{asked}");
 }
+
+#[test]
+fn a_moved_or_deleted_group_is_no_longer_below_its_old_parent() {
+    let mut world = World::default();
+    for (group, parent) in [("floor", "east"), ("a-room", "floor"), ("hall", "east-2")] {
+        world.put(Kind::Group, group, &below(parent)).unwrap();
+    }
+    world.put(Kind::Group, "floor", &below("west")).unwrap();
+    assert!(world.catalog.below(&name("east"), true).is_empty());
+    let moved = world.catalog.below(&name("west"), true);
+    assert_eq!(moved, [name("a-room"), name("floor")]);
+    let delete = change(Kind::Group, "a-room", Verb::Delete);
+    world.decide(&delete).unwrap();
+    assert_eq!(world.catalog.below(&name("west"), true), [name("floor")]);
+}
