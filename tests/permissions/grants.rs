@@ -238,3 +238,32 @@ fn a_caller_cannot_move_a_device_into_the_scope_of_another_of_its_roles() {
     assert_eq!(patch(br#"{"site":"hq"}"#), 403);
     assert_eq!(patch(br#"{"site":"depot"}"#), 200);
 }
+
+#[test]
+fn only_a_fleet_wide_caller_lifts_a_deny_through_a_group_a_role_or_a_rollout() {
+    let fleet = Fleet::start();
+    fleet.define("groups/cell", &json!({"parent": "banned"}));
+    fleet.define("roles/muted", &json!({"policy": "nothing"}));
+    let kinds = ["groups", "roles", "rollouts", "devices", "certificates"];
+    let clerk = fleet.token_for("clerk", &kinds);
+    let put = |path: &str, spec: Value| {
+        let answer = fleet.ask(&clerk, "PUT", path, &json!({"spec": spec}));
+        answer.status
+    };
+    for path in ["groups/cell", "groups/banned", "roles/muted"] {
+        assert_eq!(put(path, json!({})), 403, "{path}");
+        let forced = format!("{path}?force=true");
+        let deleted = fleet.ask(&clerk, "DELETE", &forced, &Value::Null);
+        assert_eq!(deleted.status, 403, "{path}");
+    }
+    let rollout =
+        |edit: Value| json!({"draft": true, "targets": {"query": "*"}, "action": {"edit": edit}});
+    assert_eq!(
+        put("rollouts/free", rollout(json!({"groups": ["other"]}))),
+        403
+    );
+    assert_eq!(put("rollouts/move", rollout(json!({"site": "hq"}))), 201);
+    let described = json!({"policies": ["nothing"], "description": "Locked out"});
+    assert_eq!(put("groups/banned", described), 200);
+    fleet.define("groups/banned", &json!({}));
+}

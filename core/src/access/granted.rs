@@ -6,7 +6,8 @@ use super::{
 };
 use crate::{
     catalog::{
-        Catalog, Change, Kind, Name, Resource, Revise, Template, Verb, Versions, members, merged,
+        Catalog, Change, Group, Kind, Name, Resource, Revise, Template, Verb, Versions, members,
+        merged,
     },
     json::{Json, Members},
     policy::Holder,
@@ -19,15 +20,37 @@ impl Rights {
         let (before, after) = specs(catalog, change);
         let given = |spec| given(catalog, change.kind, spec);
         let rights = given(&before).and(given(&after));
+        let mut removed = Vec::new();
         if change.kind == Kind::Policy {
-            rights.and(Self::of_removed(
-                catalog,
-                std::slice::from_ref(&change.name),
-            ))
-        } else {
-            rights
+            removed.push(change.name.clone());
+        } else if matches!(change.kind, Kind::Group | Kind::Role) {
+            let kept = policies_in(catalog, &after);
+            removed = policies_in(catalog, &before);
+            removed.retain(|policy| !kept.contains(policy));
         }
+        rights.and(Self::of_removed(catalog, &removed))
     }
+}
+
+/// The policies that the spec of a group or a role names or inherits.
+fn policies_in(catalog: &Catalog, spec: &Members) -> Vec<Name> {
+    let mut policies = [names(spec, "policies"), names(spec, "policy")].concat();
+    for parent in names(spec, "parent") {
+        policies.extend(catalog.policies_of_group(&parent));
+    }
+    policies
+}
+
+/// A rollout that replaces the groups of its devices can take them out of any group.
+fn by_regrouping(catalog: &Catalog, rollout: &Members) -> Rights {
+    let Some(edit) = edit(rollout).filter(|edit| edit.get("groups").is_some()) else {
+        return Rights::none();
+    };
+    let groups = catalog.list(Kind::Group, None);
+    let left: Vec<_> = groups
+        .flat_map(|(_, group)| Group::of(group).policies)
+        .collect();
+    by_groups(catalog, &names(edit, "groups"), Vec::new()).and(Rights::of_removed(catalog, &left))
 }
 
 /// The spec before and after a change. A malformed spec counts as empty, because the catalog rejects it.
@@ -94,11 +117,7 @@ fn given(catalog: &Catalog, kind: Kind, spec: &Members) -> Rights {
         },
         Kind::Token => by_token(catalog, spec),
         Kind::Sink => used_by_sink(spec),
-        Kind::Rollout => {
-            let groups = edit(spec).map(|edit| names(edit, "groups"));
-            let by_groups = by_groups(catalog, &groups.unwrap_or_default(), Vec::new());
-            used_by_rollout(spec).and(by_groups)
-        },
+        Kind::Rollout => used_by_rollout(spec).and(by_regrouping(catalog, spec)),
         Kind::Channel => used_by_channel(),
         // Its alerts count and name any devices.
         Kind::AlertRule => Rights::that(|area, verb| area == Area::Devices && verb == Read),
