@@ -46,3 +46,43 @@ async fn a_refused_deletion_lists_the_dependents_and_force_overrides_it() {
         assert_eq!((forced.status, api.get(&path).await.status), (204, 404));
     }
 }
+
+#[tokio::test]
+async fn the_members_of_a_group_are_dependents_if_it_gives_them_policies() {
+    let api = Api::new();
+    api.memory
+        .add_device("cam", r#"{"groups":["hall","room","plain"]}"#);
+    api.memory.add_device("lamp", r#"{"groups":["EMPTY"]}"#);
+    for (group, spec) in [
+        ("hall", json!({"policies": ["device"]})),
+        ("room", json!({"parent": "hall"})),
+        ("empty", json!({"policies": ["device"]})),
+        ("plain", json!({})),
+    ] {
+        let (path, body) = (
+            format!("/api/v1/groups/{group}"),
+            json!({ "spec": spec }).to_string(),
+        );
+        let made = api.send("PUT", &path, &[JSON], &body).await;
+        assert_eq!(made.status, 201, "{made:?}");
+    }
+    for group in ["room", "hall"] {
+        let path = format!("/api/v1/groups/{group}");
+        let refused = api.send("DELETE", &path, &[], "").await;
+        assert_eq!(
+            refused.is_problem(409, "conflict")["dependents"],
+            json!([{"kind": "device", "name": "cam"}])
+        );
+        let forced = api
+            .send("DELETE", &format!("{path}?force=true"), &[], "")
+            .await;
+        assert_eq!(forced.status, 204);
+    }
+    for path in ["/api/v1/groups/empty", "/api/v1/groups/plain"] {
+        assert_eq!(
+            api.send("DELETE", path, &[], "").await.status,
+            204,
+            "{path}"
+        );
+    }
+}

@@ -6,6 +6,7 @@ use umbel_core::{
     access::{Area, Reach, Rights, Verb},
     catalog::{Authority, DEPENDENTS_MAX, Kind, Name, Versions},
     certificate::{CertificateId, Filter, Status},
+    query::Query,
 };
 use umbel_pki::certificate_id;
 
@@ -38,10 +39,12 @@ pub(super) async fn in_shards(
     let (mut of_devices, mut of_certificates) = (DeviceFilter::default(), Filter::default());
     if kind == Kind::Site {
         of_devices.site = Some(name.to_string());
-        return devices(context, of_devices).await;
+        return devices(context, of_devices, None).await;
     } else if kind == Kind::Type {
         of_devices.device_type = Some(name.to_string());
-        return devices(context, of_devices).await;
+        return devices(context, of_devices, None).await;
+    } else if kind == Kind::Group {
+        return policy_holders(context, name).await;
     } else if kind == Kind::Policy && Versions::of(&resource).is_attached {
         of_certificates.policy = Some(name.clone());
     } else if kind == Kind::Authority
@@ -61,13 +64,37 @@ fn id_of(authority: &Authority) -> Option<CertificateId> {
     Some(certificate_id(&certificate.ok()?))
 }
 
-async fn devices(context: &Context, filter: DeviceFilter) -> Result<Vec<Dependent>, Problem> {
+/// The devices that would lose policies with a group. Membership itself does not depend on the resource.
+async fn policy_holders(context: &Context, group: &Name) -> Result<Vec<Dependent>, Problem> {
+    if read(context, |catalog| catalog.policies_of_group(group)).is_empty() {
+        return Ok(Vec::new());
+    }
+    let query = Query::parse(&format!("group:\"{group}\""))
+        .and_then(|query| context.backend.catalog().asked(&query))
+        .map_err(|error| Problem::new(Trouble::Internal).with_detail(error.to_string()))?;
+    let filter = DeviceFilter {
+        query: Some(query),
+        ..DeviceFilter::default()
+    };
+    devices(context, filter, Some(group)).await
+}
+
+/// The first devices that match a filter and are in `group`. Queries ignore case, but group names do not.
+async fn devices(
+    context: &Context,
+    filter: DeviceFilter,
+    group: Option<&Name>,
+) -> Result<Vec<Dependent>, Problem> {
     let mut after = None;
     loop {
         let page = context
             .backend
             .devices(filter.clone(), after, DEPENDENTS_MAX);
-        let page = page.await?;
+        let mut page = page.await?;
+        if let Some(group) = group {
+            page.devices
+                .retain(|device| device.record.attributes.groups.contains(group));
+        }
         // An empty page can have a successor.
         if !page.devices.is_empty() || page.next.is_none() {
             let ids = page.devices.iter().map(|device| device.id.to_string());
