@@ -100,6 +100,9 @@ assert things("lamps") == ["lamp-3"]
 refused("InvalidRequestException", client.delete_thing_group, thingGroupName="floor-1")
 refused("InvalidRequestException", client.delete_dynamic_thing_group, thingGroupName="floor-1")
 refused("VersionConflictException", client.delete_thing_group, thingGroupName="room-1", expectedVersion=1)
+client.create_dynamic_thing_group(thingGroupName="in-room", queryString="thingGroupNames:room-1")
+refused("InvalidRequestException", client.delete_thing_group, thingGroupName="room-1")
+client.delete_dynamic_thing_group(thingGroupName="in-room")
 for _ in range(2):
     client.delete_dynamic_thing_group(thingGroupName="lamps")
     client.delete_thing_group(thingGroupName="room-1")

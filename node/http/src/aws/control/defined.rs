@@ -243,8 +243,15 @@ impl Sort {
                     AwsError::new(Exception::VersionConflict, why)
                 },
                 Rejected::Invalid(fault) => self.invalid(&fault),
-                Rejected::InUse { .. } => AwsError::new(Exception::DeleteConflict, why),
-                Rejected::TooLarge { .. } | Rejected::State(_) => AwsError::invalid(why),
+                // AWS models a conflict only for these kinds, and SDKs cannot catch an unmodeled exception by its type.
+                Rejected::InUse { .. }
+                    if matches!(self.kind, Kind::Policy | Kind::Template | Kind::Command) =>
+                {
+                    AwsError::new(Exception::DeleteConflict, why)
+                },
+                Rejected::InUse { .. } | Rejected::TooLarge { .. } | Rejected::State(_) => {
+                    AwsError::invalid(why)
+                },
                 Rejected::Full { .. } => AwsError::new(Exception::LimitExceeded, why),
                 Rejected::TooOld { .. } => AwsError::new(Exception::ServiceUnavailable, why),
             },
