@@ -165,6 +165,13 @@ groups:
         annotations:
           summary: '{{ $value }} shards have no owner'
           action: 'see `umbel ctl shards --trouble`: bring back the nodes that hold their replicas'
+      - alert: UmbelCatalogStale
+        expr: umbel_cluster_catalog_stale > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: '{{ $labels.instance }} cannot confirm that its catalog is current, and rejects connects, messages and API tokens'
+          action: 'see `umbel ctl nodes` on that node: restore its connection to a quorum of the cluster'
       - alert: UmbelLinkSaturated
         expr: sum by (instance, service) (rate(umbel_link_busy_total[5m])) > 1
         for: 5m
@@ -380,6 +387,14 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} rejects device events or their attachments'
           action: 'raise the limits of [events] or [media], shorten their `keep`, or check the disk or the S3 store'
+      - alert: UmbelQuotaExceeded
+        # `for` is longer than the range, so that one burst does not fire the alert.
+        expr: sum by (instance, quota) (increase(umbel_quota_exceeded_total[10m])) > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: '{{ $labels.instance }} keeps rejecting a device or caller that has reached `quotas.{{ $labels.quota }}`'
+          action: 'fix or revoke the client that gets the errors, or raise the quota'
       - alert: UmbelPanics
         expr: sum by (instance) (increase(umbel_actors_panics_total[15m]) + increase(umbel_http_panics_total[15m])) > 0
         labels: { severity: ticket }

@@ -465,3 +465,27 @@ tests:
             exp_annotations:
               summary: 'changes have waited 2h 0m 0s for the link of the site slow'
               action: '`umbel ctl sites` on both ends shows how many, and the last error'
+
+  - name: a stale catalog and a quota alert only if they last
+    interval: 1m
+    input_series:
+      - { series: 'umbel_cluster_catalog_stale{job="umbel", instance="a"}', values: '0 1x30' }
+      - { series: 'umbel_cluster_catalog_stale{job="umbel", instance="b"}', values: '0 0 1 0x28' }
+      - { series: 'umbel_quota_exceeded_total{job="umbel", instance="a", quota="named_shadows_per_device"}', values: '0+1x30' }
+      - { series: 'umbel_quota_exceeded_total{job="umbel", instance="a", quota="requests_per_caller"}', values: '0 500x30' }
+    alert_rule_test:
+      - alertname: UmbelCatalogStale
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: page, job: umbel, instance: a }
+            exp_annotations:
+              summary: 'a cannot confirm that its catalog is current, and rejects connects, messages and API tokens'
+              action: 'see `umbel ctl nodes` on that node: restore its connection to a quorum of the cluster'
+      - { alertname: UmbelQuotaExceeded, eval_time: 5m, exp_alerts: [] }
+      - alertname: UmbelQuotaExceeded
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a, quota: named_shadows_per_device }
+            exp_annotations:
+              summary: 'a keeps rejecting a device or caller that has reached `quotas.named_shadows_per_device`'
+              action: 'fix or revoke the client that gets the errors, or raise the quota'
