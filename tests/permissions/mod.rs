@@ -5,6 +5,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod authorities;
 mod client;
 mod fleet;
 mod grants;

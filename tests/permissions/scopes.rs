@@ -67,6 +67,12 @@ fn configurations_and_rollouts_are_visible_if_they_apply_to_the_scope() {
         assert_eq!(fleet.get(&hq, counts).status, 403, "{counts}");
         assert_eq!(fleet.get(&fleet.admin, counts).status, 200, "{counts}");
     }
+    // A decoded frame shows the wiring of any controller.
+    let frame = json!({"topic": "tele/f2-02005e1000a1/sensor-mode/J1/sensor-1", "payload": "{}"});
+    for path in ["profiles/f2/test", "streams/f2-sensors/test"] {
+        let status = |token: &Token| fleet.ask(token, "POST", path, &frame).status;
+        assert_eq!([status(&hq), status(&fleet.admin)], [403, 200], "{path}");
+    }
 }
 
 #[test]
