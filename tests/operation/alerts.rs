@@ -267,7 +267,7 @@ fn metrics_their_absence_and_silent_streams_fire_and_resolve() {
 
 #[test]
 fn sensors_behind_a_gateway_fire_and_the_next_one_reopens_an_acknowledged_alert() {
-    let node = Node::start();
+    let mut node = Node::start();
     define(
         &node,
         "streams/radio",
@@ -295,6 +295,19 @@ fn sensors_behind_a_gateway_fire_and_the_next_one_reopens_an_acknowledged_alert(
     let again = alert(&node, "warm", "firing");
     assert_eq!(again["id"], first["id"]);
     assert_eq!(again["examples"], json!(["unregistered", "registered"]));
+
+    // A restart loses the values. Only a deletion ends the wait for them.
+    node.kill();
+    node.restart();
+    ctl(&node, &["delete", "registered"], 0);
+    eventually("the unregistered sensor keeps the alert open", || {
+        let open = alert(&node, "warm", "firing");
+        let summary = open["summary"].as_str()?;
+        summary.ends_with("no data from unregistered").then_some(())
+    });
+    send(&node, "PUT", "devices/unregistered", &json!({}));
+    ctl(&node, &["delete", "unregistered"], 0);
+    alert(&node, "warm", "resolved");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The latest values of the devices of a shard: in memory only, for the next owner hears them with the next report.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     time::Duration,
 };
 
@@ -19,6 +19,8 @@ const UNREGISTERED_MAX: usize = 4_096;
 const UNREGISTERED_SILENCE: Duration = Duration::from_hours(24);
 /// They are looked for so often at most.
 const SWEEP_EVERY: Duration = Duration::from_mins(1);
+/// The most deleted devices that a shard remembers.
+const DELETED_MAX: usize = 4_096;
 
 /// A report with an older timestamp that arrives this soon after the last one is a backlog, and no news. Later, it is taken to
 /// come from a clock that was set back.
@@ -36,6 +38,8 @@ pub(crate) struct LatestTable {
     arrivals: HashMap<DeviceId, LatestValues>,
     /// Those of them without a record, and when each reported last.
     unregistered: HashMap<DeviceId, Timestamp>,
+    /// The devices that this owner has deleted. Alerts must tell them from unregistered devices whose values were lost.
+    deleted: HashSet<DeviceId>,
     swept_at: Timestamp,
     layouts: Layouts,
     /// The last batch of each gateway.
@@ -151,6 +155,17 @@ impl LatestTable {
         self.devices.remove(device);
         self.arrivals.remove(device);
         self.unregistered.remove(device);
+        if self.deleted.len() < DELETED_MAX {
+            self.deleted.insert(device.clone());
+        }
+    }
+
+    /// Whether a device without a record has neither values nor a known deletion. After too many deletions, each such device
+    /// counts as deleted.
+    pub(crate) fn is_lost(&self, device: &DeviceId) -> bool {
+        !self.unregistered.contains_key(device)
+            && self.deleted.len() < DELETED_MAX
+            && !self.deleted.contains(device)
     }
 }
 

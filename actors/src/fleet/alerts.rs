@@ -1,7 +1,7 @@
 //! The owners' part of alerts: each counts its devices for rules, and that of the first shard keeps alerts and deliveries in
 //! its rows.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use umbel_core::{
     alert::{Alerts, Groups, History, Key, Probe, Row, Verdict},
@@ -194,10 +194,12 @@ fn survey_shard(
     let by_value = |device: &DeviceId, was_online| {
         probe.concern.metric().map_or(Verdict::Fine, |metric| {
             let latest = shard.latest.read().last_arrival(device, metric);
-            // Requests from release 0.2 lack the list of devices that have crossed the limit.
-            let is_tracked = tracked
-                .as_ref()
-                .map_or_else(|| latest.is_some(), |all| all.contains(device.as_str()));
+            // Requests from release 0.2 lack the list of devices that have crossed the limit. Any device may be one of them,
+            // including a device whose value the previous owner had.
+            let is_tracked = tracked.as_ref().map_or_else(
+                || latest.is_some() || (was_online && listened < probe.concern.window()),
+                |all| all.contains(device.as_str()),
+            );
             probe.concern.judge_latest(
                 latest,
                 History {
@@ -233,9 +235,8 @@ fn survey_shard(
     }
     if probe.concern.metric().is_some() {
         // A gateway can publish for an unregistered device.
-        let unregistered: Vec<_> = shard.latest.read().unregistered().cloned().collect();
         let blank = DeviceRecord::new(Kind::Device, now);
-        for device in unregistered
+        for device in unregistered(shard, tracked.as_deref())
             .iter()
             .filter(|device| !shard.has_device(device))
         {
@@ -243,4 +244,17 @@ fn survey_shard(
         }
     }
     shard.still(term)
+}
+
+/// The devices that may lack a record: those that reported without one, and tracked ones whose values were lost in a restart
+/// or a shard move.
+fn unregistered(shard: &Shard, tracked: Option<&BTreeSet<String>>) -> Vec<DeviceId> {
+    let (latest, shards) = (shard.latest.read(), shard.common.ledger.shards());
+    let lost = tracked
+        .into_iter()
+        .flatten()
+        .filter(|id| ShardId::of(id.as_str(), shards) == shard.id)
+        .filter_map(|id| DeviceId::parse(id).ok())
+        .filter(|device| latest.is_lost(device));
+    latest.unregistered().cloned().chain(lost).collect()
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Cause, Concern, DeviceRule, EXAMPLES_MAX, Evaluation, Finding, GROUPS_MAX, GroupCount, Groups,
-    Level, Probe, Silence, Standing, Threshold,
+    Level, MEMBERS_MAX, Probe, Silence, Standing, Threshold,
     finding::{query_of_ids, quoted, span},
 };
 use crate::{
@@ -99,6 +99,11 @@ impl DeviceRule {
             };
             if level == Level::Breached || open.contains(&group) {
                 let named = groups.named.groups.remove(&group).unwrap_or_default();
+                let level = if level == Level::Clear && hides_silent_devices(&named) {
+                    Level::Between
+                } else {
+                    level
+                };
                 let finding = self.finding(&group, level, count, &named);
                 let named = groups.tracked.is_some().then_some(named);
                 findings.push(Finding { named, ..finding });
@@ -241,6 +246,12 @@ impl Concern {
             },
         }
     }
+}
+
+/// Whether many tracked devices lack data. They are a sample of a larger alert, so its untracked devices may lack data too.
+fn hides_silent_devices(named: &BTreeMap<String, Standing>) -> bool {
+    let silent = named.values().filter(|one| **one == Standing::NoData);
+    silent.count() >= MEMBERS_MAX / 2
 }
 
 /// A word of a query that means nothing but itself.

@@ -108,6 +108,14 @@ pub(super) struct Sighting<'a> {
 }
 
 impl Members {
+    /// The initial members of an alert. A new alert has no examples yet, and an alert of release 0.2 knows only its examples.
+    pub(super) fn of_examples(examples: &[String]) -> Self {
+        Self {
+            devices: examples.iter().map(|id| (id.clone(), None)).collect(),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn devices(&self) -> impl Iterator<Item = &String> {
         self.devices.keys()
     }

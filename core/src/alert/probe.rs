@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Bound, Named, Standing};
 use crate::{
-    device::{DisconnectReason, Known, Presence, Reason},
+    device::{Condition, DisconnectReason, Known, Presence, Reason},
     query::{Facts, Field, Query, Value},
     stream::Latest,
     time::Timestamp,
@@ -88,7 +88,7 @@ pub struct History {
     pub listened: Duration,
     /// Whether the device belongs to an open alert of the rule.
     pub is_tracked: bool,
-    /// Whether the device has ever had a connection or sent a heartbeat.
+    /// Whether the device has had a connection or sent a heartbeat. A connection to a linked site does not count.
     pub was_online: bool,
 }
 
@@ -124,6 +124,15 @@ impl Concern {
         }
     }
 
+    /// How long a value of the metric stays recent.
+    pub const fn window(&self) -> Duration {
+        match self {
+            Self::Metric { max_age, .. } => *max_age,
+            Self::Absent { silent_for, .. } => *silent_for,
+            Self::Offline | Self::Matches(_) => Duration::ZERO,
+        }
+    }
+
     /// Evaluates a device's latest value and its arrival time.
     pub fn judge_latest(
         &self,
@@ -131,9 +140,10 @@ impl Concern {
         history: History,
         now: Timestamp,
     ) -> Verdict {
-        let (window, bound) = match self {
-            Self::Metric { max_age, bound, .. } => (*max_age, Some(bound)),
-            Self::Absent { silent_for, .. } => (*silent_for, None),
+        let window = self.window();
+        let bound = match self {
+            Self::Metric { bound, .. } => Some(bound),
+            Self::Absent { .. } => None,
             Self::Offline | Self::Matches(_) => return Verdict::Fine,
         };
         let is_old = latest.map_or(history.listened >= window, |latest| {
@@ -198,7 +208,9 @@ impl Probe {
             },
             Concern::Matches(query) if query.matches(device) => Verdict::Affected,
             Concern::Matches(_) => Verdict::Fine,
-            Concern::Metric { .. } | Concern::Absent { .. } => by_value(was_online),
+            Concern::Metric { .. } | Concern::Absent { .. } => {
+                by_value(Condition::of(record, device.flapping).was_online_here())
+            },
         };
         if verdict == Verdict::Uncounted {
             return;

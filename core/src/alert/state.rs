@@ -330,7 +330,15 @@ impl Alerts {
         is_complete: bool,
         now: Timestamp,
     ) -> bool {
-        let (Some(named), Some(alert)) = (&finding.named, self.by_id.get(&id)) else {
+        let Some(alert) = self.by_id.get(&id) else {
+            return false;
+        };
+        let Some(named) = &finding.named else {
+            // Until all nodes run release 0.3, the examples are the only record of the alert's devices.
+            let examples = &mut finding.evidence.examples;
+            if finding.level == Level::Between && examples.is_empty() {
+                examples.clone_from(&alert.evidence.examples);
+            }
             return false;
         };
         let before = self.members.get(&id).cloned();
@@ -347,7 +355,10 @@ impl Alerts {
             is_complete,
             hold: is_announced.then_some(hold),
         };
-        let members = self.members.entry(id).or_default();
+        let members = self
+            .members
+            .entry(id)
+            .or_insert_with(|| Members::of_examples(&alert.evidence.examples));
         let has_grown = members.follow(&seen, now);
         members.lead(&mut finding.evidence.examples);
         if before.as_ref() != Some(members) {

@@ -1,10 +1,10 @@
 //! How a device is: the states and flags that every device has.
 
-use super::{DeviceRecord, Presence, Reason};
+use super::{DeviceRecord, Evidence, Presence, Reason};
 use crate::query::{Facts, Field, Value};
 
 /// How a device is. A fleet has few different ones.
-#[expect(clippy::struct_excessive_bools, reason = "each is a field of queries")]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Condition {
     presence: Presence,
@@ -13,6 +13,7 @@ pub struct Condition {
     is_listed: bool,
     is_flapping: bool,
     is_in_maintenance: bool,
+    is_at_site: bool,
 }
 
 impl Condition {
@@ -25,6 +26,7 @@ impl Condition {
             is_listed: record.listed,
             is_flapping,
             is_in_maintenance: record.attributes.maintenance,
+            is_at_site: record.evidence == Evidence::Site && !record.is_here(),
         }
     }
 
@@ -35,6 +37,11 @@ impl Condition {
 
     pub(crate) const fn reason(self) -> Reason {
         self.reason
+    }
+
+    /// Whether this cluster can expect metrics from the device. A linked site syncs presence, but no metrics.
+    pub(crate) fn was_online_here(self) -> bool {
+        self.presence != Presence::Never && !self.is_at_site
     }
 
     pub(crate) const fn is_in_maintenance(self) -> bool {

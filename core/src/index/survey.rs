@@ -45,7 +45,7 @@ impl Sorted {
 
 impl Index {
     /// Adds its devices to `groups`, and returns those that only their records can tell of: see [`Probe::count`]. `by_value`
-    /// evaluates the latest value of a device, given whether it was ever online.
+    /// evaluates the latest value of a device, given whether it was ever online in this cluster.
     pub fn survey(
         &self,
         probe: &Probe,
@@ -68,8 +68,7 @@ impl Index {
             Concern::Metric { .. } | Concern::Absent { .. } => {
                 let mut never = Bits::default();
                 let conditions = self.conditions.iter();
-                for (_, devices) in conditions.filter(|(one, _)| one.presence() == Presence::Never)
-                {
+                for (_, devices) in conditions.filter(|(one, _)| !one.was_online_here()) {
                     never.add(devices);
                 }
                 for (number, device) in sure.iter().filter_map(|at| Some((at, self.device(at)?))) {

@@ -114,3 +114,52 @@ fn built_in_rules_notice_a_dark_site_and_a_dark_fleet_without_regions() {
     let rules: Vec<_> = fired.map(|alert| alert.rule.to_string()).collect();
     assert_eq!(rules, ["site-offline", "fleet-offline"]);
 }
+
+#[test]
+fn an_alert_with_more_devices_than_it_tracks_stays_open_without_data() {
+    let count = MEMBERS_MAX + 20;
+    let mut world = ovens(count, &format!(r#","above":{}"#, MEMBERS_MAX + 10));
+    let report_all = |world: &mut World, value| {
+        let at = world.now();
+        let values = (0..count).map(|number| (format!("d{number:04}"), Latest { value, at }));
+        world.latest = values.collect();
+        world.run(3);
+        world.states()
+    };
+    assert_eq!(report_all(&mut world, 95.0), [State::Firing]);
+    world.latest.clear();
+    assert_eq!(world.report(0, 20.0), [State::Firing]);
+    assert_eq!(report_all(&mut world, 20.0), [State::Resolved]);
+}
+
+#[test]
+fn an_alert_of_release_0_2_stays_open_while_its_examples_lack_data() {
+    let mut world = ovens(2, "");
+    world.report(1, 240.0);
+    world
+        .stored
+        .retain(|key, _| !matches!(key, Key::Members(_)));
+    world.latest.clear();
+    world.fail_over();
+    for is_missing in [true, false] {
+        world.is_second_shard_missing = is_missing;
+        world.run(3);
+    }
+    assert_eq!(world.states(), [State::Firing]);
+    assert_eq!(world.report(1, 20.0), [State::Resolved]);
+}
+
+#[test]
+fn the_cloud_expects_no_metrics_from_a_device_at_a_site() {
+    let mut world = World::of(1);
+    world.put(1, false, |one| {
+        (one.presence, one.evidence) = (Presence::Online, device::Evidence::Site);
+    });
+    let rule = r#"{"type":"absent","metric":"t","silent_for":"5s"}"#;
+    world.define(Kind::AlertRule, "quiet", rule);
+    world.run(10);
+    assert_eq!(
+        world.titles(),
+        ["[FIRING] 1 of 1 devices (100%) has sent no t for 5s"]
+    );
+}
