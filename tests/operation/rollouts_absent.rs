@@ -164,6 +164,11 @@ fn a_new_device_with_an_old_id_is_a_new_target_and_no_target_is_no_success() {
     assert!(
         ctl(&node, &["rollout", "status", "nobody", "--wait"], 3).contains("reached no device")
     );
+    let status = node.get("/api/v1/rollouts/nobody/status");
+    assert_eq!(
+        [&status["state"], &status["outcome"]],
+        ["done", "no_devices"]
+    );
     start(
         &node,
         "setup",

@@ -6,6 +6,7 @@
 
 mod canaries;
 mod definition;
+mod outcome;
 mod plan;
 mod rate;
 mod schedule;
@@ -19,6 +20,7 @@ pub use canaries::Canaries;
 pub use definition::{
     AbortRule, Action, Definition, Failure, Gate, OfflineLimit, Retries, Size, Stage, Targets,
 };
+pub use outcome::Outcome;
 pub use plan::{Observed, Step, next_step, spread};
 pub use rate::{Growth, Rate, TokenBucket};
 pub use schedule::{DAYS, Schedule, Window};

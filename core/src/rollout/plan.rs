@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
-use super::{AbortRule, Cancel, Failure, Gate, Order, Rollout, Size, State, Steer};
+use super::{AbortRule, Cancel, Failure, Gate, Order, Rollout, Size, State, Steer, outcome};
 use crate::{
     execution::{Counts, Status},
     ids::ShardId,
@@ -65,10 +65,7 @@ fn live_step(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
     }
     let waiting = counts.get(Status::Waiting);
     if waiting + counts.open() == 0 && !rollout.is_continuous() {
-        return Step::Steer(match counts.released() {
-            0 => Order::Finish.because("no device matched its targets"),
-            _ => Order::Finish.into(),
-        });
+        return Step::Steer(outcome::finish(counts));
     }
     if rollout.status.state == State::Paused {
         return Step::Idle;

@@ -364,3 +364,32 @@ proptest! {
         prop_assert_eq!(late.iter().sum::<i64>(), stage.min(targets.iter().sum()));
     }
 }
+
+#[test]
+fn the_outcome_tells_success_from_reaching_no_device() {
+    for (with, outcome) in [
+        (&[][..], Outcome::NoDevices),
+        (
+            &[(Is::Skipped, 1), (Is::Canceled, 2)][..],
+            Outcome::NoDevices,
+        ),
+        (
+            &[(Is::Succeeded, 1), (Is::Skipped, 1)][..],
+            Outcome::Succeeded,
+        ),
+        (
+            &[(Is::Succeeded, 1), (Is::Canceled, 1)][..],
+            Outcome::Partial,
+        ),
+        (&[(Is::Succeeded, 1), (Is::Expired, 1)][..], Outcome::Failed),
+    ] {
+        let mut defined = Defined::with(&json!({}));
+        assert_eq!(defined.rollout().outcome(Some(counts(with))), None);
+        let end = defined.drive(with);
+        assert_eq!(end.contains("no device matched"), with.is_empty(), "{end}");
+        let done = defined.rollout();
+        assert_eq!(done.outcome(Some(counts(with))), Some(outcome));
+        let recorded = (outcome == Outcome::NoDevices).then_some(outcome);
+        assert_eq!(done.outcome(None), recorded);
+    }
+}

@@ -39,10 +39,18 @@ export function sum(counts: Counts, statuses = Object.keys(counts)): number {
   return statuses.reduce((all, status) => all + (counts[status] ?? 0), 0);
 }
 
-export function state({ state, counts }: RolloutStatus): { tone: Tone; label: string } {
-  if (state === 'done' && counts && sum(counts, FAILURES) > 0) return { tone: 'warn', label: 'done, with failures' };
+const OUTCOMES: Record<string, { tone: Tone; label: string }> = {
+  succeeded: { tone: 'ok', label: 'done' },
+  partial: { tone: 'warn', label: 'done, some canceled' },
+  failed: { tone: 'warn', label: 'done, with failures' },
+  no_devices: { tone: 'warn', label: 'reached no device' },
+};
+
+/** A rollout that is done has a neutral tone while its outcome is unknown. */
+export function state({ state, outcome }: RolloutStatus): { tone: Tone; label: string } {
+  const result = OUTCOMES[outcome ?? ''];
+  if (result) return result;
   const tones: Record<string, Tone> = {
-    done: 'ok',
     paused: 'warn',
     running: 'info',
     rolling_back: 'info',

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use umbel_core::{
     execution::{self, Status},
-    rollout::{Observed, Rollout, Step, next_step},
+    rollout::{Observed, Outcome, Rollout, Step, next_step},
     time::Timestamp,
 };
 use utoipa::ToSchema;
@@ -90,6 +90,10 @@ pub(crate) struct RolloutStatus {
     action: &'static str,
     /// `draft`, `scheduled`, `running`, `paused`, `aborting`, `aborted`, `rolling_back`, `rolled_back` or `done`.
     state: &'static str,
+    /// The result of a rollout that is `done`: `succeeded`, `partial` (some executions were canceled), `failed` (on at least one
+    /// device) or `no_devices` (it reached no device). If `counts` is omitted, this field is `no_devices` or omitted too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outcome: Option<&'static str>,
     /// Why the rollout entered this state or stage.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
@@ -141,6 +145,9 @@ impl RolloutStatus {
             name: rollout.name.to_string(),
             action: rollout.definition.action.word(),
             state: status.state.as_str(),
+            outcome: rollout
+                .outcome(observed.map(|observed| observed.counts))
+                .map(Outcome::as_str),
             reason: status.cause().and_then(|cause| cause.reason.clone()),
             waits_for: match observed.map(|observed| next_step(rollout, &observed, now)) {
                 Some(Step::Wait(what)) => Some(what),

@@ -5,7 +5,7 @@
   import { load } from '$lib/load.svelte';
   import Activate from '$lib/parts/Activate.svelte';
   import Figures from '$lib/parts/Figures.svelte';
-  import { FAILURES, parts, state as shown, sum, type RolloutSpec } from '$lib/rollouts';
+  import { parts, state as shown, type RolloutSpec } from '$lib/rollouts';
   import { link } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Card, Diff, Loaded, Page, Status, Time } from '$lib/ui';
@@ -60,7 +60,9 @@
         </p>
       {:else if status.waits_for}
         <p class="notice info">Waiting for {status.waits_for}.</p>
-      {:else if status.state === 'done' && given && active && active !== given.version && sum(counts ?? {}, FAILURES) === 0}
+      {:else if status.outcome === 'no_devices'}
+        <p class="notice warn">This rollout changed no device. Check its targets and the list of devices below.</p>
+      {:else if (status.outcome === 'succeeded' || status.outcome === 'partial') && given && active && active !== given.version}
         <div class="notice info row">
           <span class="grow">New devices still receive the active version, {active}.</span>
           {#if session.may('configurations', 'write')}<Button small onclick={() => (isActivating = true)}>

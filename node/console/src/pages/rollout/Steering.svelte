@@ -7,9 +7,13 @@
 
   let { status, onchange }: { status: RolloutStatus; onchange: () => void } = $props();
 
-  type Order = 'start' | 'pause' | 'resume' | 'advance' | 'abort' | 'rollback';
+  type Order = 'start' | 'pause' | 'resume' | 'advance' | 'abort' | 'rollback' | 'skip';
 
   const ASKED = {
+    skip: [
+      'Skip absent devices',
+      'Cancels the change for released devices that are offline or have never connected. The rollout then continues.',
+    ],
     start: ['Start', 'The first stage starts immediately.'],
     advance: ['Advance', 'The next stage starts immediately, even if the conditions of its gate are not met.'],
     abort: [
@@ -28,10 +32,16 @@
 
   const is = (...states: string[]) => states.includes(status.state);
   const isReversible = $derived(['configuration', 'shadow', 'edit'].includes(status.action));
+  const isWaiting = $derived(sum(status.counts ?? {}, ['queued', 'sent']) > 0);
   const isForMany = $derived(!status.counts || sum(status.counts) > 1);
 
-  async function send(order: Order) {
-    const body = { reason: reason.trim() || undefined, force: (order === 'abort' && force) || undefined };
+  async function send(chosen: Order) {
+    const order = chosen === 'skip' ? 'resume' : chosen;
+    const body = {
+      reason: reason.trim() || undefined,
+      force: (order === 'abort' && force) || undefined,
+      skip_absent: chosen === 'skip' || undefined,
+    };
     await ok(api.POST(`/api/v1/rollouts/{name}/${order}`, { params: { path: { name: status.name } }, body }));
     reason = '';
     onchange();
@@ -53,6 +63,7 @@
     {is('running') ? 'Pause' : 'Resume'}
   </Button>
   {#if status.stage < status.stages}<Button icon="next" onclick={() => (asked = 'advance')}>Advance…</Button>{/if}
+  {#if isWaiting}<Button onclick={() => (asked = 'skip')}>Skip absent…</Button>{/if}
 {/if}
 {#if is('running', 'paused', 'scheduled', 'rolling_back')}<Button onclick={() => (asked = 'abort')}>Abort…</Button>{/if}
 {#if isReversible && status.stage > 0 && is('running', 'paused', 'aborting', 'aborted', 'done')}

@@ -38,6 +38,7 @@ The form for a typical rollout. For schedules, rates and other gates, users save
   let command = $state('');
   let json = $state('{}');
   let timeout = $state('10m');
+  let expires = $state('24h');
   let called = $state('');
   let draft = $state(false);
   let rows = $state<StageRow[]>(
@@ -73,6 +74,7 @@ The form for a typical rollout. For schedules, rates and other gates, users save
       action: { [what]: members },
       stages: toStages(rows),
       timeout: timeout.trim() || undefined,
+      expires: expires.trim() || undefined,
     };
   }
 
@@ -129,6 +131,9 @@ The form for a typical rollout. For schedules, rates and other gates, users save
   <div class="fields">
     <Field label="Name"><input bind:value={called} placeholder={suggested} spellcheck="false" /></Field>
     <Field label="Timeout per device"><input bind:value={timeout} placeholder="no timeout" /></Field>
+    <Field label="Expires after" hint="How long to wait for an offline device.">
+      <input bind:value={expires} placeholder={what === 'command' ? '24h' : 'never'} />
+    </Field>
   </div>
   <label class="row">
     <input type="checkbox" bind:checked={draft} /> Save as a draft, to add a schedule, a rate limit or other gates before

@@ -10,7 +10,10 @@ use std::{
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use umbel_core::execution::{ABSENT, Status};
+use umbel_core::{
+    execution::{ABSENT, Status},
+    rollout::Outcome,
+};
 
 use self::send::{CommandArgs, EditArgs};
 use super::{
@@ -265,9 +268,12 @@ async fn status(client: &Client, name: &str, wait: bool, style: Style) -> Result
                 .iter()
                 .any(|one| show::member(one, "status") == status.as_str())
     });
+    // Release 0.2 sends no outcome, and a scoped user gets no counts.
+    let reached_none = show::member(&found, "outcome") == Outcome::NoDevices.as_str()
+        || show::count(&found, Status::Succeeded) == Some(0);
     let why = match text(show::member(&found, "state")).as_str() {
         _ if !wait => return Ok(print(shown)),
-        "done" if !has_failed && show::count(&found, Status::Succeeded) == Some(0) => {
+        "done" if !has_failed && reached_none => {
             format!("rollout {name} reached no device: check its targets")
         },
         "done" | "rolled_back" if !has_failed => return Ok(print(shown)),

@@ -35,12 +35,18 @@ fn stage(found: &Value) -> String {
 
 /// The state of a rollout, or the status of an execution.
 fn colored(found: &Value, name: &str) -> Cell {
-    cell(found, name).colored(match found[name].as_str().unwrap_or_default() {
-        "done" | "succeeded" => Color::Good,
-        "paused" | "rolling_back" | "rolled_back" | "skipped" => Color::Warning,
-        "aborting" | "aborted" | "failed" | "rejected" | "timed_out" | "expired" => Color::Bad,
-        _ => Color::None,
-    })
+    // The outcome of a finished rollout decides the color of its state.
+    let outcome = found["outcome"].as_str();
+    cell(found, name).colored(
+        match outcome.or_else(|| found[name].as_str()).unwrap_or_default() {
+            "done" | "succeeded" => Color::Good,
+            "paused" | "rolling_back" | "rolled_back" | "skipped" | "partial" | "no_devices" => {
+                Color::Warning
+            },
+            "aborting" | "aborted" | "failed" | "rejected" | "timed_out" | "expired" => Color::Bad,
+            _ => Color::None,
+        },
+    )
 }
 
 fn reason(execution: &Value) -> String {
@@ -67,12 +73,13 @@ pub(super) fn rollouts(body: &Value, style: Style) -> String {
             cell(one, "name"),
             cell(one, "action"),
             colored(one, "state"),
+            cell(one, "outcome"),
             Cell::new(&stage(one)),
             Cell::new(&counts(one)),
         ]
     });
     columns(
-        &["NAME", "ACTION", "STATE", "STAGE", "DEVICES"],
+        &["NAME", "ACTION", "STATE", "OUTCOME", "STAGE", "DEVICES"],
         rows.collect(),
         style.is_colored,
     )
@@ -83,7 +90,11 @@ pub(super) fn status(found: &Value, style: Style) -> String {
         ("rollout", cell(found, "name")),
         ("state", colored(found, "state")),
     ];
-    for (label, name) in [("because", "reason"), ("waits for", "waits_for")] {
+    for (label, name) in [
+        ("outcome", "outcome"),
+        ("because", "reason"),
+        ("waits for", "waits_for"),
+    ] {
         rows.extend(found.get(name).map(|_| (label, cell(found, name))));
     }
     rows.push(("stage", Cell::new(&stage(found))));
