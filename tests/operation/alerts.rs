@@ -517,10 +517,7 @@ fn a_certificate_in_its_last_third_is_an_alert() {
         &json!({"type": "certificate", "within": "7d"}),
     );
     let firing = alert(&node, "ending", "firing");
-    assert_eq!(
-        firing["summary"],
-        "1 certificate of a device ends within 7d"
-    );
+    assert_eq!(firing["summary"], "1 device certificate expires within 7d");
     assert_eq!(firing["query"], r#"id:("late")"#);
 }
 

@@ -233,7 +233,7 @@ fn check_tests(node: &Node, mut mail: Value, folder: &Path) {
     let subject = &written(folder, "mail-2.json")["headers"]["subject"];
     assert_eq!(
         subject,
-        "[TEST] Umbel reaches you through the channel tried"
+        "[TEST] Test notification from Umbel for the channel tried"
     );
     mail["to"] = json!(["gone@example.com", "ops@example.com"]);
     assert!(test(&mail, 3).contains("reached 1 of 2 recipients; gone@example.com"));

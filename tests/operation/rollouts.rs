@@ -167,7 +167,7 @@ fn a_gate_stays_closed_while_devices_are_offline_or_its_webhook_objects() {
     assert!(status(3).contains("with `id:lamp` are offline"));
     let mut lamp = connect(&node, "lamp", delta);
     ctl(&node, &["rollout", "resume", "on"], 0);
-    assert!(status(3).contains("its webhook: it answered 503"));
+    assert!(status(3).contains("the webhook failed: the server returned 503"));
     ctl(&node, &["rollout", "resume", "on"], 0);
     assert!(
         lamp.message(PATIENCE)

@@ -80,7 +80,9 @@ impl DeviceRule {
         open: &BTreeSet<String>,
     ) -> Evaluation {
         if groups.is_cut {
-            return Evaluation::failed(format!("its devices are in more than {GROUPS_MAX} groups"));
+            return Evaluation::failed(format!(
+                "the rule has more than {GROUPS_MAX} groups: narrow `devices` or change `by`"
+            ));
         }
         if missing == 0 {
             let sizes = groups.counts.iter();
@@ -111,7 +113,7 @@ impl DeviceRule {
         }
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.evidence.count));
         let incomplete = (missing > 0).then(|| {
-            format!("the devices of {missing} shards are not counted, because no owner answers")
+            format!("devices on unavailable shards are not counted (unavailable shards: {missing})")
         });
         Evaluation {
             findings,
@@ -151,7 +153,7 @@ impl DeviceRule {
         let silent: Vec<_> = silent.map(|(device, _)| device.clone()).collect();
         // Or it would read as if nothing kept the alert from resolving.
         let recovering = match (level, count.unsure.saturating_sub(silent.len() as u64)) {
-            (Level::Between, unsure @ 1..) => format!("; {unsure} more not yet known to be well"),
+            (Level::Between, unsure @ 1..) => format!("; {unsure} more not yet recovered"),
             _ => String::new(),
         };
         let doubt = match silent.as_slice() {
@@ -267,13 +269,14 @@ fn escaped(word: &str) -> String {
 fn cause(count: &GroupCount) -> (Cause, String) {
     let (by_us, affected) = (count.by_us, count.affected);
     if by_us == 0 {
-        let detail = "their own connections or heartbeats ended, and none was lost with a gateway";
+        let detail = "the devices disconnected or stopped sending heartbeats; no gateway failure was involved";
         return (Cause::Theirs, detail.to_owned());
     }
-    let detail =
-        format!("{by_us} of the {affected} were connected to a gateway that failed or stopped");
+    let detail = format!(
+        "{by_us} of the {affected} devices were connected to a gateway that failed or stopped"
+    );
     if by_us * 2 >= affected {
-        (Cause::Ours, format!("{detail}, and have not come back"))
+        (Cause::Ours, format!("{detail}, and have not reconnected"))
     } else {
         (Cause::Theirs, format!("only {detail}"))
     }

@@ -146,7 +146,7 @@ impl Alerts {
                 under_way.insert(delivery.channel.clone(), *id);
             } else {
                 (delivery.status, delivery.next_attempt_at) = (DeliveryStatus::Failed, None);
-                delivery.error = Some("its channel was switched off or deleted".to_owned());
+                delivery.error = Some("the channel was disabled or deleted".to_owned());
                 self.changed.insert(Key::Delivery(*id));
             }
             true

@@ -169,9 +169,12 @@ impl Finding {
             Some(_) | None => Level::Breached,
         };
         let summary = match level {
-            Level::Clear => format!("stream {name} has messages"),
+            Level::Clear => format!("stream {name} is receiving messages"),
             Level::Between | Level::Breached => {
-                format!("stream {name} has had no message for {}", span(silent_for))
+                format!(
+                    "stream {name} has received no messages for {}",
+                    span(silent_for)
+                )
             },
         };
         Self::new(name, level, &summary)
@@ -190,24 +193,27 @@ impl Finding {
             _ if has_dropped => (
                 Level::Breached,
                 format!(
-                    "has dropped {} records, and {waiting} wait{why}",
+                    "has dropped {} records, and {waiting} are queued{why}",
                     status.dropped
                 ),
             ),
             sink::State::Paused => (Level::Clear, "is paused".to_owned()),
             sink::State::Failing => (
                 Level::Breached,
-                format!("cannot deliver, and {waiting} records wait{why}"),
+                format!("cannot deliver, and {waiting} records are queued{why}"),
             ),
             _ if status.lag > max_lag => (
                 Level::Breached,
                 format!(
-                    "is more than {} behind, and {waiting} records wait",
+                    "is more than {} behind, and {waiting} records are queued",
                     span(max_lag)
                 ),
             ),
-            sink::State::Starting => (Level::Between, "has not reached its server yet".to_owned()),
-            sink::State::Ok => (Level::Clear, "delivers".to_owned()),
+            sink::State::Starting => (
+                Level::Between,
+                "has not connected to its server yet".to_owned(),
+            ),
+            sink::State::Ok => (Level::Clear, "is delivering".to_owned()),
         };
         Self::new(name, level, &format!("sink {name} {how}"))
     }
@@ -228,16 +234,18 @@ impl Finding {
         let why = error.map_or_else(String::new, |error| format!(": {}", error.message));
         let (level, summary) = if link.is_silent(now) {
             let since = link.last_exchange.unwrap_or(link.joined_at).rfc3339();
-            let said =
-                format!("no exchange with {other} since {since}, and {waiting} changes wait{why}");
+            let said = format!(
+                "no exchange with {other} since {since}, and {waiting} changes are pending{why}"
+            );
             (Level::Breached, said)
         } else if backlog.oldest.is_some_and(|at| now.since(at) > max_lag) {
             let lag = span(max_lag);
-            let said =
-                format!("{other} is more than {lag} behind, and {waiting} changes wait{why}");
+            let said = format!(
+                "{other} is more than {lag} behind, and {waiting} changes are pending{why}"
+            );
             (Level::Breached, said)
         } else {
-            (Level::Clear, format!("{other} is in step"))
+            (Level::Clear, format!("{other} is in sync"))
         };
         Self::new(name, level, &summary)
     }
@@ -245,11 +253,11 @@ impl Finding {
     /// Of `count` certificates that end soon, of which these are some.
     pub fn of_certificates(count: u64, devices: Vec<String>, within: Duration) -> Self {
         let (level, what) = match count {
-            0 => (Level::Clear, "no certificate of a device ends".to_owned()),
-            1 => (Level::Breached, "1 certificate of a device ends".to_owned()),
+            0 => (Level::Clear, "no device certificate expires".to_owned()),
+            1 => (Level::Breached, "1 device certificate expires".to_owned()),
             _ => (
                 Level::Breached,
-                format!("{count} certificates of devices end"),
+                format!("{count} device certificates expire"),
             ),
         };
         let mut finding = Self::new("", level, &format!("{what} within {}", span(within)));
@@ -267,18 +275,18 @@ impl Finding {
             _ => vec![format!("{orphans} shards have no owner")],
         };
         if troubles.len() > 1 {
-            parts.push(format!("{} of {nodes} nodes are not well", troubles.len()));
+            parts.push(format!("{} of {nodes} nodes are unhealthy", troubles.len()));
         }
         parts.extend(troubles.iter().take(EXAMPLES_MAX).cloned());
         if parts.is_empty() {
             return Self::new(
                 "",
                 Level::Clear,
-                "all nodes are well, and every shard has an owner",
+                "all nodes are healthy, and every shard has an owner",
             );
         }
         let mut finding = Self::new("", Level::Breached, &parts.join("; "));
-        let advice = "`umbel ctl nodes` and `umbel ctl shards` say more".to_owned();
+        let advice = "check the nodes and shards of the cluster".to_owned();
         finding.evidence.cause = Some((Cause::Ours, advice));
         finding
     }

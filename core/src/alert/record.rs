@@ -227,7 +227,7 @@ impl Alert {
         }
         self.silenced_by = silence.map(|silence| silence.name.clone());
         let detail = silence.map_or_else(
-            || "its silence is over".to_owned(),
+            || "the silence ended".to_owned(),
             |silence| {
                 let comment = silence
                     .comment

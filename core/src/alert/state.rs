@@ -91,13 +91,13 @@ impl Listing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum NotAcknowledged {
     /// There is no such alert.
-    #[error("there is no such alert")]
+    #[error("the alert does not exist")]
     NotFound,
     /// It is pending.
-    #[error("it has not fired yet")]
+    #[error("cannot acknowledge a pending alert: wait until it fires")]
     Pending,
     /// It is resolved.
-    #[error("it is resolved already")]
+    #[error("cannot acknowledge the alert: it is already resolved")]
     Resolved,
 }
 
@@ -246,8 +246,9 @@ impl Alerts {
         for id in open.into_values() {
             self.step(id, rule, None, is_complete, now);
         }
-        let crowded = (left_out > 0)
-            .then(|| format!("{left_out} more groups are concerned, and too many alerts are open"));
+        let crowded = (left_out > 0).then(|| {
+            format!("{left_out} more groups are affected, but the limit of open alerts is reached")
+        });
         let problem = evaluation.incomplete.or(crowded);
         self.evaluated.insert(rule.name.clone(), (now, problem));
     }
@@ -313,7 +314,7 @@ impl Alerts {
                 let detail = if is_found {
                     alert.evidence.summary.clone()
                 } else {
-                    format!("no longer so: {}", alert.evidence.summary)
+                    format!("no longer applies: {}", alert.evidence.summary)
                 };
                 self.end(id, &detail, now);
             },
@@ -394,8 +395,8 @@ impl Alerts {
         let orphans = self.open().filter_map(|alert| {
             let why = match rules.get(&alert.rule) {
                 Some(rule) if alert.fits(rule) => return None,
-                Some(_) => "its rule counts something else now",
-                None => "its rule was switched off or deleted",
+                Some(_) => "the rule's type, `devices` or `by` changed",
+                None => "the rule was disabled or deleted",
             };
             Some((alert.id, format!("{why}: {}", alert.evidence.summary)))
         });

@@ -437,7 +437,7 @@ fn a_rule_that_is_switched_off_resolves_its_alerts_and_comes_back_when_that_is_d
         .change(Kind::AlertRule, "region-offline", off)
         .expect("a change");
     world.run(100);
-    assert!(world.titles()[1].starts_with("[RESOLVED] its rule was switched off"));
+    assert!(world.titles()[1].starts_with("[RESOLVED] the rule was disabled"));
     world
         .change(Kind::AlertRule, "region-offline", Verb::Delete)
         .expect("a change");

@@ -39,16 +39,16 @@ pub fn next_step(rollout: &Rollout, observed: &Observed, now: Timestamp) -> Step
     match rollout.status.state {
         State::Draft | State::Aborted | State::RolledBack | State::Done => Step::Idle,
         State::Scheduled => match schedule.start.filter(|start| *start > now) {
-            Some(start) => Step::Wait(format!("its start at {}", start.rfc3339())),
-            None => Step::Steer(Order::Start.because("its start time was reached")),
+            Some(start) => Step::Wait(format!("the start time {}", start.rfc3339())),
+            None => Step::Steer(Order::Start.because("the start time was reached")),
         },
         State::Running | State::Paused if schedule.end.is_some_and(|end| end <= now) => {
-            Step::Steer(Order::Abort(schedule.at_end).because("its schedule has ended"))
+            Step::Steer(Order::Abort(schedule.at_end).because("the schedule has ended"))
         },
         State::Running | State::Paused | State::Aborting | State::RollingBack
             if !observed.is_settled =>
         {
-            Step::Wait("the shard owners of its devices".to_owned())
+            Step::Wait("all shard owners to apply the last change".to_owned())
         },
         State::RollingBack if counts.open() > 0 => {
             Step::Wait(format!("{} to roll back", devices(counts.open())))
@@ -72,7 +72,7 @@ fn live_step(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
     }
     if waiting == 0 {
         return Step::Wait(match counts.open() {
-            0 => "more devices to match its targets".to_owned(),
+            0 => "more devices to match the targets".to_owned(),
             open => format!("{} to finish", devices(open)),
         });
     }
@@ -100,7 +100,8 @@ impl Gate {
         }
         let missing = needed.saturating_sub(counts.get(Status::Succeeded));
         if missing > 0 {
-            return Step::Wait(format!("{} more to succeed", devices(missing)));
+            let noun = if missing == 1 { "device" } else { "devices" };
+            return Step::Wait(format!("{missing} more {noun} to succeed"));
         }
         let soaked = match (self.wait, rollout.status.soaking_since) {
             (Some(_), None) => return Step::Steer(Order::Soak.into()),
@@ -108,7 +109,7 @@ impl Gate {
             (None, _) => None,
         };
         match soaked.max(self.not_before).filter(|until| *until > now) {
-            Some(until) => Step::Wait(format!("its gate to open at {}", until.rfc3339())),
+            Some(until) => Step::Wait(format!("the gate to open at {}", until.rfc3339())),
             None => Step::Check,
         }
     }
@@ -130,7 +131,7 @@ impl Gate {
     pub fn verdict(&self, rollout: &Rollout, objection: Option<&str>) -> Steer {
         match objection {
             Some(why) => closed(rollout, why),
-            None if self.approval => closed(rollout, "somebody has to approve it"),
+            None if self.approval => closed(rollout, "waiting for manual approval"),
             None => Order::Advance.into(),
         }
     }
@@ -150,7 +151,7 @@ impl AbortRule {
             Failure::Any => Status::Failed,
         };
         (finished >= self.min_finished && percent(failed, finished) >= self.threshold)
-            .then(|| format!("its abort rule: {} {how}", share(failed, finished)))
+            .then(|| format!("an abort rule matched: {} {how}", share(failed, finished)))
     }
 }
 

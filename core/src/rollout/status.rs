@@ -263,7 +263,7 @@ impl Status {
         Ok(match (order, self.state) {
             (Order::Start, Draft) => started(definition, now),
             (Order::Advance, Running | Paused) if self.stage >= definition.stages.len() => {
-                return Err("the rollout is in its last stage".to_owned());
+                return Err("cannot advance: the rollout is in its last stage".to_owned());
             },
             (Order::Start, Scheduled | Running)
             | (Order::Resume | Order::Advance, Running | Paused)
@@ -273,16 +273,22 @@ impl Status {
             (Order::Abort(_), Draft | Scheduled) | (Order::Finish, Aborting) => Aborted,
             (Order::Abort(_), Running | Paused | Aborting | Aborted | RollingBack) => Aborting,
             (Order::RollBack, _) if !definition.action.is_reversible() => {
-                return Err("a job or a command cannot be undone: abort the rollout".to_owned());
+                return Err(
+                    "a job or a command cannot be undone: abort the rollout instead".to_owned(),
+                );
             },
             (Order::RollBack, RolledBack) | (Order::Finish, RollingBack) => RolledBack,
             (Order::RollBack, _) if self.is_expired(now) => {
-                return Err("the previous state of the devices is no longer stored".to_owned());
+                return Err("cannot roll back: the rollout ended too long ago, and the previous values are deleted".to_owned());
             },
             (Order::RollBack, state) if state.has_started() => RollingBack,
             (Order::Finish, Running | Paused) => Done,
             (_, Draft) => return Err("the rollout is a draft: start it first".to_owned()),
-            (_, state) => return Err(format!("the rollout is {state}")),
+            (_, state) => {
+                return Err(format!(
+                    "this operation is not possible while the rollout is {state}"
+                ));
+            },
         })
     }
 

@@ -212,12 +212,12 @@ fn a_gate_waits_for_successes_then_for_its_time_and_pauses_for_failures() {
     );
     assert_eq!(
         defined.drive(&[(Is::Waiting, 93), (Is::Succeeded, 6), (Is::Sent, 1)]),
-        "wait for 1 device more to succeed"
+        "wait for 1 more device to succeed"
     );
     let first = [(Is::Waiting, 93), (Is::Succeeded, 7)];
     assert_eq!(
         defined.drive(&first),
-        "wait for its gate to open at 2027-01-01T01:00:00Z"
+        "wait for the gate to open at 2027-01-01T01:00:00Z"
     );
     defined.now = at("2027-01-01T01:00:00Z");
     assert_eq!(defined.drive(&first), "release 13");
@@ -258,7 +258,7 @@ fn an_abort_rule_counts_its_kind_of_failure_once_enough_have_finished() {
     let broken = [(Is::Waiting, 5), (Is::TimedOut, 2), (Is::Succeeded, 2)];
     assert_eq!(
         defined.drive(&broken),
-        "aborted: its abort rule: 2 of 4 devices (50%) timed out"
+        "aborted: an abort rule matched: 2 of 4 devices (50%) timed out"
     );
 }
 
@@ -272,7 +272,7 @@ fn devices_are_released_between_start_and_end_in_windows_of_local_time() {
     for (now, step) in [
         (
             "2027-01-01T22:00:00Z",
-            "wait for its start at 2027-01-02T00:00:00Z",
+            "wait for the start time 2027-01-02T00:00:00Z",
         ),
         ("2027-01-03T21:59:59Z", closed),
         ("2027-01-03T22:00:00Z", "release 1"),
@@ -281,7 +281,7 @@ fn devices_are_released_between_start_and_end_in_windows_of_local_time() {
         ("2027-01-04T22:00:00Z", closed),
         ("2027-07-04T21:00:00Z", "release 1"),
         ("2027-07-04T23:00:00Z", closed),
-        ("2027-08-01T00:00:00Z", "aborted: its schedule has ended"),
+        ("2027-08-01T00:00:00Z", "aborted: the schedule has ended"),
     ] {
         defined.now = at(now);
         assert_eq!(defined.drive(&[(Is::Waiting, 1)]), step, "{now}");

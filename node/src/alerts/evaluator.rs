@@ -258,7 +258,10 @@ impl Evaluator {
             };
             (
                 panic.id(),
-                (Evaluation::failed("a fault of ours; see the log"), waiting),
+                (
+                    Evaluation::failed("internal error: see the node's log"),
+                    waiting,
+                ),
             )
         });
         let rule = self.evaluating.remove(&task);
@@ -272,7 +275,7 @@ impl Evaluator {
         let (task, outcome) = done.unwrap_or_else(|panic| {
             (
                 panic.id(),
-                Err(Failure::permanent("a fault of ours; see the log")),
+                Err(Failure::permanent("internal error: see the node's log")),
             )
         });
         if let Some(delivery) = self.attempting.remove(&task) {
@@ -452,7 +455,7 @@ async fn delete_old_silences(catalog: Arc<CatalogStore>, now: Timestamp) {
             by: BY.to_owned(),
         };
         if let Err(error) = catalog.change(change).await {
-            tracing::debug!(%error, "an old silence stays for another hour");
+            tracing::debug!(%error, "cannot delete an expired silence; will retry in an hour");
         }
     }
 }

@@ -78,7 +78,7 @@ impl Sender {
         let stored = self
             .catalog
             .read(|catalog| catalog.get(Kind::Channel, name).cloned());
-        let stored = stored.ok_or_else(|| Failure::permanent("its channel was deleted"))?;
+        let stored = stored.ok_or_else(|| Failure::permanent("the channel was deleted"))?;
         let opened = secrets::opened(self.catalog.as_ref(), Kind::Channel, name, &stored);
         let opened = opened.map_err(|unopened| Failure::transient(unopened.to_string()))?;
         Channel::of(name, &opened).map_err(|fault| Failure::permanent(fault.detail))
@@ -91,7 +91,7 @@ impl Channels for Sender {
             let stored = self
                 .catalog
                 .read(|catalog| catalog.get(Kind::Channel, channel).cloned())?;
-            let title = format!("[TEST] Umbel reaches you through the channel {channel}");
+            let title = format!("[TEST] Test notification from Umbel for the channel {channel}");
             let mut test = Notification {
                 delivery: Delivery::new(channel.clone(), &title, self.clock.shared()),
                 alerts: Vec::new(),

@@ -114,7 +114,7 @@ impl Sources {
     ) -> Result<Evaluation, String> {
         let statuses = self.router.stream_statuses().await;
         let status = statuses.streams.get(name.as_str());
-        let status = status.ok_or_else(|| format!("there is no stream `{name}`"))?;
+        let status = status.ok_or_else(|| format!("the stream `{name}` does not exist"))?;
         memory.last_message_at = memory.last_message_at.max(status.last_message_at);
         let now = self.clock.shared();
         // A node that is gone may have had a later one before this node began to watch.
@@ -221,7 +221,7 @@ impl Sources {
         Evaluation {
             findings: found.collect(),
             incomplete: missed
-                .map(|node| format!("node {} does not say how its sinks are", node.id)),
+                .map(|node| format!("node {} did not report the status of its sinks", node.id)),
         }
     }
 }
@@ -239,5 +239,5 @@ fn trouble(node: &Node) -> Option<String> {
 }
 
 fn unserved(why: Refused) -> String {
-    format!("not all owners answer: {why}")
+    format!("a shard is unavailable: {why}")
 }

@@ -24,7 +24,7 @@ pub(super) async fn objection(
     // A rule that looks at nothing must not open the gate.
     if !catalog.read(|catalog| catalog.alert_rules().contains_key(rule)) {
         return Ok(Some(format!(
-            "the alert rule `{rule}` is switched off or deleted"
+            "the alert rule `{rule}` is disabled or deleted"
         )));
     }
     let listing = Listing {
@@ -52,7 +52,9 @@ pub(super) async fn objection(
                     alert.evidence.summary
                 )
             });
-            let blind = || problem.map(|(_, why)| format!("the alert rule `{rule}`: {why}"));
+            let blind = || {
+                problem.map(|(_, why)| format!("cannot evaluate the alert rule `{rule}`: {why}"))
+            };
             return Ok(open.or_else(blind));
         }
     }

@@ -224,7 +224,9 @@ async fn steer(catalog: &CatalogStore, rollout: &Rollout, steer: Steer) -> bool 
     let changed = catalog.change(change).await;
     match &changed {
         Ok(_) => tracing::info!(rollout = %name, ?order, reason, "rollout state changed"),
-        Err(error) => tracing::debug!(rollout = %name, %error, "the rollout is looked at again"),
+        Err(error) => {
+            tracing::debug!(rollout = %name, %error, "cannot change the rollout state; will retry")
+        },
     }
     changed.is_ok()
 }

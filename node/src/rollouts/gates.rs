@@ -49,7 +49,7 @@ pub(super) async fn check(
     }
     if let (None, Some(url)) = (&objection, &gate.webhook) {
         let called = call(url, rollout, counts).await;
-        objection = called.err().map(|why| format!("its webhook: {why}"));
+        objection = called.err().map(|why| format!("the webhook failed: {why}"));
     }
     Some(gate.verdict(rollout, objection.as_deref()))
 }
@@ -76,6 +76,6 @@ async fn call(url: &str, rollout: &Rollout, counts: &Counts) -> Result<(), Strin
         .map_err(|error| error.to_string())?;
     match web.ask(request, BOUNDS).await? {
         (status, _) if status.is_success() => Ok(()),
-        (status, _) => Err(format!("it answered {status}")),
+        (status, _) => Err(format!("the server returned {status}")),
     }
 }
