@@ -115,7 +115,12 @@ impl Batch<'_> {
     pub(super) fn begin_rollback(&mut self, action: &Action, execution: &mut Execution) -> Read {
         let undo = undo(action, execution).filter(|_| execution.status != Status::Reverting);
         let device = &execution.key.device;
-        let (Some(undo), Some(record)) = (undo, self.context.store.record(device)?) else {
+        let Some(undo) = undo else {
+            return Ok(());
+        };
+        let Some(record) = self.context.store.record(device)? else {
+            execution.before = None;
+            self.end_with(execution, Status::Skipped, "the device was deleted");
             return Ok(());
         };
         let is_replaced = execution.is_of_earlier(&record, self.context.now);

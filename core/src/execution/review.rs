@@ -174,6 +174,11 @@ impl Batch<'_> {
             && let Some(device) = self.next_waiting(id, is_only_present)?
         {
             let mut execution = self.get(&Key::of(id, device))?.ok_or(Unreadable)?;
+            if self.is_replaced_by_other(rollout, &execution)? {
+                let why = "the device was replaced by one that is not a target";
+                self.end_with(&mut execution, Status::Skipped, why);
+                continue;
+            }
             match self.snapshot(&rollout.definition.action, &execution.key.device)? {
                 Err(why) => self.end_with(&mut execution, Status::Skipped, why),
                 Ok(before) => {
@@ -217,6 +222,24 @@ impl Batch<'_> {
         }
     }
 
+    fn is_target(&self, rollout: &Rollout, device: &ClientId) -> Read<bool> {
+        if rollout.definition.targets.devices.contains(device) {
+            return Ok(true);
+        }
+        match &rollout.selector {
+            Some(query) => self.context.store.matches(query, device),
+            None => Ok(false),
+        }
+    }
+
+    /// Whether the ID of a waiting execution now belongs to a new device that the rollout does not target.
+    fn is_replaced_by_other(&self, rollout: &Rollout, waiting: &Execution) -> Read<bool> {
+        let device = &waiting.key.device;
+        let record = self.context.store.record(device)?;
+        let is_new = record.is_some_and(|record| record.created_at > waiting.updated_at);
+        Ok(is_new && !self.is_target(rollout, device)?)
+    }
+
     /// Has a device join a rollout, or leave it before it has got anything.
     fn review_membership(
         &mut self,
@@ -224,11 +247,7 @@ impl Batch<'_> {
         device: &ClientId,
         found: Option<Execution>,
     ) -> Read<Option<Execution>> {
-        let is_target = rollout.definition.targets.devices.contains(device)
-            || match &rollout.selector {
-                Some(query) => self.context.store.matches(query, device)?,
-                None => false,
-            };
+        let is_target = self.is_target(rollout, device)?;
         let action = &rollout.definition.action;
         let Some(mut execution) = found else {
             if !is_target {

@@ -1,5 +1,6 @@
 //! One device `d` in a shard of maps: what it is told, and what it may say.
 
+mod deleted;
 mod profiles;
 mod sites;
 

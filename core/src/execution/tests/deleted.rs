@@ -1,0 +1,36 @@
+//! Devices that are deleted or replaced during a rollout.
+
+use super::*;
+
+#[test]
+fn a_new_device_inherits_a_waiting_execution_only_if_it_is_a_target() {
+    for (site, then) in [("hq", Status::Queued), ("lab", Status::Skipped)] {
+        let mut world = World::new();
+        let register = |world: &mut World, site: &str| {
+            let mut record = DeviceRecord::new(Kind::Device, world.defined.now);
+            record.attributes.site = Some(site.to_owned());
+            world.rows.record = Some(record);
+        };
+        register(&mut world, "hq");
+        let spec = json!({"targets": {"query": "site:hq"}});
+        world.defined.put("r", &spec).unwrap();
+        world.pass(Duration::ZERO);
+        world.pass(MINUTE);
+        assert_eq!(world.first().0, Status::Waiting);
+        register(&mut world, site);
+        world.release("r");
+        assert_eq!(world.first().0, then, "{site}");
+    }
+}
+
+#[test]
+fn a_rollback_skips_a_deleted_device() {
+    let mut world = World::new();
+    world.rows.record.as_mut().unwrap().attributes.site = Some("hq".to_owned());
+    world.start("r", &json!({"action": {"edit": {"site": "hq"}}}));
+    assert_eq!(world.first().0, Status::Succeeded);
+    world.rows.record = None;
+    world.defined.order(Order::RollBack).unwrap();
+    world.pass(Duration::ZERO);
+    assert_eq!(world.first().0, Status::Skipped);
+}
