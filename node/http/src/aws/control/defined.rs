@@ -122,11 +122,6 @@ impl Sort {
         wanted: &Value,
     ) -> Result<(), AwsError> {
         let spec = spec(wanted);
-        let untagged = |spec: &str| {
-            let mut said = members(spec).unwrap_or_default();
-            drop((said.remove("tags"), said.remove("policies")));
-            said
-        };
         let made = self.try_change(call, name, Verb::Create(spec.clone()), None);
         let is_same = |there: Arc<Resource>| untagged(&there.spec) == untagged(&spec);
         match made.await {
@@ -288,6 +283,13 @@ pub(super) fn named(text: &str) -> Result<Name, AwsError> {
 /// What a resource says.
 pub(super) fn said(resource: &Resource) -> Members {
     members(&resource.spec).unwrap_or_default()
+}
+
+/// A spec without its tags and policies, which AWS does not count as part of a resource.
+pub(super) fn untagged(spec: &str) -> Members {
+    let mut said = members(spec).unwrap_or_default();
+    drop((said.remove("tags"), said.remove("policies")));
+    said
 }
 
 /// The same as JSON.

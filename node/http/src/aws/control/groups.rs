@@ -22,7 +22,7 @@ use super::{
     },
     answer::{answer, both, shape},
     call::Call,
-    defined::{GROUPS, member, named, read, said},
+    defined::{GROUPS, member, named, read, said, untagged},
     tags::{Tag, entries},
     things::{AttributePayload, expected_version},
 };
@@ -157,6 +157,8 @@ pub(super) async fn describe(call: Call, Segment(name): Segment) -> Result<Respo
     let query = Group::of(&group).query;
     let says = said(&group);
     let attributes = member(&says, "attributes");
+    // Terraform reads an empty payload as a block that its configuration lacks.
+    let has_attributes = attributes.as_object().is_some_and(|all| !all.is_empty());
     let described = json!({
         "thingGroupName": name.as_str(),
         "thingGroupArn": GROUPS.arn(&call, &name),
@@ -164,7 +166,7 @@ pub(super) async fn describe(call: Call, Segment(name): Segment) -> Result<Respo
         "version": group.revision,
         "thingGroupProperties": {
             "thingGroupDescription": member(&says, "description"),
-            "attributePayload": (!attributes.is_null()).then(|| json!({ "attributes": attributes })),
+            "attributePayload": has_attributes.then(|| json!({ "attributes": attributes })),
         },
         "thingGroupMetadata": {
             "parentGroupName": above.first().map(Name::as_str),
@@ -213,9 +215,24 @@ async fn change(
         patch = both(patch, json!({ "query": query }));
     }
     let verb = Verb::Merge(patch.to_string());
-    let changed = GROUPS.change(call, &name, verb, wanted.expected_version);
+    let expected = wanted.expected_version;
+    let expected = expected.map(|version| revision_of(call, &name, &group, version));
+    let changed = GROUPS.change(call, &name, verb, expected);
     let version = changed.await?;
     Ok(answer(json!({ "version": version })))
+}
+
+/// The revision that a caller's `expectedVersion` stands for. Tags and policy attachments create revisions here, but do not
+/// change the version on AWS, and Terraform changes the tags before it sends the version that it read.
+fn revision_of(call: &Call, name: &Name, group: &Resource, version: u64) -> u64 {
+    let older = call.backend.catalog().older(GROUPS.kind, name);
+    let older = older.ok().flatten().unwrap_or_default();
+    let known = older.iter().find(|one| one.revision == version);
+    if known.is_some_and(|known| untagged(&known.spec) == untagged(&group.spec)) {
+        group.revision
+    } else {
+        version
+    }
 }
 
 /// `DeleteThingGroup`. One that is not there is gone already.
@@ -252,6 +269,7 @@ async fn remove(
             let why = format!("Cannot delete {name}: the group {child} belongs to it");
             return Err(AwsError::invalid(why));
         }
+        let expected = expected.map(|version| revision_of(call, &name, &group, version));
         let gone = GROUPS.change(call, &name, Verb::Delete, expected);
         gone.await?;
     }
