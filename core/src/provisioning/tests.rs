@@ -134,6 +134,46 @@ fn the_template_of_the_sdks_test_names_a_policy() {
     assert_eq!(template.policies().count(), 1);
 }
 
+fn with_principal_type(kind: &str) -> String {
+    let property = format!(r#""Status":"Active","ThingPrincipalType":{kind}"#);
+    SDK_TEST.replace(r#""Status":"Active""#, &property)
+}
+
+#[test]
+fn both_principal_types_are_accepted_and_need_release_0_3() {
+    use crate::catalog::{self, Change, Conditions, Verb};
+
+    let with = [("SerialNumber", "1"), ("AWS::IoT::Certificate::Id", "abc")];
+    let needs = |document: &str| {
+        let change = Change {
+            kind: catalog::Kind::Template,
+            name: Name::parse("lamps").unwrap(),
+            verb: Verb::Create(format!(r#"{{"document":{document}}}"#)),
+            conditions: Conditions::default(),
+            by: String::new(),
+        };
+        change.needs_0_3()
+    };
+    for kind in [r#""EXCLUSIVE_THING""#, r#""NON_EXCLUSIVE_THING""#] {
+        let document = with_principal_type(kind);
+        let device = described(&document, &with);
+        assert_eq!(device.thing.name.as_str(), "dev-1");
+        assert_eq!(device.source, Source::Id("abc".to_owned()));
+        assert_eq!(needs(&document), Some("ThingPrincipalType"));
+    }
+    assert_eq!(needs(SDK_TEST), None);
+}
+
+#[test]
+fn an_unknown_principal_type_is_rejected_with_its_place() {
+    for kind in [r#""SHARED""#, r#""exclusive_thing""#, "1"] {
+        let mistake = Template::parse(&with_principal_type(kind)).unwrap_err();
+        let place = "/Resources/cert/Properties/ThingPrincipalType";
+        assert_eq!(mistake.pointer, place, "{kind}");
+        assert!(mistake.detail.contains("NON_EXCLUSIVE_THING"), "{mistake}");
+    }
+}
+
 /// A document whose device is called what an expression says.
 fn called(name: &str) -> String {
     format!(
