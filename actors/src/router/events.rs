@@ -199,7 +199,7 @@ impl EventStore {
             let page = self.list(filter.clone(), before, DELETED_MAX).await?;
             let mut numbers: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
             let mut events: Vec<_> = page.events.into_iter().filter(&is_wanted).collect();
-            if filter.person.is_some() {
+            if filter.person.is_some() || filter.id.is_some() {
                 let clips: Vec<_> = events
                     .iter()
                     .map(|event| self.separate_clip(event))

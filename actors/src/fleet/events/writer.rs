@@ -132,7 +132,10 @@ impl<'a> Writer<'a> {
         let now = common.clock.shared();
         if before.is_none() {
             // A late clip or a repetition would bring back who was deleted. The ids of a new device are its own.
-            let deleted_at = batch.deleted_at(device, &part.id, now)?;
+            let mut deleted_at = batch.deleted_at(device, &part.id, now)?;
+            if let Some(event) = event_of_clip(device, &part) {
+                deleted_at = deleted_at.max(batch.deleted_at(device, &event, now)?);
+            }
             if deleted_at.is_some_and(|at| at >= made_at) {
                 return Ok(Outcome::Unchanged);
             }
@@ -216,6 +219,13 @@ impl<'a> Writer<'a> {
         }
         self.commit().await
     }
+}
+
+/// Face-recognition boxes upload the clip of event `E` as an event `DEVICE_E` that names no person.
+fn event_of_clip(device: &DeviceId, part: &Part) -> Option<event::EventId> {
+    let id = part.id.as_str().strip_prefix(device.as_str())?;
+    let id = event::EventId::parse(id.strip_prefix('_')?).ok();
+    id.filter(|_| part.person.is_none())
 }
 
 const fn label(outcome: Outcome) -> &'static str {
