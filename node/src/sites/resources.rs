@@ -20,7 +20,10 @@ use super::{
     dialer::Dialer,
     wire::{BATCH_BYTES, Call, Key, Reply, unfitting},
 };
-use crate::{authorities::OF_LINK, catalog::refused};
+use crate::{
+    authorities::{OF_LINK, OF_RETIRED},
+    catalog::refused,
+};
 
 /// Resources that are asked for at once.
 const FETCHED_MAX: usize = 256;
@@ -43,6 +46,15 @@ fn for_site(
         "site": site,
         "only_site": true,
         "newcomers": if needs_record { "refuse" } else { "admit" },
+    });
+    offer(certificate, &spec)
+}
+
+/// The CA of a site's previous machine. Like the site's current CA, it is valid for devices that the cloud never learned of.
+fn retired(certificate: &CertificateDer<'_>) -> (Key, (Kind, Arc<Resource>)) {
+    let spec = json!({
+        "description": "Signed devices on a previous machine of this site",
+        "certificate": pem(certificate),
     });
     offer(certificate, &spec)
 }
@@ -113,6 +125,8 @@ impl Sites {
             if said.is_bootstrap {
                 let (key, resource) = for_enrolment(&known.certificate);
                 all.entry(key).or_insert(resource);
+            } else if !is_foreign && known.name.as_str().starts_with(OF_RETIRED) {
+                all.extend([retired(&known.certificate)]);
             } else if is_trusted && !is_foreign && !known.name.as_str().starts_with(OF_LINK) {
                 all.extend([for_site(
                     site,

@@ -231,4 +231,14 @@ fn a_new_machine_corrects_presence_and_keeps_the_old_ca_trusted() {
         let is_offline = get(pair.cloud(), "devices/box")["state"] == "offline";
         (is_offline && trusts(pair.cloud()) && trusts(pair.site())).then_some(())
     });
+    // The old machine may have enrolled devices that the cloud never learned of.
+    let at_site = done(pair.site(), "umbel ctl get authorities -o json");
+    let at_site: Value = serde_json::from_str(&at_site).unwrap();
+    let mut specs = at_site["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|one| &one["spec"]);
+    let retired = specs.find(|spec| spec.to_string().contains(&old)).unwrap();
+    assert_eq!(retired["only_site"], Value::Null);
 }
