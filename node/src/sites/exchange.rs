@@ -153,11 +153,11 @@ impl Exchanges {
     async fn exchange(&mut self, dialer: &Dialer) -> Result<(), LinkError> {
         self.began = self.sites.now();
         // First, so that deleted events are not sent.
-        Box::pin(self.sites.carry_out_deletions(dialer)).await?;
+        let has_deletions = Box::pin(self.sites.begin_deletions(dialer)).await?;
         // Before the changes, so that a long sync delays no command. A failure here must not stop the sync.
         let first = Box::pin(self.sites.run_commands(dialer)).await;
         self.commands = *first.as_ref().unwrap_or(&Commands::Unknown);
-        Box::pin(self.sync(dialer)).await?;
+        Box::pin(self.sync(dialer, has_deletions)).await?;
         // Devices may have answered meanwhile.
         if first.is_err() || self.commands == Commands::Moving {
             let second = Box::pin(self.sites.run_commands(dialer)).await?;
@@ -168,7 +168,7 @@ impl Exchanges {
         Ok(())
     }
 
-    async fn sync(&mut self, dialer: &Dialer) -> Result<(), LinkError> {
+    async fn sync(&mut self, dialer: &Dialer, mut has_deletions: bool) -> Result<(), LinkError> {
         let (mut in_step, mut stuck) = (0, 0);
         loop {
             let is_last = in_step + 1 >= ROUNDS_IN_STEP;
@@ -177,7 +177,12 @@ impl Exchanges {
             if round.has_more {
                 in_step = 0;
             } else if is_last || !round.has_carried {
-                return Ok(());
+                if !std::mem::take(&mut has_deletions) {
+                    return Ok(());
+                }
+                // Further rounds send the enrollments that this removes.
+                Box::pin(self.sites.finish_deletions(dialer)).await?;
+                (in_step, stuck) = (0, 0);
             } else {
                 in_step += 1;
             }
@@ -262,6 +267,10 @@ impl Exchanges {
         let (rows, generation) = (self.sites.rows()?, link.generation);
         if link.filled == generation {
             return Ok(());
+        }
+        // This site may have lost data, and would then give out list versions a second time.
+        if let Some(lists) = self.sites.desk.router.lists() {
+            Box::pin(lists.renew_issuer()).await?;
         }
         while !rows.walk(&self.party, &Task::Fill(generation)).await? {
             sleep(LOOK_EVERY).await;

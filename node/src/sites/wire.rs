@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use umbel_actors::remote::site_sync::{Change, Ticket, Verdict};
 use umbel_core::{
     certificate::CertificateId,
-    event::{Filter, Part},
+    event::Part,
     execution::{SiteCommand, SiteReport},
     ids::{ClientId, DeviceId},
     site_sync::{Digest, Greeting},
@@ -16,14 +16,14 @@ use umbel_core::{
 use umbel_http::sites::LinkError;
 use umbel_storage::codec;
 
+use super::deletions::{Deletion, DeletionReport};
+
 const FORMAT: u8 = 1;
 /// What the changes of a call or a reply weigh, about: with its receipts a call stays within the body of a request.
 pub(super) const BATCH_BYTES: u32 = 160 << 10;
 
 /// A resource of the catalog: its kind, and its name.
 pub(super) type Key = (String, String);
-/// The number of an order to delete events, and which events.
-pub(super) type Deletion = (u64, Filter);
 /// Events by device, without attachments.
 pub(super) type Events = BTreeMap<DeviceId, Vec<Part>>;
 
@@ -42,8 +42,8 @@ pub(super) enum Call {
     Certify(String),
     /// Answer when there is something for me, or the catalog is not of this edition.
     Wait(u64),
-    /// I carried out these deletions; which are next? Since release 0.3.
-    Deletions(Vec<u64>),
+    /// Confirms the cloud's deletions, orders the site's, and asks for the next ones. Since release 0.3.
+    Deletions(DeletionReport),
     /// List the open commands of the devices after this one. Since release 0.3.
     Commands(Option<ClientId>),
     /// Store these statuses of commands. Since release 0.3.
