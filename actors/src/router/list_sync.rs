@@ -6,6 +6,7 @@ use umbel_core::{
     cluster::Release,
     list_sync::{Diff, ListId, Revision},
     site_sync::Replica,
+    time::Timestamp,
 };
 
 use super::FleetRouter;
@@ -16,6 +17,8 @@ use crate::{
         list_sync::{Ask, Changed, Entry, Request, Summary, Told},
     },
 };
+
+const ISSUER_KEY: &str = "list-issuer";
 
 /// The lists of all sites. Cheap to clone.
 #[derive(Clone)]
@@ -79,19 +82,44 @@ impl Lists {
         Ok(changed.version)
     }
 
-    /// Identifies this cluster as the one that assigns versions; `None` while that cannot be read or created.
-    pub async fn issuer(&self) -> Option<String> {
-        const KEY: &str = "list-issuer";
-        let store = self.0.kv().ok()?;
-        if let Some(issuer) = store.get(KEY).await.ok()? {
-            return Some(issuer);
+    /// Identifies this cluster as the one that assigns versions.
+    pub async fn issuer(&self) -> Result<String, Refused> {
+        match self.0.kv()?.get(ISSUER_KEY).await? {
+            Some(issuer) => Ok(issuer),
+            None => self.replace_issuer(None).await,
         }
+    }
+
+    /// Invalidates all versions that this cluster gave out, so that each device gets a full sync.
+    pub async fn renew_issuer(&self) -> Result<(), Refused> {
+        let old = self.0.kv()?.get(ISSUER_KEY).await?;
+        self.replace_issuer(old).await.map(drop)
+    }
+
+    async fn replace_issuer(&self, old: Option<String>) -> Result<String, Refused> {
         let now = self.0.local().common.clock.shared();
         let new = format!("{:x}-{:x}", now.millis(), self.0.0.call().id.boot);
-        store
-            .swap(KEY, None, new, super::KvStore::FOREVER)
-            .await
-            .ok()?
+        let store = self.0.kv()?;
+        let stored = store.swap(ISSUER_KEY, old, new, super::KvStore::FOREVER);
+        stored.await?.ok_or(Refused::Unavailable)
+    }
+
+    /// When an entry was last written; `None` if the list does not have it.
+    pub async fn changed_at(&self, list: &ListId, id: &str) -> Result<Option<Timestamp>, Refused> {
+        const PAGE: usize = 256;
+        // A page begins after an ID, and a prefix sorts before the whole ID.
+        let mut after = id.to_owned();
+        after.pop();
+        loop {
+            let (mut page, _) = self.page(list, after, PAGE).await?;
+            if let Some((found, revision)) = page.iter().find(|(other, _)| other.as_str() >= id) {
+                return Ok((found == id).then_some(revision.at));
+            }
+            let Some((last, _)) = page.pop() else {
+                return Ok(None);
+            };
+            after = last;
+        }
     }
 
     /// What a device lacks that has a version, and what it has then; `None` has it begin anew.

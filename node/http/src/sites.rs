@@ -5,6 +5,8 @@ use std::time::Duration;
 use thiserror::Error;
 use umbel_actors::{Refused, SiteStore};
 use umbel_core::{
+    access::Reach,
+    event::Filter,
     site_sync::{Backlog, Link, Pace},
     time::Timestamp,
 };
@@ -68,6 +70,24 @@ pub struct LinkStatus {
     pub has_events: bool,
 }
 
+/// The data of a person that a caller deletes.
+#[derive(Clone, Debug)]
+pub struct PersonDeletion {
+    /// The person's events, in the caller's device scope.
+    pub events: Filter,
+    /// The sites whose enrollment lists lose the person.
+    pub enrollments: Reach,
+}
+
+/// The linked clusters that have not confirmed the deletion of a person.
+#[derive(Clone, Debug, Default)]
+pub struct PendingDeletion {
+    /// In the cloud: the names of the sites.
+    pub sites: Vec<String>,
+    /// At a site: whether the cloud has yet to confirm.
+    pub cloud: bool,
+}
+
 /// Both ends of links.
 pub trait SiteLinks: Send + Sync + 'static {
     /// Their rows.
@@ -103,12 +123,12 @@ pub trait SiteLinks: Send + Sync + 'static {
         site: &'a str,
         pace: Option<Pace>,
     ) -> BoxFuture<'a, Result<bool, LinkError>>;
-    /// In the cloud: has every site delete these events. Returns the sites that have not confirmed it yet.
-    fn delete_events<'a>(
+    /// Orders a deletion on the other side of each link. A dry run only reports what is pending.
+    fn delete_person<'a>(
         &'a self,
-        filter: &'a umbel_core::event::Filter,
+        deletion: &'a PersonDeletion,
         is_dry_run: bool,
-    ) -> BoxFuture<'a, Result<Vec<String>, LinkError>>;
+    ) -> BoxFuture<'a, Result<PendingDeletion, LinkError>>;
     /// Ends a link at this end.
     fn unlink<'a>(&'a self, site: &'a str) -> BoxFuture<'a, Result<(), LinkError>>;
 }

@@ -1,16 +1,23 @@
-//! Deletions of a person's events that the cloud orders at its sites. Each stays pending until the site confirms it.
+//! Person deletions that one side of a link orders on the other. Each stays pending until the other side confirms it.
 
+use serde::{Deserialize, Serialize};
 use umbel_actors::{KvStore, Refused};
-use umbel_core::{event::Filter, site_sync::End};
-use umbel_http::sites::LinkError;
+use umbel_core::{
+    access::{Reach, Verb},
+    event::Filter,
+    query::Query,
+    site_sync::End,
+    time::Timestamp,
+};
+use umbel_http::sites::{LinkError, PendingDeletion, PersonDeletion};
 
 use super::{
     Sites,
     dialer::Dialer,
-    wire::{Call, Deletion, Reply},
+    wire::{Call, Reply},
 };
 
-/// The most deletions that wait for one site, and the most in one reply.
+/// The most deletions that wait for one link, and the most in one message.
 const PENDING_MAX: usize = 1_000;
 const BATCH_MAX: usize = 50;
 /// How often a change is tried when others change the same list.
@@ -27,92 +34,201 @@ fn parsed(stored: Option<&str>) -> Result<Vec<Deletion>, LinkError> {
     })
 }
 
+/// An order to delete a person's data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Deletion {
+    /// New for each order, so that the confirmation of an earlier one does not count for it.
+    number: u64,
+    events: Filter,
+    /// Also removes the person's enrollments, except those written after this time.
+    enrolled_until: Option<Timestamp>,
+}
+
+/// What a site reports about deletions.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct DeletionReport {
+    /// The numbers of the cloud's orders that the site carried out.
+    done: Vec<u64>,
+    /// The site's own orders.
+    ordered: Vec<Deletion>,
+}
+
+impl Deletion {
+    /// Whether this order does all that `other` does.
+    fn covers(&self, other: &Self) -> bool {
+        self.events == other.events && self.enrolled_until >= other.enrolled_until
+    }
+
+    /// A device scope finds the same devices on both sides only after they have exchanged their records.
+    const fn is_scoped(&self) -> bool {
+        self.events.devices.is_some()
+    }
+}
+
 impl Sites {
-    /// In the cloud: orders a deletion at every site, unless it is a dry run. Returns the sites that have yet to confirm it.
+    /// Orders a deletion on the other side of each link in the caller's scope, unless it is a dry run.
     pub(super) async fn order_deletion(
         &self,
-        filter: &Filter,
+        wanted: &PersonDeletion,
         is_dry_run: bool,
-    ) -> Result<Vec<String>, LinkError> {
+    ) -> Result<PendingDeletion, LinkError> {
         let (links, _) = self.rows()?.links(None).await?;
-        let mut pending = Vec::new();
+        let scope = wanted.events.devices.clone();
+        let scope = scope.map_or(Reach::Everything, Reach::Devices);
+        let (mut pending, now) = (PendingDeletion::default(), self.now());
         for (site, link) in links {
-            if link.end() != End::Cloud || !link.is_joined() {
+            let is_cloud = link.end() == End::Cloud;
+            let with_enrollments = is_cloud && wanted.enrollments.has_site(Verb::Write, &site);
+            let is_in_scope = !is_cloud || with_enrollments || scope.has_site(Verb::Read, &site);
+            if !link.is_joined() || !is_in_scope {
                 continue;
             }
             let list = self.edit_deletions(&site, |list| {
                 if !is_dry_run {
-                    // A new number, so that the confirmation of an earlier order does not count for this one.
-                    let last = list.iter().map(|(number, _)| number + 1).max();
-                    list.retain(|(_, other)| other != filter);
-                    list.push((
-                        last.unwrap_or_default().max(self.now().millis()),
-                        filter.clone(),
-                    ));
+                    let next = list.iter().map(|one| one.number + 1).max();
+                    let order = Deletion {
+                        number: next.unwrap_or_default().max(now.millis()),
+                        events: wanted.events.clone(),
+                        enrolled_until: with_enrollments.then_some(now),
+                    };
+                    list.retain(|other| !order.covers(other));
+                    list.push(order);
                 }
             });
             let list = list.await?;
-            if list.iter().any(|(_, one)| one.person == filter.person) {
-                pending.push(site);
+            let person = &wanted.events.person;
+            if list.iter().any(|one| one.events.person == *person) {
+                if is_cloud {
+                    pending.sites.push(site);
+                } else {
+                    pending.cloud = true;
+                }
             }
         }
         Ok(pending)
     }
 
-    /// In the cloud: removes the deletions that a site confirms, and returns the next ones.
+    /// In the cloud: carries out a site's orders, removes those that the site confirms, and returns the next ones.
     pub(super) async fn exchange_deletions(
         &self,
         site: &str,
-        done: &[u64],
+        report: &DeletionReport,
     ) -> Result<Reply, LinkError> {
-        for (number, filter) in self.edit_deletions(site, |_| {}).await? {
-            if done.contains(&number) {
-                // The site may have sent more events before it got the order.
-                self.desk
-                    .router
-                    .event_store()?
-                    .delete(filter, false)
-                    .await?;
+        let of_site = Query::parse(&format!("site:\"{site}\""));
+        let of_site = of_site.map_err(|why| LinkError::Conflict(why.to_string()))?;
+        for order in report.ordered.iter().take(BATCH_MAX) {
+            // A site can delete only the events of its own devices.
+            let scope = order.events.devices.as_ref();
+            let events = Filter {
+                devices: Some(scope.map_or_else(|| of_site.clone(), |scope| of_site.and(scope))),
+                ..order.events.clone()
+            };
+            self.delete_events_of_person(events).await?;
+        }
+        for order in self.edit_deletions(site, |_| {}).await? {
+            if report.done.contains(&order.number) {
+                // The site may have sent more events before it carried out the order.
+                self.delete_events_of_person(order.events).await?;
             }
         }
-        let edit = |list: &mut Vec<Deletion>| list.retain(|(number, _)| !done.contains(number));
-        let mut next = self.edit_deletions(site, edit).await?;
+        let mut next = self.remove_deletions(site, &report.done).await?;
         next.truncate(BATCH_MAX);
         Ok(Reply::Deletions(next))
     }
 
-    /// In the cloud: a site that is unlinked confirms nothing any more.
+    /// Drops the orders of a link that has ended, because nobody can confirm them.
     pub(super) async fn forget_deletions(&self, site: &str) -> Result<(), LinkError> {
         self.edit_deletions(site, Vec::clear).await.map(drop)
     }
 
-    /// At the site: carries out and confirms the deletions that the cloud has ordered.
-    pub(super) async fn carry_out_deletions(&self, dialer: &Dialer) -> Result<(), LinkError> {
+    /// At the site, before an exchange: deletes events on both sides, so that they are not sent and newer ones stay.
+    /// Returns whether [`Self::finish_deletions`] has work to do.
+    pub(super) async fn begin_deletions(&self, dialer: &Dialer) -> Result<bool, LinkError> {
+        let mut own = self.edit_deletions(dialer.site(), |_| {}).await?;
+        let has_more = own.len() > BATCH_MAX || own.iter().any(Deletion::is_scoped);
+        own.retain(|order| !order.is_scoped());
+        let Some(orders) = self.report_deletions(dialer, Vec::new(), own).await? else {
+            return Ok(false);
+        };
+        for order in orders.iter().filter(|order| !order.is_scoped()) {
+            self.delete_events_of_person(order.events.clone()).await?;
+        }
+        Ok(has_more || !orders.is_empty())
+    }
+
+    /// At the site, once both sides have the same records and lists: carries out and confirms the orders of both sides.
+    pub(super) async fn finish_deletions(&self, dialer: &Dialer) -> Result<(), LinkError> {
         let mut done = Vec::new();
         for _ in 0..=PENDING_MAX / BATCH_MAX {
-            // A cloud of release 0.2 rejects this call. After any other failure, the deletions stay pending there.
-            let reply = dialer
-                .call(&Call::Deletions(std::mem::take(&mut done)))
-                .await;
-            let Ok(Reply::Deletions(ordered)) = reply else {
+            let own = self.edit_deletions(dialer.site(), |_| {}).await?;
+            let has_more = own.len() > BATCH_MAX;
+            let confirmed = std::mem::take(&mut done);
+            let Some(orders) = self.report_deletions(dialer, confirmed, own).await? else {
                 break;
             };
-            for (number, filter) in ordered {
-                // A filter without a person would delete all events.
-                if filter.person.is_some() {
-                    self.desk
-                        .router
-                        .event_store()?
-                        .delete(filter, false)
-                        .await?;
-                }
-                done.push(number);
+            for order in orders {
+                self.remove_enrollments(dialer.site(), &order).await?;
+                self.delete_events_of_person(order.events).await?;
+                done.push(order.number);
             }
-            if done.is_empty() {
+            if done.is_empty() && !has_more {
                 break;
             }
         }
         Ok(())
+    }
+
+    /// Sends confirmations and the first of the site's orders. Returns the cloud's next orders, or `None` if the call failed.
+    async fn report_deletions(
+        &self,
+        dialer: &Dialer,
+        done: Vec<u64>,
+        mut ordered: Vec<Deletion>,
+    ) -> Result<Option<Vec<Deletion>>, LinkError> {
+        ordered.truncate(BATCH_MAX);
+        let sent: Vec<_> = ordered.iter().map(|order| order.number).collect();
+        let call = Call::Deletions(DeletionReport { done, ordered });
+        // A cloud of release 0.2 rejects this call. After any failure, the deletions stay pending.
+        let Ok(Reply::Deletions(orders)) = dialer.call(&call).await else {
+            return Ok(None);
+        };
+        if !sent.is_empty() {
+            self.remove_deletions(dialer.site(), &sent).await?;
+        }
+        Ok(Some(orders))
+    }
+
+    async fn delete_events_of_person(&self, events: Filter) -> Result<(), Refused> {
+        // A filter without a person would delete all events.
+        if events.person.is_some() {
+            let store = self.desk.router.event_store()?;
+            Box::pin(store.delete(events, false)).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the entries that the cloud did not know yet when it ordered the deletion.
+    async fn remove_enrollments(&self, site: &str, order: &Deletion) -> Result<(), Refused> {
+        let (Some(person), Some(until)) = (&order.events.person, order.enrolled_until) else {
+            return Ok(());
+        };
+        let lists = self.desk.router.lists().ok_or(Refused::Unavailable)?;
+        let holding = lists.holding(person.as_str()).await?;
+        for list in holding.iter().filter(|list| list.site == site) {
+            let changed_at = lists.changed_at(list, person.as_str()).await?;
+            if changed_at.is_some_and(|at| at <= until) {
+                let removal = [(person.to_string(), None)];
+                // A removal cannot exceed a limit of the list.
+                drop(lists.change(list, removal.into()).await?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the confirmed orders, and returns the others.
+    async fn remove_deletions(&self, site: &str, done: &[u64]) -> Result<Vec<Deletion>, LinkError> {
+        let edit = |list: &mut Vec<Deletion>| list.retain(|order| !done.contains(&order.number));
+        self.edit_deletions(site, edit).await
     }
 
     async fn edit_deletions(
@@ -131,7 +247,7 @@ impl Sites {
             }
             if list.len() > PENDING_MAX {
                 return Err(LinkError::Conflict(format!(
-                    "the site `{site}` has not confirmed {PENDING_MAX} deletions: bring it online, upgrade it or unlink it"
+                    "{PENDING_MAX} deletions are not confirmed over the link of the site `{site}`: restore the link, upgrade its other side, or unlink the site"
                 )));
             }
             let text =

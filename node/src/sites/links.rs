@@ -12,7 +12,7 @@ use umbel_core::{
 };
 use umbel_http::{
     guard::Secret,
-    sites::{Invite, LinkError, LinkStatus, SiteLinks},
+    sites::{Invite, LinkError, LinkStatus, PendingDeletion, PersonDeletion, SiteLinks},
 };
 use umbel_pki::{has_signed, load_certificates, pem};
 
@@ -258,12 +258,12 @@ impl SiteLinks for Sites {
         })
     }
 
-    fn delete_events<'a>(
+    fn delete_person<'a>(
         &'a self,
-        filter: &'a umbel_core::event::Filter,
+        deletion: &'a PersonDeletion,
         is_dry_run: bool,
-    ) -> BoxFuture<'a, Result<Vec<String>, LinkError>> {
-        Box::pin(self.order_deletion(filter, is_dry_run))
+    ) -> BoxFuture<'a, Result<PendingDeletion, LinkError>> {
+        Box::pin(self.order_deletion(deletion, is_dry_run))
     }
 
     fn invite<'a>(

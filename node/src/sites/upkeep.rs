@@ -42,8 +42,8 @@ impl Sites {
         let rows = self.rows()?;
         if party.end == End::Cloud {
             self.distrust(&party.site).await?;
-            self.forget_deletions(&party.site).await?;
         }
+        self.forget_deletions(&party.site).await?;
         if rows.walk(party, &Task::Forget).await? {
             rows.change(&party.site, |link| {
                 drop(link.take_if(|link| link.left_at.is_some()));

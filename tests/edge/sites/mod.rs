@@ -1,6 +1,7 @@
 //! Sites that run an Umbel of their own, and a line to the cloud that is cut.
 
 mod certificates;
+mod deletions;
 mod failures;
 mod month;
 mod orders;

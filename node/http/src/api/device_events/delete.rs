@@ -7,7 +7,7 @@ use axum::{
 };
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    access::{Area, Verb},
+    access::{Area, Reach, Verb},
     event::{Filter, PersonId},
 };
 use utoipa::ToSchema;
@@ -22,6 +22,7 @@ use crate::{
     audit::Change,
     guard::{Asker, Scope},
     problem::Problem,
+    sites::{PendingDeletion, PersonDeletion},
 };
 
 /// The path of a person.
@@ -57,19 +58,30 @@ struct EventsDeleted {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pending_sites: Vec<String>,
+    /// At an edge site: `true` until the cloud confirms that it deleted its copies of the events. Absent otherwise.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pending_cloud: bool,
 }
 
+/// `enrollments` has the number of entries that the caller removed, and the sites whose lists it may change.
 async fn delete(
     context: &Context,
     filter: Filter,
     is_dry_run: bool,
-    enrollments: u64,
+    (enrollments, reach): (u64, Reach),
 ) -> Result<Response, Problem> {
     let events = events(context)?;
     let deleted = events.store.delete(filter.clone(), is_dry_run).await?;
-    let pending_sites = match context.backend.site_links() {
-        Some(links) if filter.person.is_some() => links.delete_events(&filter, is_dry_run).await?,
-        Some(_) | None => Vec::new(),
+    let linked = match context.backend.site_links() {
+        Some(links) if filter.person.is_some() => {
+            let deletion = PersonDeletion {
+                events: filter,
+                enrollments: reach,
+            };
+            links.delete_person(&deletion, is_dry_run).await?
+        },
+        Some(_) | None => PendingDeletion::default(),
     };
     let pending = if is_dry_run {
         Vec::new()
@@ -81,7 +93,8 @@ async fn delete(
         attachments: deleted.files,
         enrollments,
         pending_nodes: pending.into_iter().map(|node| node.0).collect(),
-        pending_sites,
+        pending_sites: linked.sites,
+        pending_cloud: linked.cloud,
     };
     let audited = Extension(Change::deleted(&body::members(&answer)));
     Ok((audited, Json(answer)).into_response())
@@ -106,7 +119,7 @@ pub(super) async fn event(
         id: Some(event),
         ..Filter::default()
     };
-    delete(&context, filter, false, 0).await
+    delete(&context, filter, false, (0, Reach::Nothing)).await
 }
 
 fn about(person: PersonId, scope: &Scope) -> Filter {
@@ -139,7 +152,7 @@ pub(super) async fn events_of_person(
         &context,
         about(person, &scope),
         parameters.flag("dry_run")?,
-        0,
+        (0, Reach::Nothing),
     )
     .await
 }
@@ -182,7 +195,7 @@ pub(super) async fn person(
         &context,
         about(person, &scope),
         is_dry_run,
-        holding.len() as u64,
+        (holding.len() as u64, reach),
     )
     .await
 }

@@ -92,9 +92,9 @@ async fn own_version(
     lists: &Lists,
     list: &ListId,
     told: &Status,
-    issuer: Option<&str>,
+    issuer: &str,
 ) -> Result<Option<u64>, Problem> {
-    if !told.is_foreign(issuer) {
+    if !told.is_foreign(Some(issuer)) {
         return Ok(Some(told.sync_version));
     }
     let version = lists.page(list, String::new(), 0).await?.1.version;
@@ -133,7 +133,7 @@ pub(super) async fn of_device(
         name,
     };
     let lists = lists(&context)?;
-    let own = own_version(&lists, &list, &told, lists.issuer().await.as_deref()).await?;
+    let own = own_version(&lists, &list, &told, &lists.issuer().await?).await?;
     let since = own.filter(|version| told.source == source || *version == 0);
     let (diff, summary) = lists.diff(&list, since, source.model.clone()).await?;
     Ok(Json(DeviceSyncState {
@@ -174,8 +174,8 @@ pub(super) async fn of_site(
         .devices(devices_of(&list.id), after, parameters.limit()?)
         .await?;
     let version = list.lists.page(&list.id, String::new(), 0).await?.1.version;
-    let issuer = list.lists.issuer().await;
-    let (context, list, issuer) = (&context, &list, issuer.as_deref());
+    let issuer = list.lists.issuer().await?;
+    let (context, list, issuer) = (&context, &list, issuer.as_str());
     let mut states = Vec::new();
     for device in page.devices {
         let Some(id) = device.id.as_device() else {

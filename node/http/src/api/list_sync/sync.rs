@@ -107,7 +107,7 @@ pub(super) async fn sync(
         name,
     };
     let before = status::read(&context, &id, &list.name).await?;
-    let before = before.issued_by(lists.issuer().await);
+    let before = before.issued_by(lists.issuer().await.ok());
     let is_forced = match parameters.one("force_full") {
         // As Python writes them.
         Some("True") => true,

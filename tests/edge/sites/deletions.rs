@@ -1,0 +1,133 @@
+//! Person deletions across a link, and what a site can trust after it has joined again.
+
+use serde_json::{Value, json};
+use umbel_tests::Member;
+
+use super::{Pair, done, get, write};
+
+fn post(node: &Member, path: &str, body: &Value) {
+    let headers = [("content-type", "application/json"), ("x-device-id", "box")];
+    let answer = node.http("POST", path, &headers, body.to_string().as_bytes());
+    assert_eq!(answer.unwrap().status, 200);
+}
+
+fn see(node: &Member, id: &str, person: &str) {
+    let event = json!({"event_id": id, "event_type": "face", "user_id": person});
+    post(node, "/api/v1/events", &json!({ "events": [event] }));
+}
+
+fn upload_clip(node: &Member, id: &str) {
+    let clip = json!({"event_id": id, "video_clip": "AAAAGGZ0eXBtcDQy"});
+    post(node, "/media", &json!({ "messages": [clip] }));
+}
+
+fn enroll(node: &Member, person: &str, number: f32) {
+    let face = json!({"embedding": vec![number; 128], "model": "ArcFace"});
+    write(
+        node,
+        "PUT",
+        &format!("sites/hq/enrollments/{person}"),
+        &face,
+    );
+}
+
+fn delete(node: &Member, path: &str, headers: &[(&str, &str)]) -> Value {
+    let answer = node.http("DELETE", &format!("/api/v1/{path}"), headers, b"");
+    let answer = answer.unwrap();
+    assert_eq!(answer.status, 200, "{path}: {}", answer.text());
+    answer.json()
+}
+
+fn assert_no_events(pair: &Pair) {
+    let events = pair.both("devices/box/events", |page| page["items"].clone());
+    assert_eq!(events, json!([]));
+}
+
+/// The cases share one pair of clusters, because starting it takes most of the time.
+#[test]
+fn a_deleted_person_remains_on_neither_side() {
+    let pair = Pair::start();
+    pair.join("");
+    write(pair.site(), "PUT", "devices/box", &json!({}));
+    pair.sync();
+    unsent_enrollments_are_removed_and_newer_ones_stay(&pair);
+    a_deletion_at_the_site_reaches_the_cloud(&pair);
+    separate_clips_are_deleted_with_their_events(&pair);
+    a_scope_selects_the_sites_and_uses_the_records_of_the_cloud(&pair);
+    a_full_comparison_invalidates_list_versions(&pair);
+}
+
+fn unsent_enrollments_are_removed_and_newer_ones_stay(pair: &Pair) {
+    let (site, cloud) = (pair.site(), pair.cloud());
+    enroll(site, "returns", 0.5);
+    pair.sync();
+    for person in ["leaves", "stays"] {
+        enroll(site, person, 0.5);
+    }
+    for path in ["persons/leaves", "persons/stays/events", "persons/returns"] {
+        delete(cloud, path, &[]);
+    }
+    enroll(cloud, "returns", 0.25);
+    pair.sync();
+    let enrolled = ["leaves", "stays", "returns"].map(|person| {
+        let path = format!("sites/hq/enrollments/{person}");
+        pair.both(&path, |entry| json!(!entry.is_null()))
+    });
+    assert_eq!(json!(enrolled), json!([false, true, true]));
+}
+
+fn a_deletion_at_the_site_reaches_the_cloud(pair: &Pair) {
+    let site = pair.site();
+    see(site, "sent", "kim");
+    pair.sync();
+    assert_eq!(delete(site, "persons/kim", &[])["pending_cloud"], true);
+    pair.sync();
+    let checked = delete(site, "persons/kim?dry_run=true", &[]);
+    assert_eq!(checked["pending_cloud"], Value::Null);
+    assert_no_events(pair);
+}
+
+fn separate_clips_are_deleted_with_their_events(pair: &Pair) {
+    let site = pair.site();
+    see(site, "single", "ada");
+    upload_clip(site, "box_single");
+    assert_eq!(delete(site, "devices/box/events/single", &[])["events"], 2);
+    see(site, "late", "ada");
+    delete(site, "persons/ada", &[]);
+    upload_clip(site, "box_late");
+    pair.sync();
+    assert_no_events(pair);
+}
+
+fn a_scope_selects_the_sites_and_uses_the_records_of_the_cloud(pair: &Pair) {
+    let (site, cloud) = (pair.site(), pair.cloud());
+    let delete_as = |name: &str, devices: &str| {
+        let line = format!(
+            "umbel token create {name} --role operator --devices {devices} | grep -o 'umbel_pat_[A-Za-z0-9_-]*'"
+        );
+        let printed = done(cloud, &line);
+        let bearer = format!("Bearer {}", printed.lines().next().unwrap());
+        delete(cloud, "persons/bo", &[("authorization", bearer.as_str())])
+    };
+    see(site, "scoped", "bo");
+    pair.sync();
+    assert_eq!(delete_as("far", "site:other")["pending_sites"], Value::Null);
+    let record = json!({"site": "hq", "attributes": {"floor": "first"}});
+    write(cloud, "PUT", "devices/box", &record);
+    let deleted = delete_as("near", "attributes.floor:first");
+    assert_eq!(deleted["pending_sites"], json!(["hq"]));
+    pair.sync();
+    assert_no_events(pair);
+}
+
+fn a_full_comparison_invalidates_list_versions(pair: &Pair) {
+    let fetch = |since: &Value| {
+        let path = format!("enrollments/sync?device_id=box&since_version={since}");
+        get(pair.site(), &path)
+    };
+    let version = fetch(&json!(0))["sync_version"].clone();
+    assert_eq!(fetch(&version)["full_sync_required"], false);
+    pair.join("");
+    pair.sync();
+    assert_eq!(fetch(&version)["full_sync_required"], true);
+}
