@@ -184,8 +184,15 @@ fn counted(deleted: &Value, is_dry_run: bool, style: Style) -> Printed {
     let sites = items(deleted, "pending_sites").map(|site| {
         format!("site {site} has not confirmed the deletion yet; check again with --dry-run\n")
     });
+    let cloud = deleted.get("pending_cloud").map(|_| {
+        "the cloud has not confirmed the deletion yet; check again with --dry-run\n".to_owned()
+    });
     Printed {
-        note: pending.chain(sites).collect::<Vec<_>>().concat(),
+        note: pending
+            .chain(sites)
+            .chain(cloud)
+            .collect::<Vec<_>>()
+            .concat(),
         ..print(format!(
             "{done}: events {events}, attachments {files}, enrolments {entries}\n"
         ))

@@ -23,7 +23,8 @@
     const done = await request<Schemas['EventsDeleted']>('DELETE', path);
     const later = done.pending_nodes.map((node) => `. Node ${String(node)} will delete its files when it is available`);
     const sites = (done.pending_sites ?? []).map((site) => `. Site ${site} will delete its copies at its next sync`);
-    toast(`Deleted ${counted(done)}${[...later, ...sites].join('')}`);
+    const cloud = done.pending_cloud ? '. The cloud will delete its copies at the next sync' : '';
+    toast(`Deleted ${counted(done)}${[...later, ...sites, cloud].join('')}`);
     ondeleted();
   }
 </script>
