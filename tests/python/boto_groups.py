@@ -43,13 +43,14 @@ assert shown["version"] == version, shown
 assert shown["thingGroupProperties"]["attributePayload"]["attributes"] == {"street": "Main", "zip": "1"}, shown
 
 # Terraform changes the tags first, and then sends the version that it read before.
-shown = client.describe_thing_group(thingGroupName="other")
+client.create_thing_group(thingGroupName="spares")
+shown = client.describe_thing_group(thingGroupName="spares")
 client.tag_resource(resourceArn=shown["thingGroupArn"], tags=[{"Key": "stage", "Value": "test"}])
 replaced = {"thingGroupDescription": "Spares", "attributePayload": {"attributes": {}}}
-client.update_thing_group(thingGroupName="other", thingGroupProperties=replaced, expectedVersion=shown["version"])
-client.untag_resource(resourceArn=shown["thingGroupArn"], tagKeys=["stage"])
-shown = client.describe_thing_group(thingGroupName="other")
+client.update_thing_group(thingGroupName="spares", thingGroupProperties=replaced, expectedVersion=shown["version"])
+shown = client.describe_thing_group(thingGroupName="spares")
 assert shown["thingGroupProperties"] == {"thingGroupDescription": "Spares"}, shown
+client.delete_thing_group(thingGroupName="spares")
 
 assert names("list_thing_groups") == ["building", "floor-1", "other", "room-1"]
 assert names("list_thing_groups", recursive=False) == ["building", "other"]
