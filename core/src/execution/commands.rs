@@ -66,7 +66,7 @@ impl ResponseTopic {
     /// Reads what the device says there.
     pub fn read(&self, payload: &Bytes) -> Result<Request, Rejection> {
         let (Some(format), Ok(id)) = (self.format, Name::parse(&self.id)) else {
-            let why = "a response goes to {executionId}/response/json, or /cbor";
+            let why = "publish the response to {executionId}/response/json or {executionId}/response/cbor";
             return Err(Code::InvalidTopic.because(why));
         };
         let mut body =
@@ -123,7 +123,12 @@ fn is_word(text: &str) -> bool {
 fn reason(value: &Value) -> Result<(String, Option<String>), Rejection> {
     let text = |name| value.get(name).and_then(Value::as_str);
     let code = text("reasonCode").filter(|code| is_word(code));
-    let code = code.ok_or_else(|| invalid("statusReason.reasonCode", "1 to 64 of A-Z 0-9 _ -"))?;
+    let code = code.ok_or_else(|| {
+        invalid(
+            "statusReason.reasonCode",
+            "1 to 64 characters of A-Z 0-9 _ -",
+        )
+    })?;
     let description = text("reasonDescription").map(|text| text.chars().take(REASON_MAX).collect());
     Ok((code.to_owned(), description))
 }
@@ -154,7 +159,7 @@ fn result(value: &Value) -> Result<String, Rejection> {
         .ok_or_else(|| {
             invalid(
                 "result",
-                r#"up to 32 KiB of members like {"s": text}, {"b": true} or {"bin": base64}"#,
+                r#"up to 32 KiB of fields like {"s": text}, {"b": true} or {"bin": base64}"#,
             )
         })
 }
@@ -176,11 +181,11 @@ pub(super) fn check(
     if !is_word(id.as_str()) || id.as_str().starts_with(OF_ROLLOUT) {
         return Err(invalid(
             "the id",
-            "1 to 64 of a-z A-Z 0-9 _ -, and not begin with `rollout-`",
+            "1 to 64 characters of a-z A-Z 0-9 _ -, and must not begin with `rollout-`",
         ));
     }
     if device.as_str().contains(['/', '+', '#']) {
-        return Err(invalid("the client id", "one level of a topic"));
+        return Err(invalid("the client id", "free of /, + and #"));
     }
     if invocation
         .command

@@ -131,7 +131,7 @@ impl Batch<'_> {
             self.end_with(
                 execution,
                 Status::Skipped,
-                "it was changed again since, and keeps that",
+                "the value was changed again after the rollout, so the newer value is kept",
             );
         } else {
             (execution.deadline, execution.is_restored) = (None, false);
@@ -232,7 +232,7 @@ impl Batch<'_> {
             (Some(_), Ok(false)) => {
                 self.fail(
                     execution,
-                    "it was changed again before the device confirmed it".into(),
+                    "the value was changed again before the device confirmed it".into(),
                 );
             },
             (None, Ok(false)) if is_reverting || execution.status == Status::InProgress => {},
@@ -282,7 +282,7 @@ impl Batch<'_> {
         if execution.status == Status::Reverting {
             execution.before = None;
             execution.end_withdrawal();
-            why = format!("it cannot go back: {why}");
+            why = format!("cannot roll back: {why}");
         }
         self.end_with(execution, Status::Failed, why);
     }
@@ -317,7 +317,7 @@ impl Batch<'_> {
                 },
             },
             Action::Job { .. } | Action::Command(_) | Action::RenewCertificate => {
-                Standing::failed("its action changes nothing that the cluster keeps")
+                Standing::failed("the action changes no stored state")
             },
         })
     }
@@ -364,7 +364,7 @@ impl Batch<'_> {
                 .map_or(Ok(false), |why| Err(why.chars().take(REASON_MAX).collect())),
             Step::Tell(..) => Ok(false),
             Step::LeaveAlone => {
-                Err("the shadow for its configuration was made by somebody else".into())
+                Err("another client created the device's configuration shadow".into())
             },
         };
         Ok(Standing {

@@ -268,7 +268,7 @@ impl Batch<'_> {
             execution.details.clear();
             self.set(&mut execution, Status::Waiting);
         } else if !is_target && is_untouched(&execution) {
-            self.end_with(&mut execution, Status::Skipped, "it is no target any more");
+            self.end_with(&mut execution, Status::Skipped, "no longer a target");
         } else if is_target
             && execution.status == Status::Skipped
             && self.obstacle(action, device)?.is_none()
@@ -349,7 +349,7 @@ impl Batch<'_> {
         } else if execution.status == Status::Sent {
             (Status::Expired, "the device did not answer in time")
         } else {
-            (Status::Expired, "the device did not take it in time")
+            (Status::Expired, "the device did not start in time")
         };
         if status == Status::Expired {
             return self.call_off(execution, status, Some(why));

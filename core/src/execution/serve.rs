@@ -181,7 +181,7 @@ impl Batch<'_> {
         let mut status = update.status;
         if status == Status::Succeeded && self.lacks_certificate(&execution)? {
             execution.reason =
-                Some("the device reported success, and has no new certificate".into());
+                Some("the device reported success, but has no new certificate".into());
             status = Status::Failed;
         }
         self.report(&mut execution, status, update.details, update.step);
@@ -262,7 +262,7 @@ impl Batch<'_> {
                 return Ok(first);
             }
             return Err(Code::DataConflict
-                .because(format!("`{id}` is the id of another command"))
+                .because(format!("`{id}` is already the ID of another command"))
                 .into());
         }
         if invocation.delivery != Delivery::OnceToClient
@@ -283,7 +283,7 @@ impl Batch<'_> {
             return Err(Code::RequestThrottled.because(why).into());
         }
         if self.tracker.command_bytes >= COMMAND_BYTES_MAX {
-            let why = "too many commands wait for devices of this shard";
+            let why = "too many unfinished commands in this device's shard: retry later";
             return Err(Code::RequestThrottled.because(why).into());
         }
         let mut execution = Execution::new(key, id, Task::Direct(invocation), self.context.now);
@@ -305,7 +305,7 @@ impl Batch<'_> {
             check_open(execution, Code::InvalidStateTransition)?;
         }
         if execution.status == Status::InProgress && !force {
-            let why = "the execution is in progress: it is canceled only by force";
+            let why = "the execution is in progress: use force to cancel it";
             return Err(about(execution, Code::InvalidStateTransition, why.into()));
         }
         let is_final = execution.withdrawal().is_none() && !execution.is_fetched();
@@ -319,7 +319,7 @@ impl Batch<'_> {
         let execution = self.find(device, source)?;
         if !force && (execution.status.is_open() || execution.status == Status::Waiting) {
             let why = format!(
-                "the execution is {}: it is deleted only by force",
+                "the execution is {}: use force to delete it",
                 execution.status
             );
             return Err(about(&execution, Code::InvalidStateTransition, why));

@@ -74,7 +74,7 @@ pub fn from_mqtt(topic: &str, payload: &Bytes) -> Option<(DeviceId, Parsed)> {
         [job, "update"] => Operation::Update(job),
         _ => {
             let (asked, _) = parse(Operation::Pending, None, payload);
-            let why = "jobs have the topics get, start-next, {jobId}/get and {jobId}/update";
+            let why = "the job topics are get, start-next, {jobId}/get and {jobId}/update";
             return Some((device, (asked, Err(Code::InvalidTopic.because(why)))));
         },
     };
@@ -114,8 +114,10 @@ fn request(
     namespace: Option<Name>,
     body: &Body,
 ) -> Result<Request, Rejection> {
-    let id =
-        |job| Name::parse(job).map_err(|_no_name| invalid("jobId", "1 to 64 of a-z A-Z 0-9 _ -"));
+    let id = |job| {
+        Name::parse(job)
+            .map_err(|_no_name| invalid("jobId", "1 to 64 characters of a-z A-Z 0-9 _ -"))
+    };
     let said = || body.get("statusDetails").map(details).transpose();
     Ok(match operation {
         Operation::Pending => Request::Pending(namespace),
@@ -201,7 +203,7 @@ pub fn details(value: &Value) -> Result<Details, Rejection> {
     details.ok_or_else(|| {
         invalid(
             "statusDetails",
-            "up to 10 texts of 1024 characters, with names of 128",
+            "at most 10 strings of up to 1024 characters, with keys of up to 128 characters",
         )
     })
 }
