@@ -108,7 +108,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: '{{ $value | humanizePercentage }} of the devices in {{ $labels.group }} are offline'
-          action: '`umbel ctl alerts` says whether gateways or the devices are at fault, and which'
+          action: '`umbel ctl alerts` shows whether a gateway or the devices caused it, and lists examples'
       - alert: UmbelAlertFiring
         expr: sum(umbel_alerts{state="firing", severity!="info"}) > 0
         for: 15m
@@ -191,7 +191,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: '{{ $value }} shards have not finished moving'
-          action: 'see `umbel ctl shards --trouble`; is a node full, slow, or half removed?'
+          action: 'see `umbel ctl shards --trouble`; check for a node with a full or slow disk, or an unfinished removal'
       - alert: UmbelClocksDiffer
         expr: max(abs(umbel_cluster_clock_offset_seconds)) > 1
         for: 1m
@@ -290,14 +290,14 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: 'the sink {{ $labels.sink }} is {{ $value | humanizeDuration }} behind'
-          action: '`umbel ctl get sinks` shows whether it fails; if not, its server is slower than the fleet'
+          action: '`umbel ctl get sinks` shows whether the sink is failing; if not, its destination cannot keep up with the fleet'
       - alert: UmbelSinkSpoolNearlyFull
         expr: max by (sink) (umbel_sink_spool_bytes / (umbel_sink_spool_limit_bytes > 0)) > 0.8
         for: 1m
         labels: { severity: page }
         annotations:
           summary: 'a spool of the sink {{ $labels.sink }} is {{ $value | humanizePercentage }} full'
-          action: 'bring its server back, or raise `spool.size`'
+          action: 'restore its destination, or raise `spool.size`'
       - alert: UmbelSinkDrops
         expr: sum by (sink, reason) (increase(umbel_sink_dropped_total[10m])) > 0
         labels: { severity: page }
@@ -310,7 +310,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: 'the server of the sink {{ $labels.sink }} refused {{ $value }} records'
-          action: '`umbel ctl sink dead-letters {{ $labels.sink }}` says why; then `retry` or `purge`'
+          action: '`umbel ctl sink dead-letters {{ $labels.sink }}` shows the reasons; then run `umbel ctl sink retry` or `purge`'
 
   - name: umbel-sites
     rules:
@@ -329,7 +329,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: 'changes have waited {{ $value | humanizeDuration }} for the link of the site {{ $labels.site }}'
-          action: '`umbel ctl sites` on both ends shows how many, and the last error'
+          action: '`umbel ctl sites` at the site and in the cloud shows the unsent changes and the last error'
 
   - name: umbel-history
     rules:
@@ -372,7 +372,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: '{{ $labels.instance }} refuses {{ $value | humanize }} commands per second because it is overloaded'
-          action: 'see which commands (`umbel_actors_command_seconds`), and whether CPU or disk is at its limit'
+          action: 'find the slow commands in `umbel_actors_command_seconds`, and check whether CPU or disk is at its limit'
       - alert: UmbelReportsDropped
         expr: sum by (instance, reason) (increase(umbel_stream_reports_dropped_total[15m])) > 0
         labels: { severity: ticket }

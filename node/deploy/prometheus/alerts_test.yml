@@ -298,7 +298,7 @@ tests:
           - exp_labels: { severity: ticket, sink: lake }
             exp_annotations:
               summary: 'the sink lake is 25m 0s behind'
-              action: '`umbel ctl get sinks` shows whether it fails; if not, its server is slower than the fleet'
+              action: '`umbel ctl get sinks` shows whether the sink is failing; if not, its destination cannot keep up with the fleet'
       - { alertname: UmbelSinkSpoolNearlyFull, eval_time: 4m, exp_alerts: [] }
       - alertname: UmbelSinkSpoolNearlyFull
         eval_time: 25m
@@ -306,7 +306,7 @@ tests:
           - exp_labels: { severity: page, sink: lake }
             exp_annotations:
               summary: 'a spool of the sink lake is 90% full'
-              action: 'bring its server back, or raise `spool.size`'
+              action: 'restore its destination, or raise `spool.size`'
       - { alertname: UmbelSinkDrops, eval_time: 4m, exp_alerts: [] }
       - alertname: UmbelSinkDrops
         eval_time: 25m
@@ -322,7 +322,7 @@ tests:
           - exp_labels: { severity: ticket, sink: lake }
             exp_annotations:
               summary: 'the server of the sink lake refused 3 records'
-              action: '`umbel ctl sink dead-letters lake` says why; then `retry` or `purge`'
+              action: '`umbel ctl sink dead-letters lake` shows the reasons; then run `umbel ctl sink retry` or `purge`'
   - name: a region fires above a tenth after a minute, and goes on down to 8 %
     interval: 1m
     input_series:
@@ -340,7 +340,7 @@ tests:
           - exp_labels: { severity: page, group: north }
             exp_annotations:
               summary: '9% of the devices in north are offline'
-              action: '`umbel ctl alerts` says whether gateways or the devices are at fault, and which'
+              action: '`umbel ctl alerts` shows whether a gateway or the devices caused it, and lists examples'
       - { alertname: UmbelRegionOffline, eval_time: 10m, exp_alerts: [] }
       - { alertname: UmbelRegionOffline, eval_time: 12m, exp_alerts: [] }
 
@@ -464,7 +464,7 @@ tests:
           - exp_labels: { severity: ticket, site: slow }
             exp_annotations:
               summary: 'changes have waited 2h 0m 0s for the link of the site slow'
-              action: '`umbel ctl sites` on both ends shows how many, and the last error'
+              action: '`umbel ctl sites` at the site and in the cloud shows the unsent changes and the last error'
 
   - name: a stale catalog and a quota alert only if they last
     interval: 1m
