@@ -233,7 +233,7 @@ async fn a_refusal_says_what_is_wrong_and_who_needs_it() {
     let problem = needed.is_problem(409, "conflict");
     assert_eq!(
         problem["detail"],
-        "policy `shop` is in use: it is needed by role `till`. Change or remove these first, or force the deletion with \
+        "policy `shop` is in use by role `till`. Change or remove these first, or force the deletion with \
          `--force` or `?force=true`"
     );
     for (path, body, pointer) in [

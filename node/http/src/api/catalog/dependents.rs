@@ -151,7 +151,7 @@ pub(super) fn conflict(
         _ => named.join(", "),
     };
     let detail = format!(
-        "{kind} `{name}` is in use: it is needed by {users}. Change or remove these first, or force the deletion with \
+        "{kind} `{name}` is in use by {users}. Change or remove these first, or force the deletion with \
          `--force` or `?force=true`"
     );
     let mut problem = Problem::new(Trouble::Conflict).with_detail(detail);
