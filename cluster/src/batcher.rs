@@ -21,7 +21,7 @@ pub(crate) async fn run(shard: Arc<Shard>, log: Arc<dyn GroupLog>, meters: Arc<M
         for proposal in batch {
             meters.settled(outcome, proposal.since.elapsed());
             if proposal.answer.send(outcome).is_err() {
-                tracing::trace!("nobody waits for the answer; what was written stays");
+                tracing::trace!("the proposer no longer waits for the outcome");
             }
         }
     }

@@ -150,7 +150,7 @@ impl ClockOffsets {
                 answers.add(Answer::new(theirs, ours, took));
                 answers.tell(self.nodes.me(), node);
             },
-            Err(error) => tracing::trace!(node = node.0, %error, "a node does not tell its time"),
+            Err(error) => tracing::trace!(node = node.0, %error, "cannot read a node's clock"),
         }
     }
 }

@@ -64,7 +64,7 @@ impl Secret {
             Source::Command(program, arguments) => ask(program, arguments)?,
             Source::Credential(name) => {
                 let folder = std::env::var_os("CREDENTIALS_DIRECTORY").ok_or_else(|| {
-                    Error::passphrase("systemd gives this process no credentials")
+                    Error::passphrase("systemd passed no credentials to this process")
                 })?;
                 read(&Path::new(&folder).join(name))?
             },

@@ -212,7 +212,7 @@ impl Status {
             self.queue
                 .is_disk_full
                 .then(|| "the disk is full: nothing more is queued".to_owned()),
-            (dead > 0).then(|| format!("dead letters: {dead}; `umbel-edge dead-letters` says why")),
+            (dead > 0).then(|| format!("dead letters: {dead}; see `umbel-edge dead-letters`")),
             self.renewal_error
                 .as_ref()
                 .map(|why| format!("the certificate is not renewed: {why}")),

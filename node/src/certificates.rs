@@ -150,7 +150,7 @@ impl CertificateDesk {
         let known = self.revocable(&device).await?;
         if known.is_empty() && until.is_none() {
             let why = format!(
-                "no certificate of {device} is known that could be revoked; with `until`, all that were made before now are refused"
+                "no certificate of {device} is known that could be revoked: use `until` to block all that were issued before now"
             );
             return Err(Refused::Nothing(why));
         }
@@ -347,7 +347,7 @@ fn refused(error: RevocationError) -> catalog::Refused {
         {
             catalog::Refused::StorageFull
         },
-        RevocationError::Full => catalog::Refused::Busy("the list of refused certificates is full"),
+        RevocationError::Full => catalog::Refused::Busy("the certificate revocation list is full"),
         RevocationError::TooOld(_) => catalog::Refused::Busy(
             "a node of the cluster runs a release that cannot revoke certificates: update it first",
         ),

@@ -185,7 +185,7 @@ pub(crate) fn note_made_for(path: &Path, data: Identity) {
     let noted = serde_json::to_vec(&MadeFor { node, shards }).map_err(io::Error::from);
     let written = noted.and_then(|noted| fs::write(path.join(MADE_FOR), noted));
     if let Err(error) = written {
-        tracing::debug!(%error, "`umbel config check` will not know the number of shards");
+        tracing::debug!(%error, "cannot record the number of shards for `umbel config check`");
     }
 }
 

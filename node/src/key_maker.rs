@@ -35,7 +35,10 @@ impl KeyMaker {
             return NewKey::make(kind).map_err(|error| Unsigned::Failed(error.to_string()));
         }
         let Ok(_place) = self.places.try_acquire() else {
-            tracing::debug!(waiting = WAITING_MAX, "too many devices want an RSA key");
+            tracing::debug!(
+                waiting = WAITING_MAX,
+                "too many RSA key requests are waiting"
+            );
             return Err(Refused::Overloaded.into());
         };
         let _turn = self.turns.acquire().await;

@@ -97,7 +97,7 @@ impl LocalMedia {
                 Err(Uncollected::Media(error)) if !has_failed => {
                     tracing::warn!(%error, "cannot delete media files; will retry");
                 },
-                Err(error) => tracing::debug!(%error, "media files are deleted later"),
+                Err(error) => tracing::debug!(%error, "media file deletion is delayed"),
                 Ok(()) => {},
             }
             has_failed = matches!(round, Err(Uncollected::Media(_)));

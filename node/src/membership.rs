@@ -239,7 +239,7 @@ pub(crate) async fn addressed(link: &Link) {
                 "the node does not start yet: it cannot resolve its own host name"
             );
         }
-        notify(NotifyState::Status("waits for the address of its name"));
+        notify(NotifyState::Status("waiting to resolve its host name"));
         tokio::time::sleep(RESOLVE_FIRST_EVERY).await;
     }
 }

@@ -171,7 +171,7 @@ pub(crate) fn hand_over(folder: &Path) -> Result<Option<String>, DataError> {
     let owner = fs::metadata(folder).map_err(at(folder))?;
     if owner.uid() == 0 {
         return Ok(Some(format!(
-            "{0} belongs to root. If another user is to run the node: chown -R USER: {0}",
+            "{0} belongs to root. To run the node as another user, first run: chown -R USER: {0}",
             folder.display()
         )));
     }

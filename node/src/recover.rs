@@ -54,8 +54,8 @@ pub(crate) async fn recover(config: &Config, are_lost: bool) -> Result<String> {
     identity.save(folder)?;
     datadir::end_recovery(folder).with_context(|| folder.display().to_string())?;
     let mut told = vec![format!(
-        "this node is the only one of the new cluster {} now, with {} shards. For {} of the old cluster {} there is no way \
-         back: empty the data folder and join",
+        "this node is the only one of the new cluster {} now, with {} shards. To reuse {} of the old cluster {}, empty the \
+         data folder and join again",
         identity.cluster,
         identity.shards,
         list("node", others.iter().map(|node| node.0)),

@@ -15,7 +15,7 @@ const AFTER_DRAIN: Duration = Duration::from_secs(10);
 /// Tells it; without systemd there is nobody to tell.
 pub(crate) fn notify(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(false, &[state]) {
-        tracing::debug!(%error, "systemd was not told");
+        tracing::debug!(%error, "cannot notify systemd");
     }
 }
 

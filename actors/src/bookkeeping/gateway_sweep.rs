@@ -299,7 +299,7 @@ impl Rolls {
         drop(open);
         let doubted = roll.state.lock().doubted;
         if doubted > 0 {
-            debug!(gateway = %roll.life, doubted, "clients of a gateway were doubted");
+            debug!(gateway = %roll.life, doubted, "checked the unconfirmed clients of a gateway");
         }
     }
 }

@@ -90,7 +90,7 @@ impl Asker {
             return false;
         };
         if reply.send(answer).is_err() {
-            debug!("nobody waits for the answer");
+            debug!("the caller no longer waits for the reply");
         }
         true
     }

@@ -62,7 +62,7 @@ impl FleetRouter {
             match self.look_through(shard, pause).await {
                 Ok(ending) => drop(looked.insert(shard.id, (now, ending))),
                 Err(why) => {
-                    debug!(shard = %shard.id, error = %why, "its certificates are looked at again soon");
+                    debug!(shard = %shard.id, error = %why, "certificate scan failed; will retry");
                 },
             }
         }

@@ -112,7 +112,7 @@ async fn ask(inner: &Inner, owner: NodeId, verb: Verb) -> Result<Answer, PeerErr
         return Ok(fleet::serve(&inner.fleet, inner.me, verb).await);
     }
     let answer = inner.peers.ask(owner, &verb, PART_WITHIN).await;
-    answer.inspect_err(|why| debug!(error = %why, "an owner could not be asked to compare"))
+    answer.inspect_err(|why| debug!(error = %why, "cannot send a reconciliation request"))
 }
 
 /// Says one part to an owner; true when it was taken.
@@ -120,7 +120,7 @@ async fn compare_part(inner: &Arc<Inner>, owner: NodeId, part: Resync) -> bool {
     let (shard, ends) = (part.shard, part.ended.clone());
     let answer = ask(inner, owner, Verb::Resync(Box::new(part))).await;
     let Ok(Answer::Resynced(resynced)) = answer else {
-        debug!(%shard, ?answer, "the owner took no comparison");
+        debug!(%shard, ?answer, "the owner did not reconcile connections");
         return false;
     };
     settle(inner, shard, &ends, &resynced.recorded);

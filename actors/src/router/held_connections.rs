@@ -57,11 +57,11 @@ impl Gateways for Inner {
             match self.peers.ask(life.node, &verb, ASK_WITHIN).await {
                 Ok(Answer::Held(hold)) => Some(hold),
                 Ok(answer) => {
-                    debug!(%client, ?answer, "a gateway does not say what it holds");
+                    debug!(%client, ?answer, "unexpected reply to a connection query");
                     None
                 },
                 Err(why) => {
-                    debug!(%client, error = %why, "a gateway cannot be asked what it holds");
+                    debug!(%client, error = %why, "cannot query a gateway's connection");
                     None
                 },
             }

@@ -372,7 +372,7 @@ impl FleetRouter {
                     .peers
                     .tell(owner.node, &Verb::Failed { client, message })
                 {
-                    tracing::debug!(%error, "the owner does not hear of a client's failure");
+                    tracing::debug!(%error, "cannot send a client's error to the owner");
                 }
             },
             Way::There(_) | Way::Nowhere => {},

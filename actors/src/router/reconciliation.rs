@@ -76,7 +76,7 @@ impl Rounds {
             }
         };
         if timeout(LAST_ENDS_WITHIN, all_told).await.is_err() {
-            debug!("some connections ended, and no owner knows");
+            debug!("timed out reporting the last disconnects");
         }
         self.stop.send_replace(true);
         if let Err(why) = self.task.await {
@@ -375,7 +375,7 @@ impl Round {
                     clients: part.to_vec(),
                 };
                 if let Err(why) = inner.peers.tell(node, &verb) {
-                    debug!(error = %why, "signs of life were not reported");
+                    debug!(error = %why, "cannot report client activity");
                     break;
                 }
             }

@@ -49,10 +49,10 @@ impl Inner {
             match self.peers.ask(node, &verb, within).await {
                 Ok(Answer::Wills(wills)) => return wills,
                 Ok(answer) => {
-                    debug!(%node, ?answer, "a node does not say which wills it published");
+                    debug!(%node, ?answer, "unexpected reply to a query for published wills");
                     return Vec::new();
                 },
-                Err(why) => debug!(%node, error = %why, "a node was not asked for wills"),
+                Err(why) => debug!(%node, error = %why, "cannot query published wills"),
             }
             if Instant::now() + RETRY >= until {
                 return Vec::new();

@@ -20,7 +20,7 @@ pub(super) fn turn(shard: &Arc<Shard>, now: Tick, budget: &mut usize) {
     let until = now + shard.common.config.resync_within;
     shard.rolls.prolong_linked(nodes, until);
     for life in shard.rolls.newly_gone(nodes) {
-        debug!(shard = %shard.id, gateway = %life, "a gateway is gone, its clients are called");
+        debug!(shard = %shard.id, gateway = %life, "a gateway is down; checking its clients");
         shard.rolls.call_gone(life);
     }
     for roll in shard.rolls.due(now) {

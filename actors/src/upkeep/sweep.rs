@@ -82,7 +82,9 @@ impl Sweeper {
                     self.waiting.push_front((client, expired));
                     return;
                 },
-                Err(why) => debug!(device = %client, error = %why, "not removed in this round"),
+                Err(why) => {
+                    debug!(device = %client, error = %why, "cleanup is delayed")
+                },
             }
         }
     }
@@ -115,7 +117,7 @@ impl Sweeper {
                     self.place = Some((id, table + 1, None));
                 },
                 Err(why) => {
-                    debug!(shard = %id, error = %why, "the shard is looked through in the next round");
+                    debug!(shard = %id, error = %why, "shard scan failed; will retry");
                     self.place = Some((ShardId(id.0 + 1), 0, None));
                 },
             }

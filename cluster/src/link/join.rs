@@ -87,8 +87,8 @@ pub(super) async fn serve(
     });
     match served.await {
         Ok(Ok(())) => {},
-        Ok(Err(error)) => debug!(%address, %error, "who wanted to join went away"),
-        Err(_) => debug!(%address, "who wanted to join took too long"),
+        Ok(Err(error)) => debug!(%address, %error, "a joining node disconnected"),
+        Err(_) => debug!(%address, "a join request timed out"),
     }
 }
 

@@ -123,7 +123,7 @@ impl Inner {
                 Ok(answer) => answer,
                 Err(PeerError::Unknown(_)) => return Attempt::Unknown,
                 Err(error) => {
-                    tracing::debug!(%error, "command not taken");
+                    tracing::debug!(%error, "command rejected");
                     return Attempt::Elsewhere(None);
                 },
             }

@@ -148,7 +148,7 @@ impl Orders {
 
 async fn carry_out(inner: &Arc<Inner>, to: NodeId, shard: ShardId, fence: Fence, order: Order) {
     let kind = order.kind();
-    tracing::debug!(%shard, node = to.0, kind, "an order is given");
+    tracing::debug!(%shard, node = to.0, kind, "sending an order");
     let answer = if to == inner.me {
         Ok(inner.obey(fence, shard, order).await)
     } else {
@@ -162,7 +162,7 @@ async fn carry_out(inner: &Arc<Inner>, to: NodeId, shard: ShardId, fence: Fence,
     let outcome = match answer {
         Ok(Answer::Done) => "done",
         Ok(Answer::Failed(why)) => {
-            tracing::debug!(%shard, node = to.0, kind, %why, "an order was not carried out");
+            tracing::debug!(%shard, node = to.0, kind, %why, "an order failed");
             "failed"
         },
         Ok(_) => "odd",
@@ -220,7 +220,7 @@ async fn take(inner: &Arc<Inner>, map: &ClusterMap, term: Term, orders: &mut Ord
 async fn decide(inner: &Arc<Inner>, command: Command) {
     // A row that changed meanwhile is looked at again in the next round.
     if let Err(error) = inner.submit(command).await {
-        tracing::debug!(%error, "a step was not decided");
+        tracing::debug!(%error, "cannot commit a placement step");
     }
 }
 

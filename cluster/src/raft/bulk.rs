@@ -132,7 +132,7 @@ impl Sender {
                 },
                 Ok(Answer::Done(_)) => return Err("unexpected response".to_owned()),
                 Err(error) if tries < TRIES_MAX => {
-                    tracing::debug!(node = self.to.0, error, "a piece of a snapshot is lost");
+                    tracing::debug!(node = self.to.0, error, "resending a snapshot chunk");
                     tries += 1;
                     offset = None;
                     tokio::time::sleep(TRY_AGAIN_AFTER).await;

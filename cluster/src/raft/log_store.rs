@@ -81,7 +81,7 @@ impl LogStore {
             // Nothing follows them, so they are removed again.
             let removed = Box::new(|outcome: Result<(), LogError>| {
                 if let Err(error) = outcome {
-                    tracing::debug!(%error, "purged entries stay for now");
+                    tracing::debug!(%error, "cannot remove purged entries yet");
                 }
             });
             store.log.purge(group, id.index, mark, removed);

@@ -281,7 +281,7 @@ impl Mux {
             body: wire::encode(answer),
         };
         if let Err(lost) = self.push(to, envelope) {
-            tracing::debug!(node = to.0, %lost, "an answer to a member is lost");
+            tracing::debug!(node = to.0, %lost, "cannot send a Raft response");
         }
     }
 

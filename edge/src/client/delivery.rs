@@ -125,7 +125,7 @@ impl Delivery<'_> {
         self.lingering = None;
         if self.refusals >= REFUSALS_BRAKE {
             return Err(Error::protocol(
-                "it rejects item after item; see the dead letters for the reasons",
+                "it rejects many items in a row; see the dead letters for the reasons",
             ));
         }
         Ok(true)
@@ -171,8 +171,8 @@ impl Delivery<'_> {
         let receipt = serde_json::from_slice::<Receipt>(&answer.success()?.body).ok();
         let receipt =
             receipt.filter(|told| told.accepted.saturating_add(told.errors.len()) == entries.len());
-        let receipt =
-            receipt.ok_or_else(|| Error::protocol("it does not account for the events"))?;
+        let receipt = receipt
+            .ok_or_else(|| Error::protocol("it does not acknowledge or reject every event"))?;
         for refusal in receipt.errors {
             let entry = entries.get(refusal.index);
             let entry =

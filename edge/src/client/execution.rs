@@ -195,7 +195,7 @@ pub(super) fn complete<P: Protocol>(shared: &Shared, mut record: Record) -> bool
 
 /// Returns the outcome, or the server's reason for rejecting the start. Returns `None` if the client stops.
 fn begin<P: Protocol>(shared: &Shared, record: &mut Record) -> Option<Result<Outcome>> {
-    let unsafe_to_run = |error| Ok(Outcome::failed(format!("it was not begun: {error}")));
+    let unsafe_to_run = |error| Ok(Outcome::failed(format!("it was not started: {error}")));
     // A command that was answered is not sent again, so it is on disk first.
     if let Err(error) = save(shared, record) {
         return Some(unsafe_to_run(error));
@@ -215,7 +215,7 @@ fn begin<P: Protocol>(shared: &Shared, record: &mut Record) -> Option<Result<Out
 fn interrupted(shared: &Shared, execution: &Execution) -> Outcome {
     match &shared.handlers.interrupted {
         Some(handler) => call(|| handler(execution)).unwrap_or_else(Outcome::failed),
-        None => Outcome::failed("interrupted: the device stopped or lost power while doing it"),
+        None => Outcome::failed("interrupted: the device stopped or lost power while running it"),
     }
 }
 

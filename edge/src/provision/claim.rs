@@ -115,7 +115,7 @@ impl Claim<'_> {
 
     fn grant(&self, name: &str, ticket: &Ticket) -> Result<Grant> {
         if self.device.is_some_and(|asked| asked != name) {
-            let reason = format!("the template calls this device {name:?}");
+            let reason = format!("the template names this device {name:?}");
             return Err(Error::invalid("the device id", reason));
         }
         Grant::new(name, self.key, certificate::parse(&ticket.certificate_pem))

@@ -79,14 +79,14 @@ async fn issue(
     let said = match said(&body) {
         Ok(said) => said,
         Err((kind, why)) => {
-            issuer.malformed("the body has to be JSON with the text `mac`", from);
+            issuer.malformed("the body must be JSON with the string field `mac`", from);
             let detail = json!([{ "type": kind, "loc": ["body", "mac"], "msg": why }]);
             return refusal(StatusCode::UNPROCESSABLE_ENTITY, &detail);
         },
     };
     let Some(mac) = Mac::with_colons(&said) else {
         issuer.malformed(
-            "`mac` has to be like 02:00:5e:10:00:a1, with its colons",
+            "`mac` must be like 02:00:5e:10:00:a1, with its colons",
             from,
         );
         return refusal(StatusCode::BAD_REQUEST, &json!("Invalid MAC format"));

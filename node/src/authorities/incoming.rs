@@ -102,7 +102,7 @@ impl Signers {
                     tracing::warn!(%why, "cannot import the local CA into the catalog");
                     return;
                 },
-                Err(error) => tracing::debug!(%error, "there is no authority yet"),
+                Err(error) => tracing::debug!(%error, "cannot import the local CA yet"),
             }
             sleep(pause).await;
             pause = PAUSE_MAX.min(pause * 2);

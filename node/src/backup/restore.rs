@@ -79,13 +79,13 @@ pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<Strin
     let (rows, shards) = (restored.rows, restored.shards);
     let versions = if skips {
         format!(
-            "Shadow versions and catalog revisions are raised by {}, so that devices do not mistake new ones for old ones",
+            "Shadow versions and catalog revisions are raised by {}, so that devices accept new deltas",
             restored.skipped
         )
     } else {
         format!(
-            "Shadow versions continue where this backup of release {} ends: if devices were \
-             served after it, they may ignore new ones, so empty the folder and restore again \
+            "Shadow versions continue where this backup of release {} ends: if the cluster served \
+             devices after the backup, they may ignore new deltas, so empty the folder and restore again \
              with --raise-versions",
             manifest.release
         )

@@ -64,7 +64,7 @@ async fn download(args: &BackupArgs, draft: &Path) -> Result<u64> {
         .with_context(shown)?;
     let (mut file, mut bytes) = (BufWriter::new(file), 0);
     while let Some(frame) = body.frame().await {
-        let frame = frame.context("the connection broke off: start the backup again")?;
+        let frame = frame.context("the connection was lost: start the backup again")?;
         if let Some(data) = frame.data_ref() {
             file.write_all(data).with_context(shown)?;
             bytes += data.len() as u64;

@@ -33,7 +33,7 @@ pub(crate) async fn record_all(desk: &CertificateDesk, access: &AccessControl) {
             let results = join_all(writes.collect::<Vec<_>>()).await;
             for (entry, result) in batch.into_iter().zip(results) {
                 if let Err(error) = result {
-                    tracing::debug!(%error, device = %entry.1, "a certificate is recorded later");
+                    tracing::debug!(%error, device = %entry.1, "cannot record a certificate yet");
                     queue.put_back(entry);
                     is_busy = false;
                 }

@@ -21,7 +21,7 @@ impl CertificateDesk {
     ) -> Result<(), Refused> {
         let refused = self.revocations.read(Revocations::certificates);
         if refused as u64 >= REFUSED_MAX {
-            tracing::debug!(certificate = %old, "it was renewed, and stays good: too many are refused already");
+            tracing::debug!(certificate = %old, "a renewed certificate stays valid: too many are revoked or inactive");
             return Ok(());
         }
         let Some(known) = self.router.certificate(&new).await? else {

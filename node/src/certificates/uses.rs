@@ -46,14 +46,14 @@ pub(crate) async fn note_all(desk: &CertificateDesk, access: &AccessControl) {
             let replaced = match desk.router.note_certificate_uses(&due).await {
                 Ok(replaced) => replaced,
                 Err(refused) => {
-                    tracing::debug!(%refused, "the last uses of certificates are noted later");
+                    tracing::debug!(%refused, "cannot record certificate use; will retry");
                     access.uses().put_back(due);
                     break;
                 },
             };
             for (new, old) in replaced {
                 if let Err(refused) = desk.retire(new, old).await {
-                    tracing::debug!(%refused, certificate = %old, "it was renewed, and is made inactive later");
+                    tracing::debug!(%refused, certificate = %old, "cannot deactivate a renewed certificate yet");
                 }
             }
         }

@@ -31,7 +31,7 @@ pub(super) fn raise_limit(wanted: ConnectionLimits, servers: u64) -> ConnectionL
     let files = match setrlimit(Resource::Nofile, raised) {
         Ok(()) => limit.maximum,
         Err(error) => {
-            tracing::debug!(%error, "the limit of open files stays as it is");
+            tracing::debug!(%error, "cannot raise the open file limit");
             limit.current
         },
     };

@@ -114,9 +114,9 @@ impl Readiness {
             name: "draining",
             ok,
             detail: if ok {
-                "no operator drains this node".to_owned()
+                "this node is not being drained".to_owned()
             } else {
-                "an operator drains this node: `umbel ctl undrain` ends it".to_owned()
+                "an operator drains this node: `umbel ctl undrain` cancels the drain".to_owned()
             },
         }
     }

@@ -39,10 +39,10 @@ pub(super) async fn wait(
             let why = space.told();
             tracing::error!(
                 why,
-                "the node does not start yet: it waits for free disk space"
+                "the node does not start yet: it waiting for free disk space"
             );
         }
-        notify(NotifyState::Status("waits for free disk space"));
+        notify(NotifyState::Status("waiting for free disk space"));
         tokio::time::sleep(LOOK_EVERY).await;
     }
     for probes in probes {

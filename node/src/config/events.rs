@@ -90,7 +90,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<DeviceEvents, ConfigError> {
     let Raw { events, media, .. } = raw;
     for (key, keep) in [("events.keep", events.keep), ("media.keep", media.keep)] {
         if keep.0 < Duration::from_secs(1) {
-            return Err(wrong(key, "at least 1s; 0 does not mean for ever"));
+            return Err(wrong(key, "at least 1s; 0 does not mean forever"));
         }
     }
     for (key, most) in [

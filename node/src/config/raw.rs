@@ -411,11 +411,11 @@ choices! {
         Certificate,
         /// Many devices share one certificate. The client ID is the device ID.
         SharedCertificate,
-        /// The client ID is the device ID, without authentication. For trusted networks only.
+        /// The client ID is the device ID, without authentication. Only clients on the node's machine can connect.
         ClientId,
-        /// Apps authenticate with a user name and password from `[[user]]`.
+        /// Apps authenticate with a user name and password, from `[[user]]` or from the catalog.
         Password,
-        /// No authentication. Every client is an app with all client permissions. For development only.
+        /// No authentication. Every client has all MQTT permissions. Only clients on the node's machine can connect.
         Anonymous,
     }
 }

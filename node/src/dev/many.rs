@@ -254,7 +254,7 @@ impl Site {
     /// Keeps the data of a removed node beside the place of the next one.
     fn set_aside(&self) -> Result<()> {
         let identity = ClusterIdentity::load(&self.data())?;
-        let id = identity.context("the node forgot its cluster")?.node;
+        let id = identity.context("the node has no cluster identity")?.node;
         let (from, to) = (self.data(), self.folder.join(format!("removed-node-{id}")));
         fs::rename(&from, &to).with_context(|| from.display().to_string())
     }
@@ -308,7 +308,7 @@ impl Site {
             sleep(LOOK_EVERY).await;
         };
         let identity = ClusterIdentity::load(&self.data())?;
-        let identity = identity.context("the node forgot its cluster")?;
+        let identity = identity.context("the node has no cluster identity")?;
         Ok(Some(Member {
             id: identity.node.0,
             at: serde_json::from_value(written.clone())?,

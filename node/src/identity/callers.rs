@@ -19,21 +19,21 @@ impl AccessControl {
             Ok(valid) => valid.bearer,
             Err((bearer, why)) => {
                 let bearer = bearer.map(|bearer| bearer.common_name);
-                tracing::debug!(bearer, %why, "a caller of the data plane is refused");
+                tracing::debug!(bearer, %why, "data plane caller rejected");
                 return Ok(None);
             },
         };
         if self.profile_sharing(&bearer).is_some() {
             tracing::debug!(
                 bearer = bearer.common_name,
-                "a certificate that many share names no caller of the data plane"
+                "data plane caller rejected: its certificate is shared"
             );
             return Ok(None);
         }
         let (device, row) = match self.device_of(&bearer, chain).await? {
             Ok(found) => found,
             Err(why) => {
-                tracing::debug!(%why, "a caller of the data plane is refused");
+                tracing::debug!(%why, "data plane caller rejected");
                 return Ok(None);
             },
         };
@@ -41,11 +41,11 @@ impl AccessControl {
             .refusal(&device, &bearer, chain)
             .map(|why| why.to_string());
         if let Some(why) = revoked.or(self.wrong_site(&device, chain).await?) {
-            tracing::debug!(%device, %why, "a caller of the data plane is refused");
+            tracing::debug!(%device, %why, "data plane caller rejected");
             return Ok(None);
         }
         if !self.is_admitted(&device).await? {
-            tracing::debug!(%device, "a caller of the data plane is not listed");
+            tracing::debug!(%device, "data plane caller is not registered");
             return Ok(None);
         }
         let policy = self.rules(&device, &bearer, row, true).await?;

@@ -237,7 +237,7 @@ impl AccessControl {
         let is_left_to_us = shown.is_assigned || is_made_up(client.as_str());
         if !is_left_to_us && client.as_str() != device.as_str() {
             let why = format!(
-                "the certificate belongs to {device}: connect with this client id or with none"
+                "the certificate belongs to {device}: connect with this client id or with an empty one"
             );
             return Err(denied(client, Kind::App, &bearer.certificate_id, &why));
         }
@@ -255,7 +255,7 @@ impl AccessControl {
     ) -> Result<Identity, AuthError> {
         let Valid { bearer, until } = self.certificate(&client, shown.certificates)?;
         if !shared.contains(&bearer.common_name) {
-            let why = "the certificate is not one of those that this listener's devices share";
+            let why = "the certificate is not one of this listener's shared certificates";
             return Err(denied(client, Kind::App, &bearer.certificate_id, why));
         }
         if let Some(profile) = self.profile_sharing(&bearer) {

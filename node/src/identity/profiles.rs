@@ -241,7 +241,7 @@ impl AccessControl {
             return;
         };
         if let Err(error) = registry.mark(profile, device, is_sure).await {
-            tracing::debug!(%device, %error, "a device gets its profile with its first message");
+            tracing::debug!(%device, %error, "profile not assigned until the first message");
         }
     }
 }

@@ -75,7 +75,7 @@ impl AccessControl {
         for _ in 0..ATTEMPTS {
             match self.rules(device, bearer, None, false).await {
                 Ok(policy) => return Some(policy),
-                Err(why) => tracing::debug!(%why, "what a certificate has is not known yet"),
+                Err(why) => tracing::debug!(%why, "cannot read a certificate's policies yet"),
             }
             sleep(PAUSE).await;
         }

@@ -126,7 +126,7 @@ impl Handler for OperatorHandler {
 
     fn notice(&self, from: NodeId, _body: Bytes) {
         // There are none in this release.
-        tracing::debug!(peer = from.0, "a notice for operators was passed over");
+        tracing::debug!(peer = from.0, "ignored a one-way operator message");
     }
 }
 

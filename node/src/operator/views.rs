@@ -185,10 +185,7 @@ impl World {
             Some(Reach::Connected) => {
                 (NodeState::Degraded, "its link is up and it does not answer")
             },
-            Some(Reach::Unreachable) => (
-                NodeState::Unreachable,
-                "the link to it is down, for a moment or for longer",
-            ),
+            Some(Reach::Unreachable) => (NodeState::Unreachable, "the link to it is down"),
             Some(Reach::Gone) | None => (NodeState::Down, "there is no link to it"),
         };
         let mut why = vec![why.to_owned()];

@@ -172,7 +172,7 @@ impl Office {
         match (known.status, &known.device) {
             (Status::PendingActivation, _) | (Status::Active, Some(_)) => Ok(known),
             (status, _) => Err(Refusal::bad_token(&format!(
-                "the certificate is {status} by now"
+                "the certificate is now {status}"
             ))),
         }
     }

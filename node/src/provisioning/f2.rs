@@ -132,7 +132,7 @@ impl F2Issuer {
         if !is_controller {
             return Err(declined(
                 403,
-                "the device of this name is not known as a controller: its type or profile has to be `f2`",
+                "the device of this name is not known as a controller: its type or profile must be `f2`",
             ));
         }
         Ok(said.site.clone())
@@ -283,7 +283,7 @@ fn declined(status: u16, why: impl std::fmt::Display) -> Declined {
 }
 
 fn busy(why: Refused) -> Declined {
-    declined(503, format!("{why}: ask again"))
+    declined(503, format!("{why}: try again"))
 }
 
 fn unsigned(why: Unsigned) -> Declined {

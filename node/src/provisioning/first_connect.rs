@@ -206,7 +206,7 @@ impl Office {
         let now = self.backend.shared_now();
         let event = registered(known, registrar.id, address, now);
         if let Err(error) = self.backend.publish(event).await {
-            tracing::debug!(%error, certificate = %known.id, "not everybody hears that it waits");
+            tracing::debug!(%error, certificate = %known.id, "cannot publish the registration event");
         }
     }
 }

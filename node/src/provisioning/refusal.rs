@@ -27,7 +27,7 @@ impl Refusal {
     }
 
     pub(super) fn bad_token(why: &str) -> Self {
-        let why = format!("{why}: begin again with a new certificate");
+        let why = format!("{why}: start again with a new certificate");
         Self::new(400, "InvalidCertificateOwnershipToken", why)
     }
 

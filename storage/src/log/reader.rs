@@ -48,7 +48,7 @@ impl Reader {
                         .send(shared.disk.fetch(group, range, bytes_max))
                         .is_err()
                     {
-                        tracing::debug!("whoever asked for entries no longer waits");
+                        tracing::debug!("the caller no longer waits for the entries");
                     }
                 }
             })?;

@@ -150,7 +150,7 @@ impl Snapshots {
 
 fn remove(path: &Path) {
     if let Err(error) = fs::remove_file(path) {
-        tracing::debug!(path = %path.display(), %error, "an unfinished snapshot stays until the next start");
+        tracing::debug!(path = %path.display(), %error, "cannot delete an unfinished snapshot");
     }
 }
 

@@ -222,7 +222,7 @@ async fn serve(shared: &Arc<Shared>, mut stream: TlsStream<Socket>, hello: &Hell
     }
     shared.heard(hello);
     let end = seat.serve(stream, shared).await;
-    debug!(peer = %hello.from, lane = hello.lane.name(), reason = %end, "a peer's connection is over");
+    debug!(peer = %hello.from, lane = hello.lane.name(), reason = %end, "a peer's connection ended");
 }
 
 impl Shared {
@@ -252,5 +252,5 @@ impl Shared {
 }
 
 fn noise(address: SocketAddr, why: &str) {
-    debug!(%address, reason = why, "a connection to the link came to nothing");
+    debug!(%address, reason = why, "a cluster connection failed to open");
 }

@@ -28,7 +28,7 @@ pub(super) fn prepare(stream: &TcpStream) {
         Ok(())
     });
     if let Err(error) = prepared {
-        debug!(%error, "a socket of the link keeps the system's settings");
+        debug!(%error, "cannot set the options of a cluster socket");
     }
 }
 

@@ -42,7 +42,7 @@ impl Handler for Receiver {
     }
 
     fn notice(&self, from: NodeId, _body: Bytes) {
-        tracing::debug!(node = from.0, "snapshots are asked for, not told of");
+        tracing::debug!(node = from.0, "ignored a one-way snapshot message");
     }
 }
 

@@ -143,9 +143,9 @@ async fn in_folder(folder: PathBuf, command: CaCommand) -> Result<String> {
             Ok(
                 match commands::register(&connection, &issued.certificate).await {
                     None => written,
-                    Some(Ok(id)) => format!("{written}\non record: {id}"),
+                    Some(Ok(id)) => format!("{written}\nrecorded: {id}"),
                     // The device may come all the same.
-                    Some(Err(why)) => format!("{written}\nnot on record: {why}"),
+                    Some(Err(why)) => format!("{written}\nnot recorded: {why}"),
                 },
             )
         },

@@ -164,7 +164,7 @@ async fn one(client: &Client, command: OneAlert, style: Style) -> Result<Printed
         OneAlert::Unsilence { id } => {
             let path = ["api", "v1", "alerts", &id.to_string(), "silence"];
             client.send(Method::DELETE, &path, &[], None, None).await?;
-            return Ok(noted(format!("the silence of alert {id} is over\n")));
+            return Ok(noted(format!("the silence of alert {id} has ended\n")));
         },
         OneAlert::Ack { id, comment } => (id, Some(("acknowledge", json!({ "comment": comment })))),
         OneAlert::Silence {

@@ -277,7 +277,7 @@ fn named(id: &str) -> Result<String, Failure> {
     let first = certificates.ok().and_then(|all| all.into_iter().next());
     let first = first.ok_or_else(|| {
         Failure::Usage(format!(
-            "{id}: neither the id of a certificate (64 hexadecimal digits) nor a file with one"
+            "{id}: neither a certificate ID (64 hexadecimal digits) nor a certificate file"
         ))
     })?;
     Ok(umbel_pki::certificate_id(&first).to_string())

@@ -52,7 +52,7 @@ pub(super) async fn run(
         },
         Command::Undrain { node } => {
             change_node(client, node, "undrain", json!({})).await?;
-            let told = format!("node {node} gets shards and clients again\n");
+            let told = format!("node {node} accepts shards and clients again\n");
             Ok(noted(told))
         },
         Command::Remove { node, force, wait } => remove(client, node, force, wait).await,

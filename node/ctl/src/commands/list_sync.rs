@@ -151,7 +151,7 @@ fn entries(bytes: &[u8]) -> anyhow::Result<Vec<String>> {
             .into_iter()
             .collect::<Result<_, _>>()?
     };
-    anyhow::ensure!(!entries.is_empty(), "there is no entry in it");
+    anyhow::ensure!(!entries.is_empty(), "the file has no entries");
     let mut ids = std::collections::BTreeSet::new();
     let entries = entries
         .into_iter()

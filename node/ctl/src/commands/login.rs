@@ -135,7 +135,7 @@ fn context(said: &Connection, wanted: Option<String>, style: Style) -> Result<Pr
     }
     contexts.current = (!is_local).then(|| wanted.clone());
     contexts.write(&file)?;
-    Ok(noted(format!("commands go to {wanted} from now on\n")))
+    Ok(noted(format!("commands now use the context {wanted}\n")))
 }
 
 /// A line each, the one in use with a star. Secrets stay in the file.

@@ -229,7 +229,7 @@ async fn delete_device(
     client
         .send(Method::DELETE, &path, &query, None, None)
         .await?;
-    Ok(noted(format!("{id} is forgotten\n")))
+    Ok(noted(format!("{id} is deleted\n")))
 }
 
 async fn kick(

@@ -202,7 +202,7 @@ async fn about_user(
             client
                 .send(Method::POST, &USERS, &[], Some(body), None)
                 .await?;
-            Ok(noted(format!("{name} may log in\n")))
+            Ok(noted(format!("{name} is created and can log in\n")))
         },
         UserCommand::List => {
             let page = list(client, &USERS, Vec::new(), usize::MAX).await?;
@@ -218,7 +218,7 @@ async fn about_user(
         },
         UserCommand::Enable { name } => {
             change(&name, json!({ "disabled": null })).await?;
-            Ok(noted(format!("{name} may log in again\n")))
+            Ok(noted(format!("{name} is enabled\n")))
         },
         UserCommand::Delete { name } => {
             let [api, version, users] = USERS;

@@ -145,7 +145,7 @@ fn read(file: &str, bytes: &[u8], format: Format) -> Result<Vec<Document>, Failu
     let all = document::read(bytes, format).map_err(|error| wrong(error.to_string()))?;
     let profiles: Result<Vec<_>, _> = profiles(&all).collect();
     if profiles.map_err(wrong)?.is_empty() {
-        return Err(wrong("there is no `kind: profile` in it".to_owned()));
+        return Err(wrong("the file has no `kind: profile`".to_owned()));
     }
     Ok(all)
 }

@@ -198,7 +198,7 @@ async fn only(client: &Client) -> Result<String, Failure> {
             "this cluster has no link: `umbel ctl sites join TOKEN` makes it a site".to_owned(),
         )),
         [..] => Err(Failure::Usage(
-            "this cluster is the cloud of several sites: name one, or do this at the site"
+            "this cluster is the cloud of several sites: name one, or run this at the site"
                 .to_owned(),
         )),
     }
@@ -229,7 +229,7 @@ fn outcome(link: &Value, style: Style) -> Result<Printed, Failure> {
         return Ok(print(shown));
     }
     let why = format!(
-        "the exchange failed, and is tried again: {}",
+        "the exchange failed and will be retried: {}",
         link.pointer("/last_error/message")
             .map(text)
             .unwrap_or_default()

@@ -73,7 +73,7 @@ pub(super) fn payload() -> Result<Vec<u8>, Failure> {
     read.map_err(|error| Failure::Usage(format!("standard input: {error}")))?;
     if payload.len() > PAYLOAD_BYTES_MAX {
         return Err(Failure::Usage(format!(
-            "a payload of up to {PAYLOAD_BYTES_MAX} bytes can be tried"
+            "a payload of up to {PAYLOAD_BYTES_MAX} bytes can be tested"
         )));
     }
     Ok(payload)

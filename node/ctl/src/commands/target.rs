@@ -141,7 +141,7 @@ pub(super) fn file(said: &Connection) -> Result<PathBuf, Failure> {
     let usual = || std::env::home_dir().map(|home| home.join(".config/umbel/contexts.toml"));
     let file = said.contexts.clone().or_else(usual);
     file.ok_or_else(|| {
-        Failure::Usage("there is no home folder; name a file: --contexts".to_owned())
+        Failure::Usage("there is no home directory: specify a file with --contexts".to_owned())
     })
 }
 
@@ -211,7 +211,7 @@ impl Kept {
             contexts.write(&self.file)
         });
         if let Err(error) = renewed {
-            tracing::debug!(%error, "the next secret of the session is not kept");
+            tracing::debug!(%error, "cannot save the new session secret");
         }
     }
 }

@@ -51,7 +51,7 @@ pub(super) async fn run(
             .send(Method::POST, &path, &[], Some(body), None)
             .await?;
         note(&format!(
-            "tracing {} for {}; Ctrl-C ends it",
+            "tracing {} for {}; Ctrl-C stops it",
             args.id, args.duration
         ));
     }

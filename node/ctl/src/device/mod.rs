@@ -113,7 +113,7 @@ async fn renew(folder: &Folder, asked: &RenewArgs) -> Result<(), Trouble> {
     if now < due && !asked.force {
         let (end, due) = (shown(period.not_after), due.rfc3339());
         return say(format!(
-            "the certificate of {device} is valid until {end}, and is renewed from {due} on"
+            "the certificate of {device} is valid until {end}, and renewal is due at {due}"
         ));
     }
     let home = folder.home()?;
@@ -245,7 +245,7 @@ fn read(answer: &Answer) -> Result<Given, Trouble> {
         let problem: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
         let detail = problem.get("detail").or_else(|| problem.get("title"));
         let detail = detail.and_then(Value::as_str);
-        let detail = detail.unwrap_or("the server refuses, and does not say why");
+        let detail = detail.unwrap_or("the server rejected the request without a reason");
         return Err(refused(detail.to_owned()));
     }
     let read = serde_json::from_slice(&answer.body);

@@ -209,7 +209,7 @@ async fn note(backend: &dyn Backend, id: &DeviceId, held: &Held, has: &str) {
     if let Some(request) = request(&plan, shadow::Verb::Update, payload)
         && let Err(error) = backend.shadow(id, request).await
     {
-        tracing::debug!(device = %id, %error, "the version that it runs is not noted");
+        tracing::debug!(device = %id, %error, "cannot record the reported version");
     }
 }
 

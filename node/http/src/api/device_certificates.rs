@@ -82,7 +82,7 @@ pub(super) async fn revoke(
         return Err(Problem::invalid(
             "#/until",
             "out-of-range",
-            "`until` is over",
+            "`until` is in the past",
         ));
     }
     let certificates = context.backend.certificates();

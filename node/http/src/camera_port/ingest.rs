@@ -185,7 +185,7 @@ async fn name_later(store: EventStore, camera: DeviceId, id: EventId, kind: Stri
             ..Part::new(id)
         };
         if let Err(why) = store.write(&camera, vec![part]).await {
-            tracing::debug!(%why, "an event does not get the type of its upload");
+            tracing::debug!(%why, "cannot set the event's kind from its upload");
         }
     }
 }

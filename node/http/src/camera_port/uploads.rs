@@ -177,7 +177,7 @@ async fn put_once(
     let noted = used.swap(&key, None, String::new(), ticket.ends_at()).await;
     if let Err(why) = noted {
         // The file is there, and the same again would be a double.
-        tracing::debug!(%why, "an upload address can be used again");
+        tracing::debug!(%why, "cannot mark the upload URL as used");
     }
     Ok(())
 }

@@ -45,7 +45,7 @@ impl FleetPort for FleetRouter {
                 .disconnect(&client, epoch, end.reason, end.expiry, end.with_will)
                 .await;
             if let Err(error) = told {
-                tracing::debug!(%client, %error, "the end of a connection is recorded later");
+                tracing::debug!(%client, %error, "cannot record a disconnect yet");
             }
         })
     }
@@ -54,7 +54,7 @@ impl FleetPort for FleetRouter {
         let router = self.clone();
         Box::pin(async move {
             if let Err(error) = router.lost(&client, epoch).await {
-                tracing::debug!(%client, %error, "the owner hears of a client's move later");
+                tracing::debug!(%client, %error, "cannot notify the owner of a client's move yet");
             }
         })
     }

@@ -66,7 +66,7 @@ impl Outbox for Broker {
                 tokio::spawn(tell_again(Arc::downgrade(&self.common), gateway, evict));
             },
             Err(error) => {
-                tracing::debug!(%client, %error, "the gateway of an older connection is not told");
+                tracing::debug!(%client, %error, "cannot notify the gateway of an older connection");
             },
         }
     }

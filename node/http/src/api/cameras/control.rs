@@ -216,7 +216,7 @@ async fn order(
         _ if pending_site.is_some() => {
             format!("The {command} command for {name} waits for the next exchange with its site")
         },
-        (true, "reboot") => format!("{name} was told to reboot"),
+        (true, "reboot") => format!("{name} was sent a reboot command"),
         (true, _) => format!("{name} was sent its {command}"),
         (false, "reboot") => format!("{name} is not connected, and may never receive the command"),
         (false, _) => format!("{name} gets its {command} when it connects"),

@@ -276,7 +276,7 @@ async fn noted(backend: &dyn Backend, device: &DeviceId, note: &str) -> bool {
     match backend.patch_device(device, patch.into(), None).await {
         Ok(_) | Err(EditError::NotFound) => true,
         Err(error) => {
-            tracing::debug!(%device, %error, "it is not written down yet that a device enrolled");
+            tracing::debug!(%device, %error, "cannot record yet that a device was provisioned");
             false
         },
     }

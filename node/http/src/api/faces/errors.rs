@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// How the detail begins if a device is known and has no configuration. It must not be told to register again.
-pub(in crate::api) const NO_CONFIGURATION: &str = "no configuration is for";
+pub(in crate::api) const NO_CONFIGURATION: &str = "no configuration applies to";
 
 /// What a request of a box is about. In its extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -38,7 +38,7 @@ impl Connections {
             return sleep(SAID_WITHIN).await;
         };
         if timeout(READ_WITHIN, read).await.is_err() {
-            tracing::debug!(%client, "a connection is too busy to read before it is taken over");
+            tracing::debug!(%client, "timed out reading a connection before its takeover");
         }
     }
 

@@ -65,7 +65,7 @@ impl Connections {
         };
         let noted = start(Box::pin(async move {
             if let Err(error) = noted.await {
-                tracing::debug!(%error, "how a device spells its name is not noted");
+                tracing::debug!(%error, "cannot record the device's topic name");
             }
             Outcome::Done
         }));

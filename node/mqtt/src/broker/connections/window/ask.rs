@@ -239,7 +239,7 @@ impl Connections {
             Ok(peers::Reply::Home(reply)) => Some(reply),
             Ok(peers::Reply::Routes(_)) => None,
             Err(error) => {
-                tracing::debug!(%error, "a home is out of reach");
+                tracing::debug!(%error, "the session owner is unreachable");
                 None
             },
         }

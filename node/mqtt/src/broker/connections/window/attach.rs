@@ -164,7 +164,7 @@ impl Connections {
             Ok(peers::Reply::Home(Reply::Full)) => Attempt::Full,
             Ok(_) => Attempt::Again,
             Err(error) => {
-                tracing::debug!(%error, "a home is out of reach");
+                tracing::debug!(%error, "the session owner is unreachable");
                 Attempt::Again
             },
         }

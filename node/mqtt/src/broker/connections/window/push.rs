@@ -139,7 +139,7 @@ impl Connections {
                 let rest = acked.split_off(acked.len().min(ACKED_MAX));
                 // what is lost is found when windows and homes are compared
                 if let Err(error) = self.sessions.tell_home(node, Tell::Acked(acked)) {
-                    tracing::debug!(%error, "acknowledgements are told later");
+                    tracing::debug!(%error, "cannot forward acknowledgements yet");
                     break;
                 }
                 acked = rest;

@@ -135,7 +135,7 @@ impl Routing {
                 }
             };
             if time::timeout(KNOWN_WITHIN, waiting).await.is_err() {
-                tracing::debug!("a node takes long to hear of a subscription");
+                tracing::debug!("timed out announcing a subscription to a node");
             }
             Outcome::Done
         }))

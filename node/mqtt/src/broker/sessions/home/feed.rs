@@ -181,7 +181,7 @@ impl Sessions {
                 items,
             };
             self.tell_home(node, Tell::Push(Box::new(push)))
-                .map_err(|error| tracing::debug!(%error, "a window is out of reach"))?;
+                .map_err(|error| tracing::debug!(%error, "the gateway is unreachable"))?;
             gateway.pushed += count;
         }
     }

@@ -61,7 +61,7 @@ impl Sessions {
     fn retire(self: &Arc<Self>, shard: ShardId, before: Readiness) {
         if let Readiness::Ready(term) = before {
             self.routing.shard_lost(shard);
-            tracing::debug!(%shard, term = term.0, "sessions given up");
+            tracing::debug!(%shard, term = term.0, "sessions unloaded");
         }
         let mut here = Vec::new();
         self.homes.for_each(|home| {
@@ -118,7 +118,7 @@ impl Sessions {
             sessions = found.sessions,
             queued = found.queued,
             unreadable = found.unreadable,
-            "sessions taken up"
+            "sessions loaded"
         );
         true
     }
