@@ -82,9 +82,7 @@ impl Sweeper {
                     self.waiting.push_front((client, expired));
                     return;
                 },
-                Err(why) => {
-                    debug!(device = %client, error = %why, "cleanup is delayed")
-                },
+                Err(why) => debug!(device = %client, error = %why, "cleanup is delayed"),
             }
         }
     }
