@@ -55,6 +55,7 @@ pub(super) struct ShardPath {
 /// An empty object. It lets the request have the content type `application/json`.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(as = EmptyRequest)]
 pub(super) struct Plain {}
 
 /// Options for removing a node.

@@ -30,7 +30,7 @@ use crate::{
 
 /// The body of a heartbeat: any JSON object, or `{}`. Long strings and arrays are truncated to fit 64 values and 2 KiB.
 #[derive(Deserialize, ToSchema)]
-#[schema(example = json!({
+#[schema(as = HeartbeatRequest, example = json!({
     "status": "operational",
     "metrics": {"cpu_percent": 45.2, "memory_percent": 62.1, "temperature_c": 52.0},
     "queue_depth": 0

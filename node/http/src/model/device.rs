@@ -232,6 +232,7 @@ impl From<&device::LastError> for LastError {
 /// The progress of configuration delivery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(clippy::struct_field_names, reason = "the member is called so")]
+#[schema(as = ConfigurationProgress)]
 pub struct Following {
     /// Number of devices that report their desired configuration.
     pub following: u64,

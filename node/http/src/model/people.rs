@@ -40,6 +40,7 @@ pub(crate) struct Me {
 /// An authentication method.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
+#[schema(as = AuthenticationMethod)]
 pub(crate) enum How {
     /// A session cookie.
     Session,

@@ -30,6 +30,7 @@ use crate::{
 
 /// A device's request for a certificate. Other fields are stored as reported state in its shadow `registration`.
 #[derive(Debug, Deserialize, ToSchema)]
+#[schema(as = RegistrationRequest)]
 pub(crate) struct Newcomer {
     /// The device ID to register.
     #[schema(pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "edge-jetson-001")]
@@ -76,6 +77,7 @@ pub(crate) struct Provisioned {
 
 /// The certificates for a device.
 #[derive(Debug, Serialize, ToSchema)]
+#[schema(as = DeviceCertificateBundle)]
 pub(crate) struct Papers {
     /// The device certificate, as Base64-encoded PEM.
     device_cert: String,

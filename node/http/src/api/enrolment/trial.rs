@@ -50,6 +50,7 @@ pub(crate) struct Attempt {
 
 /// The result of a template test.
 #[derive(Debug, Serialize, ToSchema)]
+#[schema(as = TemplateTestResult)]
 pub(crate) struct Tried {
     /// Whether the device would be provisioned.
     allowed: bool,
@@ -70,6 +71,7 @@ pub(crate) struct Tried {
 
 /// A reason for rejection, as the device would receive it.
 #[derive(Debug, Serialize, ToSchema)]
+#[schema(as = ProvisioningRejection)]
 pub(crate) struct Hindrance {
     /// The `errorCode`.
     #[schema(value_type = String, example = "InvalidParameters")]
@@ -80,6 +82,7 @@ pub(crate) struct Hindrance {
 
 /// The device that provisioning would create.
 #[derive(Debug, Serialize, ToSchema)]
+#[schema(as = TemplateTestDevice)]
 pub(crate) struct Outlook {
     /// The device ID.
     id: String,
