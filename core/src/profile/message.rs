@@ -209,7 +209,7 @@ fn payload_of(bytes: &[u8]) -> (Json, Option<String>) {
     };
     let said = stream::trimmed(&said);
     let read = json::read(said.as_bytes(), &limits).or_else(|error| {
-        let repaired = stream::quote_not_finite(said).ok_or(error)?;
+        let repaired = stream::repair_json(said).ok_or(error)?;
         json::read(repaired.as_bytes(), &limits)
     });
     match read {

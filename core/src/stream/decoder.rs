@@ -7,7 +7,7 @@ use super::{
     Selection,
     error::Flaw,
     frame, json,
-    repair::{quote_not_finite, text},
+    repair::{repair_json, text},
     scale::spelled,
     senml, time,
 };
@@ -103,12 +103,12 @@ impl Decoder {
                     zone,
                     now,
                 };
-                return read_json(payload, take, &mut |text, take| {
+                return read_json(payload, take, flaw, &mut |text, take, flaw| {
                     document.read(text, take, flaw)
                 });
             },
             Format::SenmlJson(base) => {
-                return read_json(payload, take, &mut |text, take| {
+                return read_json(payload, take, flaw, &mut |text, take, flaw| {
                     senml::of_json(text, *base, now, take, flaw)
                 });
             },
@@ -119,24 +119,35 @@ impl Decoder {
     }
 }
 
-type ReadJson<'f> = &'f mut dyn FnMut(&str, Take<'_>) -> Result<(), DecodeError>;
+type ReadJson<'f> = &'f mut dyn FnMut(&str, Take<'_>, &mut Flaw) -> Result<(), DecodeError>;
 
 /// Reads the payload as it is, and a second time only if it is malformed and can be repaired.
-fn read_json(payload: &[u8], take: Take<'_>, read: ReadJson<'_>) -> Result<(), DecodeError> {
+fn read_json(
+    payload: &[u8],
+    take: Take<'_>,
+    flaw: &mut Flaw,
+    read: ReadJson<'_>,
+) -> Result<(), DecodeError> {
     let text = text(payload)?;
     let (text, mut taken) = (trimmed(&text), 0_usize);
-    let first = read(text, &mut |sample| {
+    let mut count = |sample: Sample<'_>| {
         taken += 1;
         take(sample);
-    });
-    let is_malformed = matches!(first, Err(DecodeError::Malformed { .. }));
-    let Some(repaired) = is_malformed.then(|| quote_not_finite(text)).flatten() else {
+    };
+    let first = read(text, &mut count, flaw);
+    let Err(DecodeError::Malformed { cause, .. }) = &first else {
         return first;
     };
-    read(&repaired, &mut |sample| match taken.checked_sub(1) {
+    let Some(repaired) = repair_json(text) else {
+        return first;
+    };
+    let mut skip_taken = |sample: Sample<'_>| match taken.checked_sub(1) {
         Some(left) => taken = left,
         None => take(sample),
-    })
+    };
+    read(&repaired, &mut skip_taken, flaw)?;
+    flaw.note(|| DecodeError::Repaired(cause.clone()));
+    Ok(())
 }
 
 /// How a JSON payload is read.

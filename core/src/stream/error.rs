@@ -16,6 +16,9 @@ pub enum DecodeError {
         /// What is wrong with it.
         cause: String,
     },
+    /// The JSON was invalid, and was read after a repair.
+    #[error("the payload has invalid JSON, and only its readable values are kept: {0}")]
+    Repaired(String),
     /// It is well formed, and holds nothing that the stream looks for.
     #[error("the payload contains no metric and no event")]
     Empty,

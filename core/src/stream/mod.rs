@@ -28,6 +28,7 @@ pub use definition::{Author, Decoded, F2_SENSORS, HEARTBEATS, Stream, TELEMETRY,
 pub use error::DecodeError;
 pub use latest::{Latest, LatestValues, Layouts, METRICS_MAX};
 pub use ports::{HistoryPort, Offer, RowIds, SinkPort, Spooled};
+pub use repair::repair_payload;
 pub use report::{
     EVENT_BYTES_MAX, Event, METRIC_BYTES_MAX, READINGS_MAX, ReadingError, Readings, Report,
     is_metric_name,
@@ -39,7 +40,7 @@ pub(crate) use definition::{named, sender};
 pub(crate) use frame::{ByteOrder, Encoding, FrameField, NumberType};
 pub(crate) use json::{Capture, EventKind, Selection};
 pub(crate) use pattern::Pattern;
-pub(crate) use repair::{quote_not_finite, text as payload_text};
+pub(crate) use repair::{repair_json, text as payload_text};
 pub(crate) use scale::{Scale, spelled};
 pub(crate) use senml::BaseName;
 pub(crate) use time::plausible;

@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 
-use super::DecodeError;
+use serde_json::Value;
+
+use super::{DecodeError, json::check, trimmed};
 use crate::text::NotText;
 
 /// UTF-8, or UTF-16 from a file that Windows saved. In JSON, bytes that are not UTF-8 are read as Latin-1.
@@ -28,28 +30,96 @@ pub(crate) fn text(payload: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
 pub(super) fn is_not_finite(word: &str) -> bool {
     let word = word.strip_prefix(['-', '+']).unwrap_or(word);
     let mut known = ["nan", "nan(ind)", "inf", "infinity", "ovf"].into_iter();
-    known.any(|known| word.eq_ignore_ascii_case(known))
+    // Older C libraries of Microsoft write `1.#INF` and `1.#QNAN`.
+    word.starts_with("1.#") || known.any(|known| word.eq_ignore_ascii_case(known))
 }
 
-/// The JSON with each bare `NaN` or `inf` replaced by the string `"NaN"`; `None` if it has none.
-pub(crate) fn quote_not_finite(json: &str) -> Option<String> {
-    let (mut repaired, mut copied, mut start) = (String::new(), 0, 0);
-    let (mut in_string, mut is_escaped) = (false, false);
-    for (at, byte) in json.bytes().enumerate() {
-        if in_string {
-            in_string = is_escaped || byte != b'"';
-            is_escaped = !is_escaped && byte == b'\\';
-        } else if b",:[]{}\"".contains(&byte) {
-            if byte != b':' && is_not_finite(json.get(start..at)?.trim()) {
-                repaired.push_str(json.get(copied..start)?);
-                repaired.push_str("\"NaN\"");
-                copied = at;
-            }
-            in_string = byte == b'"';
+/// A malformed JSON payload as text, with its encoding and its invalid values repaired. `None` if it is not text.
+pub fn repair_payload(payload: &[u8]) -> Option<String> {
+    let text = text(payload).ok()?;
+    let text = trimmed(&text);
+    Some(repair_json(text).unwrap_or_else(|| text.to_owned()))
+}
+
+/// Rewrites invalid values and removes trailing commas. `None` if there is nothing to repair. The structure is never guessed.
+pub(crate) fn repair_json(json: &str) -> Option<String> {
+    // A text such as `[INFO]` was never meant as JSON.
+    let has_strings = json.contains('"');
+    let (mut out, mut rest, mut previous) = (String::with_capacity(json.len()), json, ' ');
+    while let Some((between, sign, after)) = split(rest, |c| ",:[]{}\"".contains(c)) {
+        let word = between.trim();
+        let is_value = matches!(previous, ':' | ',' | '[') && matches!(sign, ',' | ']' | '}');
+        if is_value && is_not_finite(word) {
+            out.push_str("\"NaN\"");
+        } else if !is_value || !has_strings {
+            out.push_str(between);
+        } else if word.is_empty() && previous == ',' && sign != ',' {
+            out.pop();
+        } else if word.is_empty() && previous != ':' || check(word).is_ok() {
+            out.push_str(between);
         } else {
-            continue;
+            out.push_str(&value_of(word).to_string());
         }
-        start = at + 1;
+        out.push(sign);
+        previous = sign;
+        rest = if sign == '"' {
+            copy_string(after, &mut out)
+        } else {
+            after
+        };
     }
-    (copied > 0).then(|| repaired + json.get(copied..).unwrap_or_default())
+    out.push_str(rest);
+    (out != json).then_some(out)
+}
+
+/// The text before the first sign, the sign, and the text after it.
+fn split(text: &str, is_sign: fn(char) -> bool) -> Option<(&str, char, &str)> {
+    let (before, rest) = text.split_at_checked(text.find(is_sign)?)?;
+    let mut rest = rest.chars();
+    Some((before, rest.next()?, rest.as_str()))
+}
+
+/// The meaning of an unquoted word that JSON does not allow, such as `None`, `+5` or `ERR`.
+fn value_of(word: &str) -> Value {
+    match word.to_ascii_lowercase().as_str() {
+        "" | "null" | "none" | "nil" | "undefined" => Value::Null,
+        "true" => Value::Bool(true),
+        "false" => Value::Bool(false),
+        _ => word
+            .parse::<f64>()
+            .ok()
+            .map_or_else(|| Value::from(word), Value::from),
+    }
+}
+
+/// Copies a string up to its closing quote, and escapes its control characters. Returns the text after the string.
+fn copy_string<'a>(mut rest: &'a str, out: &mut String) -> &'a str {
+    while let Some((plain, sign, after)) = split(rest, |c| c == '"' || c == '\\' || c < ' ') {
+        out.push_str(plain);
+        rest = after;
+        match sign {
+            '"' => {
+                out.push(sign);
+                break;
+            },
+            '\\' => rest = copy_escape(after, out),
+            _ => out.push_str(Value::from(sign.to_string()).to_string().trim_matches('"')),
+        }
+    }
+    rest
+}
+
+/// Copies the escape sequence after a backslash. A backslash that starts none, as in `C:\dir` or half an emoji, becomes text.
+fn copy_escape<'a>(rest: &'a str, out: &mut String) -> &'a str {
+    let lengths = ["n".len(), "u00e9".len(), r"ud83d\ude00".len()];
+    let mut escapes = lengths
+        .into_iter()
+        .filter_map(|length| rest.split_at_checked(length));
+    let is_valid = |escape: &str| serde_json::from_str::<Value>(&format!("\"\\{escape}\"")).is_ok();
+    let (escape, after) = escapes
+        .find(|(escape, _)| is_valid(escape))
+        .unwrap_or(("\\", rest));
+    out.push('\\');
+    out.push_str(escape);
+    after
 }

@@ -8,7 +8,16 @@ const NOT_FINITE: &str = "! metric `t` is ignored: the value is not a finite num
 
 #[test]
 fn a_value_that_is_not_finite_costs_only_itself() {
-    for word in ["NaN", "-nan", "inf", "-Infinity", "ovf", " nan ", "\"nan\""] {
+    for word in [
+        "NaN",
+        "-nan",
+        "inf",
+        "-Infinity",
+        "ovf",
+        "-1.#IND",
+        " nan ",
+        "\"nan\"",
+    ] {
         let payload = format!(r#"{{"s":"a\", NaN, b","t":{word},"rssi":-70}}"#);
         let expected = format!("d 0 rssi=-70; {NOT_FINITE}");
         assert_eq!(told(&telemetry(payload)), expected, "{word}");
@@ -68,4 +77,37 @@ fn senml_keeps_other_units_and_base_sums() {
     let sums = r#"[{"bn":"p","bs":5000,"t":-60,"v":230},{"v":231,"s":4}]"#;
     let expected = "d -60 p=230 p.sum=5000; d 0 p=231 p.sum=5004";
     assert_eq!(told(&decode(&senml, sums)), expected);
+}
+
+#[test]
+fn a_value_that_json_does_not_allow_costs_only_itself_and_is_counted() {
+    for (value, kept) in [
+        ("None", ""),
+        ("undefined", ""),
+        ("True", ""),
+        ("", ""),
+        ("ERR", ""),
+        ("0x1F", ""),
+        ("\"two\nlines\0\"", ""),
+        (r#""C:\dir \ud83d \ud83d\ude00 \"""#, ""),
+        ("+5", "t=5 "),
+        ("07", "t=7 "),
+        ("-.5", "t=-0.5 "),
+        ("[1, None, 3, ]", "t.0=1 t.2=3 "),
+    ] {
+        let told = told(&telemetry(format!(r#"{{"t":{value},"rssi":-70}}"#)));
+        let expected = format!("d 0 {kept}rssi=-70; ! the payload has invalid JSON");
+        assert!(told.starts_with(&expected), "{value}: {told}");
+    }
+}
+
+#[test]
+fn a_payload_with_an_unclear_structure_is_not_guessed() {
+    for payload in [r#"{"t":21,5,"a":1}"#, r#"{"a":1,"t":"x"#, "[INFO]"] {
+        let told = told(&telemetry(payload));
+        assert!(
+            told.starts_with("! the payload is not JSON"),
+            "{payload}: {told}"
+        );
+    }
 }

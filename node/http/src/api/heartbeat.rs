@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use umbel_core::{
     device::{Heartbeat, Speaker},
     json::{self, Json as Value},
+    stream::repair_payload,
 };
 use utoipa::ToSchema;
 
@@ -48,7 +49,7 @@ pub(super) struct Acknowledged {
     config_version: Option<String>,
     /// Whether the shadow `config` has desired values that the device has not reported yet.
     config_update_available: bool,
-    /// Why the body of the heartbeat was truncated or not stored. Omitted if it was stored in full.
+    /// Why the body of the heartbeat was truncated, repaired or not stored. Omitted if it was stored in full.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
     not_kept: Option<String>,
@@ -83,8 +84,7 @@ pub(super) async fn send(
         let detail = "heartbeats require release 0.2 or later on every node";
         return Err(Problem::new(Kind::NotOwner).with_detail(detail));
     }
-    let body = super::faces::wire::unwrapped(body);
-    let words = Value::Object(body::object(&headers, &body, body::JSON)?);
+    let (words, is_repaired) = read(&headers, &body)?;
     let (said, is_shortened) = fitted(&words)?;
     let own = asker.caller().filter(|caller| caller.device == id);
     let heartbeat = Heartbeat {
@@ -106,10 +106,14 @@ pub(super) async fn send(
     let noted = noted.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     let not_kept = if noted.is_unkept {
         Some("this node has reached its limit of devices whose heartbeat data it stores".to_owned())
-    } else {
-        is_shortened.then(|| format!(
+    } else if is_shortened {
+        Some(format!(
             "long texts and arrays were shortened to fit {HEARTBEAT_VALUES_MAX} values and {HEARTBEAT_BYTES_MAX} bytes"
         ))
+    } else {
+        is_repaired.then(|| {
+            "the body is not valid JSON in UTF-8: its invalid values were replaced".to_owned()
+        })
     };
     let answer = Acknowledged {
         ack: true,
@@ -120,6 +124,21 @@ pub(super) async fn send(
     };
     // An entry in the audit log for each would be a commit for each.
     Ok((Extension(Change::Nothing), Json(answer)).into_response())
+}
+
+/// Returns the body, and whether it had to be repaired. A `NaN` or a Latin-1 byte must not make its device offline.
+fn read(headers: &HeaderMap, bytes: &Bytes) -> Result<(Value, bool), Problem> {
+    let object = |bytes: Bytes| {
+        let bytes = super::faces::wire::unwrapped(bytes);
+        body::object(headers, &bytes, body::JSON).map(Value::Object)
+    };
+    match object(bytes.clone()) {
+        Ok(words) => Ok((words, false)),
+        Err(problem) => {
+            let repaired = repair_payload(bytes).and_then(|text| object(Bytes::from(text)).ok());
+            repaired.map(|words| (words, true)).ok_or(problem)
+        },
+    }
 }
 
 /// Returns the body to store, and whether it had to be shortened. A stack trace must not make its device offline.
@@ -232,6 +251,28 @@ mod tests {
         for part in ["Traceback", "OSError", r#""cpu":45"#] {
             assert!(text.contains(part), "{text}");
         }
+    }
+
+    #[test]
+    fn an_invalid_value_is_repaired_and_the_others_stay() {
+        let mut headers = HeaderMap::new();
+        headers.insert("content-type", "application/json".parse().unwrap());
+        for (value, kept) in [
+            (b"NaN".as_slice(), r#""NaN""#),
+            (b"None", "null"),
+            (b"\"5 \xb0C\"", r#""5 °C""#),
+            (b"\"two\nlines\"", r#""two\nlines""#),
+            (br#""cut \ud83d""#, r#""cut \\ud83d""#),
+        ] {
+            let body = [br#"{"a":"#.as_slice(), value, br#","b":1}"#.as_slice()].concat();
+            let (words, is_repaired) = read(&headers, &Bytes::from(body)).unwrap();
+            assert!(is_repaired, "{kept}");
+            assert_eq!(
+                said(&words).unwrap(),
+                Some(format!(r#"{{"a":{kept},"b":1}}"#))
+            );
+        }
+        assert!(read(&headers, &Bytes::from_static(b"{\"a\":")).is_err());
     }
 
     #[test]
