@@ -77,6 +77,31 @@ pub enum Reason {
 }
 
 impl Reason {
+    /// One reason for each name that [`Self::as_str`] returns.
+    pub(crate) const ALL: [Self; 19] = [
+        Self::NeverConnected,
+        Self::Connected,
+        Self::HeardAgain,
+        Self::GatewayLost,
+        Self::HeartbeatLate,
+        Self::SiteAway,
+        Self::Disconnected(DisconnectReason::ClientInitiated),
+        Self::Disconnected(DisconnectReason::AuthError),
+        Self::Disconnected(DisconnectReason::ForbiddenAccess),
+        Self::Disconnected(DisconnectReason::ClientError),
+        Self::Disconnected(DisconnectReason::ConnectionLost),
+        Self::Disconnected(DisconnectReason::DuplicateClientId),
+        Self::Disconnected(DisconnectReason::KeepAliveTimeout),
+        Self::Disconnected(DisconnectReason::ServerError),
+        Self::Disconnected(DisconnectReason::ServerInitiated),
+        Self::Disconnected(DisconnectReason::Throttled),
+        Self::Disconnected(DisconnectReason::WebsocketTtlExpired),
+        Self::Disconnected(DisconnectReason::CustomAuthTtlExpired),
+        Self::Disconnected(DisconnectReason::ApiInitiated {
+            prevent_will: false,
+        }),
+    ];
+
     /// The word for people and interfaces; ends of connections in AWS's words.
     pub const fn as_str(self) -> &'static str {
         match self {

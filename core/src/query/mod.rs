@@ -10,6 +10,7 @@
 //! Two parts without a word between them must both hold; `AND` binds closer than `OR`. [`Query::parse`] reads a text,
 //! [`Query::matches`] compares it with one record, of which it knows only what [`Facts`] tell.
 
+mod check;
 mod field;
 mod groups;
 mod parser;

@@ -1,23 +1,24 @@
-//! Checks the values of a typed query against the types of their fields, and rewrites its shorthands.
+//! Rewrites the shorthands of a typed query, and has its values checked.
 //!
 //! Lists, dates and comparisons without a colon become the basic syntax, which every release reads. A relative time becomes a
 //! number, so that all nodes compare with the same instant.
 
 use super::{
     Field, QueryError,
+    check::{Type, check_bound, check_value, has_decimal_comma, instant},
     token::{Token, characters, plain, tokens},
     value::number,
 };
-use crate::{
-    configuration::Version,
-    json::shown,
-    time::{Timestamp, parse_span},
-};
+use crate::time::{Timestamp, parse_span};
 
 /// The most values in all lists of a query.
 const LISTED_MAX: usize = 100;
 const SEPARATORS: [char; 3] = [',', '|', ';'];
 const COMPARISONS: [&str; 4] = ["<", "<=", ">", ">="];
+/// Operators of other query languages. After a field name, they would be searched for as values.
+const FOREIGN_OPERATORS: [&str; 9] = [
+    "in", "is", "like", "between", "contains", "eq", "ne", "gt", "lt",
+];
 
 /// A query in the basic syntax.
 pub(super) struct Rewritten {
@@ -26,43 +27,6 @@ pub(super) struct Rewritten {
     pub(super) columns: Vec<usize>,
     /// The terms that lists added.
     pub(super) added_terms: usize,
-}
-
-/// The type of a field's values.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Type {
-    Text,
-    Choice,
-    Number,
-    Time,
-    Area,
-}
-
-impl Type {
-    const fn of(field: &Field) -> Self {
-        match field {
-            Field::ConnectionChanged | Field::LastSeen => Self::Time,
-            Field::Metric(_) | Field::Revision | Field::ConfigVersion => Self::Number,
-            Field::Position => Self::Area,
-            Field::State
-            | Field::Reason
-            | Field::Flapping
-            | Field::Listed
-            | Field::Maintenance
-            | Field::Connected
-            | Field::DisconnectReason => Self::Choice,
-            Field::Any
-            | Field::Id
-            | Field::Type
-            | Field::Site
-            | Field::Region
-            | Field::Group
-            | Field::Tag(_)
-            | Field::Attribute(_)
-            | Field::Fact(_)
-            | Field::NotKept(_) => Self::Text,
-        }
-    }
 }
 
 /// Rewrites a query. Without `now`, a relative time is an error. Syntax errors are left to the parser.
@@ -86,7 +50,10 @@ pub(super) fn rewrite(text: &str, now: Option<Timestamp>) -> Result<Rewritten, Q
             {
                 writer.term(name, sign)?;
             },
-            _ if is_value(token) => writer.values(&Field::Any)?,
+            _ if is_value(token) => {
+                writer.check_foreign_operator()?;
+                writer.values(&Field::Any)?;
+            },
             _ => writer.at += 1,
         }
     }
@@ -145,9 +112,36 @@ impl<'a> Writer<'a> {
         self.copied = to;
     }
 
+    /// Rejects `site IN (hq, plant)` and `site NOT LIKE hq`.
+    fn check_foreign_operator(&self) -> Result<(), QueryError> {
+        let ahead = 1 + usize::from(self.token(1) == Some(Token::Word("NOT")));
+        if let (Some(Token::Word(name)), Some(Token::Word(word))) =
+            (self.token(0), self.token(ahead))
+            && FOREIGN_OPERATORS
+                .iter()
+                .any(|one| word.eq_ignore_ascii_case(one))
+            && Field::parse(name).is_ok()
+        {
+            return Err(QueryError {
+                column: self.span(self.at + ahead).0,
+                cause: format!(
+                    "`{word}` is not an operator: write `field:value`, `field:(a OR b)` or `field>5`"
+                ),
+            });
+        }
+        Ok(())
+    }
+
     /// A field and its value, comparison, range or parentheses.
     fn term(&mut self, name: &str, sign: &str) -> Result<(), QueryError> {
         let (column, end) = self.span(self.at);
+        if sign != ":" && name.ends_with(['=', '!']) {
+            let cause = "a comparison is one of `<`, `<=`, `>` and `>=`".to_owned();
+            return Err(QueryError {
+                column: end - 1,
+                cause,
+            });
+        }
         let field = Field::parse(&plain(name)).map_err(|cause| QueryError { column, cause })?;
         self.at += 1;
         if sign == ":" {
@@ -161,16 +155,27 @@ impl<'a> Writer<'a> {
         self.at += 1;
         match sign {
             "(" => self.parentheses(&field),
-            "[" | "{" => {
-                self.bound(&field)?;
-                if self.token(0) == Some(Token::Word("TO")) {
-                    self.at += 1;
-                    self.bound(&field)?;
-                }
-                Ok(())
-            },
-            _ => self.bound(&field),
+            "[" | "{" => self.range(&field),
+            _ => self.bound(&field).map(drop),
         }
+    }
+
+    /// Both ends of a range.
+    fn range(&mut self, field: &Field) -> Result<(), QueryError> {
+        let column = self.span(self.at).0;
+        let from = self.bound(field)?;
+        if self.token(0) != Some(Token::Word("TO")) {
+            return Ok(());
+        }
+        self.at += 1;
+        if from
+            .zip(self.bound(field)?)
+            .is_some_and(|(from, to)| from > to)
+        {
+            let cause = "the range is empty: write the lower bound first".to_owned();
+            return Err(QueryError { column, cause });
+        }
+        Ok(())
     }
 
     /// The values of a field, up to the closing parenthesis.
@@ -310,18 +315,19 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// The value of a comparison, or one end of a range.
-    fn bound(&mut self, field: &Field) -> Result<(), QueryError> {
+    /// The value of a comparison, or one end of a range. Returns it if it is a whole number or a time.
+    fn bound(&mut self, field: &Field) -> Result<Option<i128>, QueryError> {
         let (mut text, is_quoted) = match self.token(0) {
             Some(token @ Token::Word(word)) if is_value(token) => (plain(word), false),
             Some(Token::Phrase(text)) => (plain(text), true),
-            Some(Token::Word(_) | Token::Sign(_)) | None => return Ok(()),
+            Some(Token::Word(_) | Token::Sign(_)) | None => return Ok(None),
         };
         let column = self.span(self.at).0;
         self.at += 1;
         let wrong = |cause| QueryError { column, cause };
         if Type::of(field) != Type::Time {
-            return check_bound(field, &text, is_quoted).map_err(wrong);
+            check_bound(field, &text, is_quoted).map_err(wrong)?;
+            return Ok(text.parse().ok());
         }
         // The colons of a time of day are tokens.
         while let (Some(Token::Sign(":")), Some(Token::Word(rest))) = (self.token(0), self.token(1))
@@ -329,10 +335,27 @@ impl<'a> Writer<'a> {
             text = format!("{text}:{rest}");
             self.at += 2;
         }
-        if let Some(at) = instant(&text, self.now).map_err(wrong)? {
-            self.replace((column, self.span(self.at - 1).1), &at.millis().to_string());
+        if text == "now" && self.is_offset_next() {
+            return Err(wrong(
+                "write a relative time without spaces, like `now-2h`".to_owned(),
+            ));
         }
-        Ok(())
+        let Some(at) = instant(&text, self.now).map_err(wrong)? else {
+            return Ok(text.parse().ok());
+        };
+        self.replace((column, self.span(self.at - 1).1), &at.millis().to_string());
+        Ok(Some(at.millis().into()))
+    }
+
+    /// Whether `- 2h` or `+2h` follows, which would be a term of its own.
+    fn is_offset_next(&self) -> bool {
+        match (self.token(0), self.token(1)) {
+            (Some(Token::Sign("-")), Some(Token::Word(span))) => {
+                parse_span(span).is_some() || number(span).is_some()
+            },
+            (Some(Token::Word(word)), _) => word.starts_with('+'),
+            _ => false,
+        }
     }
 }
 
@@ -371,106 +394,4 @@ fn literal(item: &str) -> String {
         ""
     };
     format!("{escape}{item}")
-}
-
-fn has_decimal_comma(word: &str) -> bool {
-    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-    let parts = word.trim_start_matches(['v', 'V', '-']).split_once(',');
-    parts.is_some_and(|(whole, fraction)| is_digits(whole) && is_digits(fraction))
-}
-
-fn check_value(field: &Field, item: &str) -> Result<(), String> {
-    let value = shown(item);
-    if item.starts_with(['!', '=']) {
-        return Err(format!(
-            "`{value}` starts with an operator: write `field:value` or `NOT field:value`, or put the value in quotes"
-        ));
-    }
-    let text = plain(item.trim_matches('"'));
-    match Type::of(field) {
-        _ if item.contains(['*', '?']) => Ok(()),
-        Type::Number => check_number(field, &text),
-        Type::Time if number(&text).is_none() => Err(format!(
-            "a time is never exactly `{value}`: compare it with `<` or `>`, or use a range"
-        )),
-        Type::Text | Type::Choice | Type::Time | Type::Area => Ok(()),
-    }
-}
-
-fn check_number(field: &Field, text: &str) -> Result<(), String> {
-    let is_version = *field == Field::ConfigVersion;
-    // The parser suggests the right spelling for a decimal comma.
-    if number(text).is_some()
-        || is_version && (has_decimal_comma(text) || text.to_lowercase().parse::<Version>().is_ok())
-    {
-        return Ok(());
-    }
-    let wanted = if is_version {
-        "a version like `v2.10`"
-    } else {
-        "a number without a unit"
-    };
-    Err(format!(
-        "this field cannot be compared with `{}`: write {wanted}",
-        shown(text)
-    ))
-}
-
-fn check_bound(field: &Field, text: &str, is_quoted: bool) -> Result<(), String> {
-    let value = shown(text);
-    let digits = text.trim_end_matches(|c: char| c.is_alphabetic() || "%°/".contains(c));
-    let has_unit = number(text).is_none() && number(digits).is_some() || has_decimal_comma(digits);
-    let is_relative = text == "now" || text.starts_with("now-") || text.starts_with("now+");
-    match Type::of(field) {
-        _ if text == "*" => Ok(()),
-        Type::Number => check_number(field, text),
-        Type::Choice => {
-            Err("the values of this field have no order: name them with `OR`".to_owned())
-        },
-        _ if is_quoted || *field == Field::Id || field.holds_versions() => Ok(()),
-        _ if is_relative => Err(format!(
-            "only `last_seen` and `connectivity.timestamp` can be compared with `{value}`"
-        )),
-        _ if has_unit => Err(format!(
-            "`{value}` is not a number: remove the unit and use a decimal point, or put it in quotes to compare text"
-        )),
-        Type::Text | Type::Time | Type::Area => Ok(()),
-    }
-}
-
-/// The instant that a date or a relative time stands for. `None` if the text needs no conversion.
-fn instant(text: &str, now: Option<Timestamp>) -> Result<Option<Timestamp>, String> {
-    let wrong = || {
-        format!(
-            "`{}` is not a time: write `2027-01-31`, `2027-01-31T12:00Z`, `now-2h`, or milliseconds since 1970",
-            shown(text)
-        )
-    };
-    if let Some(millis) = number(text) {
-        // A year, a date without dashes, or seconds: as milliseconds, all of them are in the 1970s.
-        let is_other_unit = (1970.0..1e11).contains(&millis);
-        return if is_other_unit {
-            Err(wrong())
-        } else {
-            Ok(None)
-        };
-    }
-    let Some(offset) = text.strip_prefix("now") else {
-        return if text == "*" {
-            Ok(None)
-        } else {
-            Timestamp::parse_lenient(text).map(Some).ok_or_else(wrong)
-        };
-    };
-    let now = now.ok_or("a relative time works only in lists and counts: write a date")?;
-    let span = |span| parse_span(span).ok_or_else(wrong);
-    Ok(Some(match offset.split_at_checked(1) {
-        None if offset.is_empty() => now,
-        Some(("+", ahead)) => now + span(ahead)?,
-        Some(("-", ago)) => {
-            let ago = u64::try_from(span(ago)?.as_millis()).unwrap_or(u64::MAX);
-            Timestamp::from_millis(now.millis().saturating_sub(ago))
-        },
-        Some(_) | None => return Err(wrong()),
-    }))
 }

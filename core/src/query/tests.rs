@@ -263,6 +263,20 @@ fn a_value_of_the_wrong_type_is_rejected_at_its_column_unless_it_is_stored() {
         ("last_seen:2020-01-01", 11, "compare it"),
         ("last_seen:>now-1h", 12, "lists and counts"),
         ("tags.built:>now-1d", 13, "only `last_seen`"),
+        ("tags.built:>31/01/2027", 13, "not as a date"),
+        ("site IN (hq, plant)", 6, "not an operator"),
+        ("site NOT like hq", 10, "not an operator"),
+        ("metrics.battery≥20", 1, "typographic"),
+        ("tags.t:>\u{2212}6", 9, "typographic"),
+        ("metrics.t:[20 TO 10]", 12, "lower bound first"),
+        (
+            "last_seen:[2021-01-01 TO 2020-01-01]",
+            12,
+            "lower bound first",
+        ),
+        ("last_seen:>now - 1h", 12, "without spaces"),
+        ("last_seen:>1790000000000000", 12, "not a time"),
+        ("reason:gateway_los", 8, "GATEWAY_LOST"),
     ] {
         let error = Query::parse(text).expect_err(text);
         assert!(
@@ -275,6 +289,15 @@ fn a_value_of_the_wrong_type_is_rejected_at_its_column_unless_it_is_stored() {
         Query::parse("site:a,b state:ofline").unwrap_err().column,
         16
     );
+    assert_eq!(Query::parse("metrics.t=>20").unwrap_err().column, 10);
+    for good in [
+        "reason:connection_lost",
+        "made in",
+        "tags.version:[2.9 TO 2.10]",
+        "tags.size:\"≥5\"",
+    ] {
+        parse(good);
+    }
 }
 
 #[test]
