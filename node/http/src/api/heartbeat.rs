@@ -258,18 +258,18 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert("content-type", "application/json".parse().unwrap());
         for (value, kept) in [
-            (b"NaN".as_slice(), r#""NaN""#),
-            (b"None", "null"),
-            (b"\"5 \xb0C\"", r#""5 °C""#),
-            (b"\"two\nlines\"", r#""two\nlines""#),
-            (br#""cut \ud83d""#, r#""cut \\ud83d""#),
+            (b"NaN".as_slice(), Some("NaN")),
+            (b"None".as_slice(), None),
+            (b"\"5 \xb0C\"".as_slice(), Some("5 °C")),
+            (b"\"two\nlines\"".as_slice(), Some("two\nlines")),
+            (br#""cut \ud83d""#.as_slice(), Some(r"cut \ud83d")),
         ] {
-            let body = [br#"{"a":"#.as_slice(), value, br#","b":1}"#.as_slice()].concat();
-            let (words, is_repaired) = read(&headers, &Bytes::from(body)).unwrap();
-            assert!(is_repaired, "{kept}");
+            let sent = [br#"{"a":"#.as_slice(), value, br#","b":1}"#.as_slice()].concat();
+            let (words, is_repaired) = read(&headers, &Bytes::from(sent)).unwrap();
+            assert!(is_repaired, "{kept:?}");
             assert_eq!(
-                said(&words).unwrap(),
-                Some(format!(r#"{{"a":{kept},"b":1}}"#))
+                serde_json::Value::from(words),
+                serde_json::json!({"a": kept, "b": 1})
             );
         }
         assert!(read(&headers, &Bytes::from_static(b"{\"a\":")).is_err());
