@@ -23,6 +23,7 @@ mod flood;
 mod group_policies;
 mod heartbeats;
 mod history;
+mod history_local;
 mod identity;
 mod keys;
 mod list_sync;

@@ -404,8 +404,19 @@ fn outages(body: &Value, style: Style) -> String {
 }
 
 fn heartbeats(body: &Value, style: Style) -> String {
-    let rows = items(body, "items").map(|one| vec![cell(one, "at"), numbers(one)]);
-    columns(&["AT", "METRICS"], rows.collect(), style.is_colored)
+    let rows = items(body, "items").map(|one| {
+        vec![
+            cell(one, "at"),
+            numbers(one),
+            cell(one, "status"),
+            cell(one, "errors"),
+        ]
+    });
+    columns(
+        &["AT", "METRICS", "STATUS", "ERRORS"],
+        rows.collect(),
+        style.is_colored,
+    )
 }
 
 fn days(body: &Value, style: Style) -> String {

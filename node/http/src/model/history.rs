@@ -276,6 +276,14 @@ pub(crate) struct PastHeartbeat {
     pub(crate) at: Moment,
     /// The metrics of the heartbeat.
     pub(crate) metrics: BTreeMap<String, f64>,
+    /// The `status` of the last non-empty heartbeat up to this one. Omitted if it had none, or if the timeline no longer has it.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    #[schema(required = false)]
+    pub(crate) status: Value,
+    /// The `errors` of the same heartbeat. Omitted like `status`, and if the list was empty.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    #[schema(required = false)]
+    pub(crate) errors: Value,
 }
 
 /// A page of heartbeats. It can be empty and still have a `next` cursor.
@@ -292,7 +300,7 @@ pub(crate) struct PastHeartbeats {
 /// The heartbeat statistics of a device for one day.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct HeartbeatDay {
-    /// The date in UTC, such as `2026-11-20`.
+    /// The date in the requested `time_zone`, such as `2026-11-20`.
     pub(crate) date: String,
     /// Number of heartbeats received.
     pub(crate) heartbeats: u64,

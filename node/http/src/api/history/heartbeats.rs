@@ -7,10 +7,11 @@ use axum::{
     extract::State,
     response::{IntoResponse, Response},
 };
-use umbel_core::zone::Zone;
+use umbel_core::{time::Timestamp, zone::Zone};
 use umbel_history::{Answer, Bucket, Query, Sample};
 
 use super::{
+    health,
     input::{self, Cursor, During, SAMPLES_MAX},
     series::add_runs,
     targets::Subject,
@@ -26,7 +27,7 @@ use crate::{
     problem::Problem,
 };
 
-/// List the heartbeats of a device with their metrics.
+/// List the heartbeats of a device with their metrics, status and errors.
 ///
 /// Oldest first. The default range is the last 24 hours.
 #[utoipa::path(
@@ -63,9 +64,18 @@ pub(super) async fn list(
         .await?;
     let samples = &answer.samples;
     let reports = samples.chunk_by(|one, other| one.position == other.position);
+    let (times, metrics): (Vec<_>, Vec<_>) = reports.filter_map(heartbeat).unzip();
+    let health = health::at_heartbeats(&mut inquiry, &subject.target, &times).await?;
+    let items = times.into_iter().zip(metrics).zip(health);
+    let items = items.map(|((at, metrics), health)| PastHeartbeat {
+        at: at.into(),
+        metrics,
+        status: health.status,
+        errors: health.errors,
+    });
     let next = answer.cut.map(input::key);
     Ok(parameters.page(next.as_deref(), |next| PastHeartbeats {
-        items: reports.filter_map(heartbeat).collect(),
+        items: items.collect(),
         next,
         gaps: inquiry.gaps,
     }))
@@ -117,16 +127,14 @@ pub(super) async fn daily(
     Ok(Json(days).into_response())
 }
 
-fn heartbeat(report: &[Sample]) -> Option<PastHeartbeat> {
+/// The time and the metrics of a report, if it is a heartbeat.
+fn heartbeat(report: &[Sample]) -> Option<(Timestamp, BTreeMap<String, f64>)> {
     let samples = report.iter();
     let mut metrics: BTreeMap<_, _> = samples
         .map(|sample| (sample.metric.as_ref().to_owned(), sample.value))
         .collect();
     metrics.remove(HEARTBEAT)?;
-    Some(PastHeartbeat {
-        at: report.first()?.position.at.into(),
-        metrics,
-    })
+    Some((report.first()?.position.at, metrics))
 }
 
 fn day(buckets: &[Bucket], zone: &Zone) -> Option<HeartbeatDay> {

@@ -1,6 +1,7 @@
 //! What devices measured, and what happened to them: of one device, and of those that a filter chooses.
 
 mod export;
+mod health;
 mod heartbeats;
 pub(super) mod input;
 mod presence;
