@@ -33,6 +33,8 @@ const CSR_HEADERS: [&str; 5] = [
     "request",
     "pem",
 ];
+/// Labels of the summary row that spreadsheets put below a table, in lower case.
+const TOTAL_LABELS: [&str; 6] = ["total", "totals", "subtotal", "sum", "summe", "gesamt"];
 /// The most rows above the header.
 const TITLE_ROWS_MAX: usize = 10;
 
@@ -65,12 +67,27 @@ pub(super) fn read(bytes: &[u8]) -> Result<Vec<(usize, Result<Row>)>> {
         }
         table.push('\n');
     }
-    rows.extend(of_csv(&table)?);
+    let mut table = of_csv(&table)?;
+    if let [_, .., (_, last)] = table.as_mut_slice()
+        && let Some(label) = last.as_ref().ok().and_then(total_label)
+    {
+        *last = Err(anyhow!(
+            "`{label}` looks like a summary row: delete it, or write the device as {{\"id\":\"{label}\"}}"
+        ));
+    }
+    rows.extend(table);
     rows.sort_by_key(|(line, _)| *line);
     if rows.is_empty() {
         bail!("the list has no devices");
     }
     Ok(rows)
+}
+
+/// The ID of a row, if it is the label of a summary row.
+fn total_label(row: &Row) -> Option<String> {
+    let is_label =
+        |id: &String| TOTAL_LABELS.contains(&id.trim_end_matches(':').to_lowercase().as_str());
+    row.id.clone().filter(is_label)
 }
 
 /// The positions of the columns that matter.
@@ -205,6 +222,20 @@ mod tests {
         }
         let pem = read(b"csr,id\n\"-----BEGIN X\nMIIB\n-----END X\",cam-1\n").unwrap();
         assert_eq!(pem.len(), 1);
+    }
+
+    #[test]
+    fn a_summary_row_gets_no_certificate() {
+        let rows = read(b"id,price\ncam-1,5\nTotal,5\n").unwrap();
+        assert!(
+            matches!(rows.as_slice(), [(2, Ok(_)), (3, Err(_))]),
+            "{rows:?}"
+        );
+        let rows = read(b"cam-1\n{\"id\":\"total\"}\n").unwrap();
+        assert!(
+            matches!(rows.as_slice(), [(1, Ok(_)), (2, Ok(_))]),
+            "{rows:?}"
+        );
     }
 
     #[test]
