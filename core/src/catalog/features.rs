@@ -1,6 +1,7 @@
 //! Parts of specs that release 0.2 cannot read. A node of that release would ignore the whole resource.
 
-use super::{Change, Kind, Revise, Verb};
+use super::{Change, Kind, Rejected, Revise, Verb};
+use crate::cluster::Release;
 
 /// The kind, and a word that only the new part contains. Policies and templates may also be embedded in other kinds, as text.
 const SINCE_0_3: [(Option<Kind>, &str); 3] = [
@@ -10,8 +11,18 @@ const SINCE_0_3: [(Option<Kind>, &str); 3] = [
 ];
 
 impl Change {
+    /// Rejects a change that the oldest release in the cluster could not read.
+    pub fn check_release(&self, oldest: Release) -> Result<(), Rejected> {
+        match self.needs_0_3() {
+            Some(feature) if oldest < Release::V0_3 => Err(Rejected::State(format!(
+                "`{feature}` needs release 0.3 on every node; `umbel ctl nodes` shows which to upgrade"
+            ))),
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// The part of the change that needs release 0.3 on every node, if any.
-    pub fn needs_0_3(&self) -> Option<&'static str> {
+    fn needs_0_3(&self) -> Option<&'static str> {
         let text = match &self.verb {
             Verb::Create(text)
             | Verb::Replace(text)
@@ -24,5 +35,48 @@ impl Change {
         let applies = |kind: Option<Kind>| kind.is_none_or(|kind| kind == self.kind);
         let mut all = SINCE_0_3.into_iter();
         all.find_map(|(kind, word)| (applies(kind) && text.contains(word)).then_some(word))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::{Conditions, Name};
+
+    fn change(kind: Kind, verb: Verb) -> Change {
+        Change {
+            kind,
+            name: Name::parse("n").unwrap(),
+            verb,
+            conditions: Conditions::default(),
+            by: "test".to_owned(),
+        }
+    }
+
+    #[test]
+    fn a_new_field_is_rejected_until_every_node_runs_0_3() {
+        for (kind, field) in [
+            (Kind::Stream, "time_zone"),
+            (Kind::Policy, "iot:Connection.Thing.IsAttached"),
+            (Kind::Template, "ThingPrincipalType"),
+        ] {
+            for verb in [Verb::Create, Verb::Replace, Verb::Merge, Verb::Mirror] {
+                let change = change(kind, verb(format!(r#"{{"{field}":"x"}}"#)));
+                let why = change.check_release(Release::V0_2).unwrap_err().to_string();
+                assert!(why.contains(field), "{why}");
+                assert!(change.check_release(Release::V0_3).is_ok(), "{field}");
+            }
+        }
+    }
+
+    #[test]
+    fn what_release_0_2_can_read_is_accepted_during_an_upgrade() {
+        for (kind, spec) in [
+            (Kind::Site, r#"{"time_zone":"Europe/Berlin"}"#),
+            (Kind::Stream, r#"{"time_pointer":"/at"}"#),
+        ] {
+            let change = change(kind, Verb::Replace(spec.to_owned()));
+            assert!(change.check_release(Release::V0_2).is_ok(), "{spec}");
+        }
     }
 }

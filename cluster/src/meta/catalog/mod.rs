@@ -120,14 +120,8 @@ impl CatalogStore {
     /// Has a change made, on whichever node leads. Asks again by itself for a few seconds; a change that was made and whose
     /// answer was lost is not made twice. When it returns, this node knows the change, or is very busy.
     pub async fn change(&self, change: Change) -> Result<Outcome, CatalogError> {
-        if let Some(meta) = self.meta.as_ref().and_then(Weak::upgrade)
-            && meta.view.map().oldest_release() < Release::V0_3
-            && let Some(feature) = change.needs_0_3()
-        {
-            let why = format!(
-                "`{feature}` needs release 0.3 on every node; `umbel ctl nodes` shows which to upgrade"
-            );
-            return Err(Rejected::State(why).into());
+        if let Some(meta) = self.meta.as_ref().and_then(Weak::upgrade) {
+            change.check_release(meta.view.map().oldest_release())?;
         }
         let id = RequestId(rand::rng().random());
         let request = CatalogRequest { id, change };
