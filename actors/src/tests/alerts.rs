@@ -5,7 +5,7 @@ use std::time::Duration;
 use umbel_core::{
     alert::{
         Alerts, Bound, Cause, Channel, Concern, Evaluation, Failure, Finding, GroupCount, Groups,
-        Level, Listing, NotAcknowledged, Probe, State,
+        Key, Level, Listing, NotAcknowledged, Probe, Row, State,
     },
     catalog::{Catalog, Name, Resource},
     ids::ShardId,
@@ -144,6 +144,39 @@ fn questions_and_answers_about_alerts_keep_their_bytes() {
         .chain(tolds.map(|told| hex(&Answer::Alerts(Box::new(told)))))
         .collect::<Vec<_>>();
     assert_eq!(said, MESSAGES, "{said:#?}");
+}
+
+#[test]
+fn the_tracked_devices_of_release_0_3_keep_their_bytes() {
+    let members = r#"{"devices":{"a":null,"b":5},"newest":["a"],"untracked_peak":7,"announcements":2,"quiet_until":9}"#;
+    let row = Row::Members(1, serde_json::from_str(members).expect("members"));
+    let write = write((Key::Members(1), Some(row))).expect("small");
+    let Operation::Put(value) = write.operation else {
+        panic!("nothing is deleted");
+    };
+    let probe = Probe {
+        among: None,
+        by: None,
+        concern: Concern::Offline,
+    };
+    let ask = Ask::Track(vec![ShardId(4)], probe, ["d".to_owned()].into());
+    let named = r#"{"groups":{"g":{"a":"Affected","b":"Recovering","c":"NoData"}},"newcomers":2}"#;
+    let told = Told::Tracked(
+        Groups::default(),
+        serde_json::from_str(named).expect("named devices"),
+    );
+    assert_eq!(
+        [
+            format!("{} {}", hex(&write.key), hex(&value)),
+            hex(&Verb::Alerts(Box::new(ask))),
+            hex(&Answer::Alerts(Box::new(told))),
+        ],
+        [
+            "096d0000000000000001 12010301020161000162010501016101070209",
+            "1e050104000000010164",
+            "1b0400000101670301610001620101630202",
+        ]
+    );
 }
 
 const ROWS: [&str; 3] = [

@@ -192,6 +192,7 @@ fn messages_about_executions_keep_their_bytes() {
         Ask::Release(3, vec![(ShardId(4), 5)]),
         Ask::Progress(vec![ShardId(4)], vec![3]),
         Ask::List(vec![ShardId(4)], listing(Of::CommandsOf(client("d")))),
+        Ask::ReleasePresent(3, vec![(ShardId(4), 5)]),
     ];
     assert_eq!(
         asked
@@ -203,7 +204,8 @@ fn messages_about_executions_keep_their_bytes() {
             "1b00016401020309000301",
             "1b0103010405",
             "1b0201040103",
-            "1b030104030164010200000007"
+            "1b030104030164010200000007",
+            "1b0403010405"
         ]
     );
     let told = [

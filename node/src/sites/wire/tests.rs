@@ -2,7 +2,7 @@
 
 use umbel_core::{
     device::LastError,
-    event::EventId,
+    event::{EventId, PersonId},
     ids::ShardId,
     site_sync::{Item, Pace, Replica},
 };
@@ -81,6 +81,20 @@ fn calls_and_replies_keep_their_bytes() {
         .chain(replies.iter().map(hex))
         .collect();
     assert_eq!(all, GOLDEN);
+}
+
+#[test]
+fn deletions_keep_their_bytes() {
+    let filter = Filter {
+        person: Some(PersonId::parse("p").unwrap()),
+        until: Some(Timestamp::from_millis(5)),
+        ..Filter::default()
+    };
+    assert_eq!(hex(&Call::Deletions(vec![7])), "01060107");
+    assert_eq!(
+        hex(&Reply::Deletions(vec![(7, filter)])),
+        "0106010700000101700000010500"
+    );
 }
 
 const GOLDEN: [&str; 12] = [
