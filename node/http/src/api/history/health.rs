@@ -30,7 +30,8 @@ pub(super) async fn at_heartbeats(
     let Some((first, last)) = times.first().copied().zip(times.last().copied()) else {
         return Ok(Vec::new());
     };
-    let (mut changes, mut limit) = (Vec::new(), ENTRIES_PER_QUERY);
+    let mut changes: Vec<(Timestamp, Health)> = Vec::new();
+    let mut limit = ENTRIES_PER_QUERY;
     let mut until = last.millis().saturating_add(SKEW_MILLIS);
     for _ in 0..QUERIES_MAX {
         let query = Query::Timeline {
