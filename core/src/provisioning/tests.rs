@@ -84,6 +84,15 @@ fn described(document: &str, with: &[(&str, &str)]) -> Described {
 }
 
 #[test]
+fn a_template_may_name_the_principal_type_of_its_certificate() {
+    for (kind, is_valid) in [("EXCLUSIVE_THING", true), ("SHARED", false)] {
+        let field = format!(r#""ThingPrincipalType":"{kind}","Status""#);
+        let document = SDK_TEST.replace(r#""Status""#, &field);
+        assert_eq!(Template::parse(&document).is_ok(), is_valid, "{kind}");
+    }
+}
+
+#[test]
 fn the_guides_example_for_fleets_says_what_it_says() {
     let with = [
         ("ThingName", "lamp-1"),

@@ -239,3 +239,69 @@ fn failed(why: String) -> MediaError {
     counter!(BUCKET_FAILURES).increment(1);
     MediaError::Store(why)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::{BufRead as _, BufReader, Read as _, Write as _},
+        net::TcpListener,
+        thread::{self, JoinHandle},
+    };
+
+    use umbel_core::time::Timestamp;
+
+    use super::*;
+
+    /// A store that gives these responses in order. Its thread returns the bodies of the requests.
+    fn store(responses: Vec<(u16, &'static str)>) -> (Client, JoinHandle<Vec<Vec<u8>>>) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        let respond = move |(status, text): (u16, &str)| {
+            let mut stream = BufReader::new(listener.accept().unwrap().0);
+            let lines = stream
+                .by_ref()
+                .lines()
+                .map(|line| line.unwrap().to_lowercase());
+            let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+            let length = head
+                .iter()
+                .find_map(|line| line.strip_prefix("content-length: "));
+            let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
+            stream.read_exact(&mut body).unwrap();
+            let response = format!(
+                "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{text}",
+                text.len()
+            );
+            stream.get_mut().write_all(response.as_bytes()).unwrap();
+            body
+        };
+        let server = thread::spawn(move || responses.into_iter().map(respond).collect());
+        let tls = umbel_web::client_config(None, None).unwrap();
+        let bucket = Bucket::new(&endpoint, ("media", "local"), false, ("key", "secret"), tls);
+        (Client::new(bucket.unwrap()), server)
+    }
+
+    #[tokio::test]
+    async fn an_upload_and_a_download_are_retried_after_a_transient_error() {
+        let (client, server) = store(vec![
+            (503, "<Code>SlowDown</Code>"),
+            (200, ""),
+            (500, "<Code>InternalError</Code>"),
+            (206, "clip"),
+            (404, "<Code>NoSuchKey</Code>"),
+        ]);
+        let id = FileId {
+            at: Timestamp::from_millis(5),
+            nonce: 1,
+        };
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(b"clip").unwrap();
+        client.put(id, file, 4).await.unwrap();
+        assert_eq!(client.read(id, 0, 4).await.unwrap(), "clip");
+        assert!(matches!(client.read(id, 0, 4).await, Err(MediaError::Gone)));
+        assert_eq!(
+            server.join().unwrap()[..2],
+            [b"clip".to_vec(), b"clip".to_vec()]
+        );
+    }
+}

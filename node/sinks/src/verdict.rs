@@ -68,3 +68,35 @@ impl Verdict {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_or_a_server_limit_is_never_blamed_on_a_record_at_once() {
+        for (status, verdict) in [
+            (429, Verdict::RetryLater),
+            (503, Verdict::RetryLater),
+            (502, Verdict::Suspect),
+            (504, Verdict::Suspect),
+            (422, Verdict::DeadLetter),
+        ] {
+            assert_eq!(
+                Verdict::of_http(StatusCode::from_u16(status).unwrap()),
+                verdict,
+                "{status}"
+            );
+        }
+        for (code, verdict) in [
+            ("57P01", Verdict::RetryLater),
+            ("53100", Verdict::RetryLater),
+            ("53200", Verdict::Suspect),
+            ("53400", Verdict::Suspect),
+            ("57014", Verdict::Suspect),
+            ("22P05", Verdict::DeadLetter),
+        ] {
+            assert_eq!(Verdict::of_postgres(code), verdict, "{code}");
+        }
+    }
+}
