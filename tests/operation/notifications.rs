@@ -241,6 +241,13 @@ fn check_tests(node: &Node, mut mail: Value, folder: &Path) {
         written(folder, "mail-3.json")["to"],
         json!(["ops@example.com"])
     );
+    // The server does not offer SMTPUTF8.
+    mail["to"] = json!(["jörg@example.com", "anna@müller.example"]);
+    assert!(test(&mail, 3).contains("reached 1 of 2 recipients"));
+    let arrived = written(folder, "mail-4.json");
+    assert_eq!(arrived["to"], json!(["anna@xn--mller-kva.example"]));
+    assert_eq!(arrived["greeting"], "example.com");
+    assert_eq!(arrived["headers"]["mime-version"], "1.0");
     mail["password"] = "wrong".into();
     assert!(test(&mail, 3).contains("535"));
     mail["ca"] = Value::Null;

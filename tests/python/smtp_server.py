@@ -31,13 +31,13 @@ class Handler:
         envelope.rcpt_tos.append(address)
         return "250 OK"
 
-    async def handle_DATA(self, _server: SMTP, _session: Session, envelope: Envelope) -> str:
+    async def handle_DATA(self, _server: SMTP, session: Session, envelope: Envelope) -> str:
         self.count += 1
         if self.count == 1:
             return "451 4.7.1 greylisted"
         mail = email.message_from_bytes(envelope.original_content, policy=email.policy.default)
         headers = {name.lower(): str(value) for name, value in mail.items()}
-        seen = {"to": envelope.rcpt_tos, "headers": headers, "text": mail.get_content()}
+        seen = {"greeting": session.host_name, "to": envelope.rcpt_tos, "headers": headers, "text": mail.get_content()}
         write(self.folder / f"mail-{self.count - 1}.json", seen)
         return "250 OK"
 
