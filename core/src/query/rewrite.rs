@@ -1,4 +1,4 @@
-//! Rewrites the shorthands of a typed query, and has its values checked.
+//! Rewrites the shorthands of a typed query, and passes its values to the type checks.
 //!
 //! Lists, dates and comparisons without a colon become the basic syntax, which every release reads. A relative time becomes a
 //! number, so that all nodes compare with the same instant.

@@ -273,6 +273,14 @@ async fn somebody_whom_the_provider_knows_is_a_user_like_others_with_the_roles_o
     let me = elsewhere.get("/api/v1/me").await.json();
     assert_eq!(me["name"], "anna");
     assert_eq!(me["rights"]["users"]["write"], "*");
+
+    // An unreadable userinfo response fails no login whose ID token has the groups.
+    {
+        let mut state = provider.state.lock();
+        state.person = json!({ "sub": "8f3a", "email": "anna@example.com", "groups": "admins" });
+        state.more = json!("a.signed.jwt");
+    }
+    assert_eq!(house.browser().log_in().await.status, StatusCode::OK);
     house.stop().await;
 }
 
