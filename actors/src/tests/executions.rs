@@ -16,7 +16,7 @@ use crate::{
     executions::rows,
     remote::{
         self,
-        executions::{Ask, ExecutionPage, Listing, Of, Told},
+        executions::{Ask, ExecutionPage, Listing, Of, SiteListing, Told},
     },
 };
 
@@ -232,5 +232,24 @@ fn an_answer_through_a_profile_keeps_its_bytes() {
     assert_eq!(
         hex(&execution::Request::Answer(answer)),
         "0a01016b0101660170"
+    );
+}
+
+#[test]
+fn messages_about_the_commands_of_a_site_keep_their_bytes() {
+    let listing = SiteListing {
+        site: "s".to_owned(),
+        is_only_unconfirmed: true,
+        after: None,
+        limit: 7,
+    };
+    assert_eq!(
+        hex(&Ask::DevicesOfSite(vec![ShardId(4)], listing)),
+        "0501040173010007"
+    );
+    assert_eq!(hex(&Told::Devices(vec![client("d")])), "04010164");
+    assert_eq!(
+        hex(&execution::Request::FetchForSite("s".to_owned())),
+        "0b0173"
     );
 }

@@ -38,19 +38,19 @@ fn parsed(stored: Option<&str>) -> Result<Vec<Deletion>, LinkError> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Deletion {
     /// New for each order, so that the confirmation of an earlier one does not count for it.
-    number: u64,
-    events: Filter,
+    pub(super) number: u64,
+    pub(super) events: Filter,
     /// Also removes the person's enrollments, except those written after this time.
-    enrolled_until: Option<Timestamp>,
+    pub(super) enrolled_until: Option<Timestamp>,
 }
 
 /// What a site reports about deletions.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DeletionReport {
     /// The numbers of the cloud's orders that the site carried out.
-    done: Vec<u64>,
+    pub(super) done: Vec<u64>,
     /// The site's own orders.
-    ordered: Vec<Deletion>,
+    pub(super) ordered: Vec<Deletion>,
 }
 
 impl Deletion {

@@ -1,8 +1,12 @@
 //! Golden bytes. A sample that changes parts sites from a cloud of another release.
 
+use std::time::Duration;
+
 use umbel_core::{
+    catalog::Name,
     device::LastError,
-    event::{EventId, PersonId},
+    event::{EventId, Filter, PersonId},
+    execution::{self, Command, Delivery, Execution, Invocation, Source, Task},
     ids::ShardId,
     site_sync::{Item, Pace, Replica},
 };
@@ -90,10 +94,63 @@ fn deletions_keep_their_bytes() {
         until: Some(Timestamp::from_millis(5)),
         ..Filter::default()
     };
-    assert_eq!(hex(&Call::Deletions(vec![7])), "01060107");
+    let deletion = Deletion {
+        number: 7,
+        events: filter,
+        enrolled_until: Some(Timestamp::from_millis(6)),
+    };
+    let report = DeletionReport {
+        done: vec![7],
+        ordered: Vec::new(),
+    };
+    assert_eq!(hex(&Call::Deletions(report)), "0106010700");
     assert_eq!(
-        hex(&Reply::Deletions(vec![(7, filter)])),
-        "0106010700000101700000010500"
+        hex(&Reply::Deletions(vec![deletion])),
+        "01060107000001017000000105000106"
+    );
+}
+
+#[test]
+fn commands_keep_their_bytes() {
+    let (device, now) = (ClientId::parse("d").unwrap(), Timestamp::from_millis(5));
+    let name = Name::parse("c").unwrap();
+    let invocation = Invocation {
+        command: Command {
+            name: name.clone(),
+            payload: "p".into(),
+            content_type: "t".to_owned(),
+            is_serial: false,
+        },
+        delivery: Delivery::UntilAnswered,
+        expires: Duration::from_secs(9),
+        timeout: None,
+        by: "b".to_owned(),
+        annotations: String::new(),
+    };
+    let key = execution::Key {
+        device: device.clone(),
+        source: Source::Command(name.clone()),
+    };
+    let execution = Execution::new(key, name, Task::Direct(Box::new(invocation)), now);
+    let command = SiteCommand::new(&execution, now).unwrap();
+    let report = command.report(Ok(execution)).unwrap();
+    let calls = [
+        Call::Commands(Some(device)),
+        Call::Report(vec![report]),
+        Call::WaitWithCommands(6),
+    ];
+    assert_eq!(
+        calls.each_ref().map(hex),
+        ["0107010164", "01080101640101630500000000", "010906"]
+    );
+    assert_eq!(
+        [Reply::Commands(vec![command]), Reply::Reported]
+            .each_ref()
+            .map(hex),
+        [
+            "01070101640101630509636c6f75642d632d35000101630170017400000900000162000000",
+            "0108"
+        ]
     );
 }
 
