@@ -115,10 +115,10 @@ impl Lists {
             if let Some((found, revision)) = page.iter().find(|(other, _)| other.as_str() >= id) {
                 return Ok((found == id).then_some(revision.at));
             }
-            let Some((last, _)) = page.pop() else {
+            let Some((end, _)) = page.pop() else {
                 return Ok(None);
             };
-            after = last;
+            after = end;
         }
     }
 

@@ -22,7 +22,7 @@ impl Change {
     }
 
     /// The part of the change that needs release 0.3 on every node, if any.
-    fn needs_0_3(&self) -> Option<&'static str> {
+    pub(crate) fn needs_0_3(&self) -> Option<&'static str> {
         let text = match &self.verb {
             Verb::Create(text)
             | Verb::Replace(text)

@@ -225,7 +225,7 @@ async fn steer(catalog: &CatalogStore, rollout: &Rollout, steer: Steer) -> bool 
     match &changed {
         Ok(_) => tracing::info!(rollout = %name, ?order, reason, "rollout state changed"),
         Err(error) => {
-            tracing::debug!(rollout = %name, %error, "cannot change the rollout state; will retry")
+            tracing::debug!(rollout = %name, %error, "cannot change the rollout state; will retry");
         },
     }
     changed.is_ok()
