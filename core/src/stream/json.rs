@@ -229,22 +229,27 @@ impl<'a> Walk<'a, '_> {
     }
 }
 
-/// The number in a JSON string. Identifiers such as `"007"`, `"12E4"` or one of more than 15 digits are text.
+/// The number in a JSON string, or NaN for an unusable number, so that it is counted. Identifiers such as `"007"`, `"12E4"`, a
+/// phone number, or one of more than 15 digits are text.
 fn quoted_number(value: &str) -> Option<f64> {
     let text = value.trim_matches(['"', ' ']);
-    if is_not_finite(text) {
+    let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let is_integer =
+        |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    // The comma in "1,234" can separate decimals or thousands.
+    let is_ambiguous = digits
+        .split_once(',')
+        .is_some_and(|(before, after)| is_integer(before) && is_integer(after));
+    if is_ambiguous || is_not_finite(text) {
         return Some(f64::NAN);
     }
-    let digits = text.strip_prefix('-').unwrap_or(text);
-    let is_integer = digits.bytes().all(|byte| byte.is_ascii_digit());
-    let is_number = digits.starts_with(|first: char| first.is_ascii_digit())
-        && if is_integer {
-            digits.len() <= 15
-        } else {
-            digits.contains('.')
-        };
-    // JSON's grammar refuses leading zeros; the standard library rounds correctly.
-    (is_number && check(text).is_ok()).then(|| text.parse().ok())?
+    let is_number = if is_integer(digits) {
+        let digits_max = if text.starts_with('+') { 6 } else { 15 };
+        digits.len() <= digits_max && (digits == "0" || !digits.starts_with('0'))
+    } else {
+        digits.contains('.') && !digits.ends_with('.')
+    };
+    is_number.then(|| text.parse().ok())?
 }
 
 /// The time and the values of `{"ts": …, "values": {…}}`, as devices of `ThingsBoard` send it.

@@ -47,6 +47,19 @@ fn quoted_numbers_are_metrics_and_identifiers_are_not() {
 }
 
 #[test]
+fn quoted_numbers_may_have_a_plus_sign_and_padding() {
+    let payload = r#"{"a":"+21.5","b":"05.5","c":"-.5","d":"+7","e":"0","f":"+-1.5","g":"1."}"#;
+    assert_eq!(told(&telemetry(payload)), "d 0 a=21.5 b=5.5 c=-0.5 d=7 e=0");
+}
+
+#[test]
+fn a_quoted_number_with_a_comma_is_counted_as_a_failure() {
+    let payload = r#"{"t":"21,5","rssi":-70}"#;
+    let expected = format!("d 0 rssi=-70; {NOT_FINITE}");
+    assert_eq!(told(&telemetry(payload)), expected);
+}
+
+#[test]
 fn ts_and_values_make_a_report_of_that_time() {
     let batch = r#"[{"ts":1796457540000,"values":{"a":1}},{"values":{"a":"2"},"ts":1796457570}]"#;
     assert_eq!(told(&telemetry(batch)), "d -60 a=1; d -30 a=2");
