@@ -1,5 +1,7 @@
 //! `POST /api/v1/devices/{id}/heartbeat`: a device that holds no connection says that it is there, and how it is.
 
+use std::sync::Arc;
+
 use axum::{
     Extension, Json,
     extract::State,
@@ -10,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use umbel_core::{
     device::{Heartbeat, Speaker},
-    json::{self, Json as Value},
+    json::Json as Value,
     stream::repair_payload,
 };
 use utoipa::ToSchema;
@@ -85,7 +87,7 @@ pub(super) async fn send(
         return Err(Problem::new(Kind::NotOwner).with_detail(detail));
     }
     let (words, is_repaired) = read(&headers, &body)?;
-    let (said, is_shortened) = fitted(&words)?;
+    let (said, loss) = fitted(&words);
     let own = asker.caller().filter(|caller| caller.device == id);
     let heartbeat = Heartbeat {
         principal: match own {
@@ -106,9 +108,9 @@ pub(super) async fn send(
     let noted = noted.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     let not_kept = if noted.is_unkept {
         Some("this node has reached its limit of devices whose heartbeat data it stores".to_owned())
-    } else if is_shortened {
+    } else if let Some(loss) = loss {
         Some(format!(
-            "long texts and arrays were shortened to fit {HEARTBEAT_VALUES_MAX} values and {HEARTBEAT_BYTES_MAX} bytes"
+            "{loss} to fit {HEARTBEAT_VALUES_MAX} values and {HEARTBEAT_BYTES_MAX} bytes"
         ))
     } else {
         is_repaired.then(|| {
@@ -141,15 +143,72 @@ fn read(headers: &HeaderMap, bytes: &Bytes) -> Result<(Value, bool), Problem> {
     }
 }
 
-/// Returns the body to store, and whether it had to be shortened. A stack trace must not make its device offline.
-fn fitted(words: &Value) -> Result<(Option<String>, bool), Problem> {
-    let mut fitted = said(words).map(|text| (text, false));
-    for items in [32, 16, 8, 4, 2, 1] {
-        if fitted.is_err() {
-            fitted = said(&shortened(words, items * 32, items)).map(|text| (text, true));
+/// Returns the body to store, unless it is empty, and what was lost. A large body must not make its device offline.
+fn fitted(words: &Value) -> (Option<String>, Option<String>) {
+    let stored = |words: &Value| Some(words.to_text()).filter(|text| text != "{}");
+    if fits(words) {
+        return (stored(words), None);
+    }
+    let short = |items: usize| shortened(words, items * 32, items);
+    if let Some(short) = [32, 16, 8, 4, 2, 1].into_iter().map(short).find(fits) {
+        let loss = "long texts and arrays were shortened".to_owned();
+        return (stored(&short), Some(loss));
+    }
+    let mut budget = Budget {
+        values: HEARTBEAT_VALUES_MAX,
+        bytes: HEARTBEAT_BYTES_MAX,
+    };
+    let kept = budget.take(&short(4), 0);
+    let all = count(words);
+    let dropped = all.saturating_sub(kept.as_ref().map_or(0, count));
+    let loss = format!("{dropped} of {all} values were dropped");
+    (kept.as_ref().and_then(stored), Some(loss))
+}
+
+fn fits(words: &Value) -> bool {
+    count(words) <= HEARTBEAT_VALUES_MAX && words.to_text().len() <= HEARTBEAT_BYTES_MAX
+}
+
+/// The room that is left in a stored heartbeat.
+struct Budget {
+    values: usize,
+    bytes: usize,
+}
+
+impl Budget {
+    /// Returns the part of `value` that fits. `overhead` is the size of its key and separators, in bytes.
+    fn take(&mut self, value: &Value, overhead: usize) -> Option<Value> {
+        let values = self.values.checked_sub(1)?;
+        match value {
+            Value::Object(members) => {
+                self.bytes = self.bytes.checked_sub(overhead + "{}".len())?;
+                let mut members: Vec<_> = members.iter().collect();
+                members.sort_by_cached_key(|(name, value)| priority(name, value));
+                let kept = members.into_iter().filter_map(|(name, value)| {
+                    let key = Value::Text(Arc::clone(name)).to_text();
+                    Some((Arc::clone(name), self.take(value, key.len() + ":,".len())?))
+                });
+                Some(Value::Object(kept.collect()))
+            },
+            Value::Array(items) => {
+                self.bytes = self.bytes.checked_sub(overhead + "[]".len())?;
+                let kept = items.iter().map_while(|item| self.take(item, ",".len()));
+                Some(Value::Array(kept.collect()))
+            },
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => {
+                self.bytes = self.bytes.checked_sub(overhead + value.to_text().len())?;
+                self.values = values;
+                Some(value.clone())
+            },
         }
     }
-    fitted
+}
+
+/// Sorts the health fields first and then the small fields, so that one large field does not displace the others.
+fn priority(name: &str, value: &Value) -> (bool, usize) {
+    let values = count(value);
+    let is_health = matches!(name, "status" | "errors" | "metrics");
+    (!is_health || values > HEARTBEAT_VALUES_MAX / 2, values)
 }
 
 /// The value with texts of at most `bytes`, and arrays of at most `items`.
@@ -159,7 +218,7 @@ fn shortened(value: &Value, bytes: usize, items: usize) -> Value {
         Value::Object(members) => {
             let members = members
                 .iter()
-                .map(|(name, value)| (std::sync::Arc::clone(name), part(value)));
+                .map(|(name, value)| (Arc::clone(name), part(value)));
             Value::Object(members.collect())
         },
         Value::Array(all) => Value::Array(all.iter().take(items).map(part).collect()),
@@ -174,17 +233,6 @@ fn shortened(value: &Value, bytes: usize, items: usize) -> Value {
     }
 }
 
-/// The text of a heartbeat that is within the limits; `None` if it is empty.
-fn said(words: &Value) -> Result<Option<String>, Problem> {
-    let values = count(words);
-    let mut text = String::new();
-    json::write_value(&mut text, words);
-    if values > HEARTBEAT_VALUES_MAX || text.len() > HEARTBEAT_BYTES_MAX {
-        return Err(too_much(words));
-    }
-    Ok(Some(text).filter(|text| text != "{}"))
-}
-
 fn count(value: &Value) -> usize {
     match value {
         Value::Object(members) => members.iter().map(|(_, value)| count(value)).sum(),
@@ -193,61 +241,24 @@ fn count(value: &Value) -> usize {
     }
 }
 
-/// Names the first value that finds no room.
-fn too_much(words: &Value) -> Problem {
-    let mut all = Vec::new();
-    places("#".to_owned(), words, &mut all);
-    let mut bytes = 0;
-    let mut fits = |(index, (place, value)): &(usize, (String, &Value))| {
-        let mut text = String::new();
-        json::write_value(&mut text, value);
-        // Its name, quotes, colon and comma.
-        let name = place.rsplit('/').next().unwrap_or_default();
-        bytes += text.len() + name.len() + 4;
-        *index < HEARTBEAT_VALUES_MAX && bytes <= HEARTBEAT_BYTES_MAX
-    };
-    let first = all.into_iter().enumerate().find(|one| !fits(one));
-    let place = first.map_or_else(|| "#".to_owned(), |(_, (place, _))| place);
-    let detail = format!(
-        "a heartbeat can have at most {HEARTBEAT_VALUES_MAX} values and \
-         {HEARTBEAT_BYTES_MAX} bytes: the limit is exceeded at `{place}`"
-    );
-    Problem::invalid(place, "too-much", detail)
-}
-
-/// Every value without parts, and where it stands.
-fn places<'a>(at: String, value: &'a Value, all: &mut Vec<(String, &'a Value)>) {
-    match value {
-        Value::Object(members) => {
-            for (name, value) in members.iter() {
-                places(format!("{at}/{}", body::escaped(name)), value, all);
-            }
-        },
-        Value::Array(items) => {
-            for (index, item) in items.iter().enumerate() {
-                places(format!("{at}/{index}"), item, all);
-            }
-        },
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => all.push((at, value)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn judged(words: &serde_json::Value) -> Result<Option<String>, String> {
-        let words = Value::Object(body::members(words));
-        said(&words).map_err(|problem| problem.errors[0].pointer.clone())
+    fn stored(words: &serde_json::Value) -> (serde_json::Value, Option<String>) {
+        let (text, loss) = fitted(&Value::Object(body::members(words)));
+        let text = text.unwrap();
+        assert!(text.len() <= HEARTBEAT_BYTES_MAX);
+        (serde_json::from_str(&text).unwrap(), loss)
     }
 
     #[test]
     fn long_errors_are_shortened_and_the_metrics_stay() {
         let trace = format!("Traceback{}OSError", "é".repeat(5000));
         let words = serde_json::json!({"errors": vec![trace; 100], "metrics": {"cpu": 45}});
-        let (text, is_shortened) = fitted(&Value::Object(body::members(&words))).unwrap();
-        let text = text.unwrap();
-        assert!(is_shortened && text.len() <= HEARTBEAT_BYTES_MAX);
+        let (kept, loss) = stored(&words);
+        let text = kept.to_string();
+        assert!(loss.is_some());
         for part in ["Traceback", "OSError", r#""cpu":45"#] {
             assert!(text.contains(part), "{text}");
         }
@@ -276,15 +287,27 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_is_named() {
-        assert_eq!(judged(&serde_json::json!({})), Ok(None));
-        let metrics = |count: usize| {
-            let metrics = (0..count).map(|n| (format!("m{n:02}"), n.into()));
-            serde_json::json!({"metrics": metrics.collect::<serde_json::Map<_, _>>()})
+    fn surplus_values_are_dropped_and_the_health_fields_stay() {
+        let numbers = |count: usize| {
+            let numbers = (0..count).map(|n| (format!("a{n:02}"), n.into()));
+            serde_json::Value::Object(numbers.collect())
         };
-        assert!(judged(&metrics(64)).is_ok());
-        assert_eq!(judged(&metrics(65)), Err("#/metrics/m64".to_owned()));
-        let long = serde_json::json!({"a": 1, "log/1": "x".repeat(2048), "z": 1});
-        assert_eq!(judged(&long), Err("#/log~11".to_owned()));
+        assert_eq!(stored(&numbers(64)), (numbers(64), None));
+        let with_health = |count: usize| {
+            let mut words = numbers(count);
+            words["status"] = "degraded".into();
+            words["metrics"] = numbers(3);
+            words
+        };
+        let (kept, loss) = stored(&with_health(96));
+        assert_eq!(kept, with_health(60));
+        assert_eq!(loss.unwrap(), "36 of 100 values were dropped");
+    }
+
+    #[test]
+    fn an_oversized_key_costs_only_its_own_value() {
+        let mut words = serde_json::json!({"z": 1});
+        words["k".repeat(HEARTBEAT_BYTES_MAX)] = 2.into();
+        assert_eq!(stored(&words).0, serde_json::json!({"z": 1}));
     }
 }

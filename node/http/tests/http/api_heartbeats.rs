@@ -49,14 +49,24 @@ async fn on_this_machine_anybody_is_any_device() {
 }
 
 #[tokio::test]
-async fn a_heartbeat_that_says_too_much_is_refused_by_name() {
+async fn a_heartbeat_with_too_many_values_counts_and_reports_the_loss() {
     let api = Api::new();
     api.memory.add_device("lamp", "{}");
     let metrics: serde_json::Map<_, _> = (0..65).map(|n| (format!("m{n:02}"), n.into())).collect();
     let words = json!({ "metrics": metrics }).to_string();
-    let refused = api.send("POST", LAMP, &[JSON], &words).await;
-    let refused = refused.is_problem(400, "invalid-request");
-    assert_eq!(refused["errors"][0]["pointer"], "#/metrics/m64");
+    let answer = api.send("POST", LAMP, &[JSON], &words).await.json();
+    assert_eq!(
+        answer["not_kept"],
+        "1 of 65 values were dropped to fit 64 values and 2048 bytes"
+    );
+    let device = api.get("/api/v1/devices/lamp").await.json();
+    assert_eq!(device["state"], "online");
+}
+
+#[tokio::test]
+async fn a_body_that_is_no_json_object_is_no_heartbeat() {
+    let api = Api::new();
+    api.memory.add_device("lamp", "{}");
     for (kind, body, status) in [(JSON, "[]", 400), (("accept", "*/*"), "{}", 415)] {
         let refused = api.send("POST", LAMP, &[kind], body).await;
         assert_eq!(refused.status, status);
