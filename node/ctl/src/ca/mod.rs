@@ -197,11 +197,26 @@ fn issued(authority: &Authority, device: &DeviceId, key_type: KeyKind) -> Result
 
 fn write(issued: &Issued, folder: &Path, name: &str, reader: Reader) -> Result<String> {
     create_folder(folder).with_context(|| folder.display().to_string())?;
+    let note = replacement_note(folder, name);
     let (certificate, key) = issued.write(folder, name)?;
+    if let Some(note) = note {
+        complain(note);
+    }
     leave_to(Reader::Server, &certificate)?;
     leave_to(reader, &key)?;
     let (certificate, key) = (certificate.display(), key.display());
     Ok(format!("certificate: {certificate}\nkey: {key}"))
+}
+
+/// Names the files that a new certificate and key will replace. Scripts rely on the replacement, so it is no error.
+fn replacement_note(folder: &Path, name: &str) -> Option<String> {
+    let existing: Vec<_> = ["pem", "key"]
+        .into_iter()
+        .map(|extension| folder.join(format!("{name}.{extension}")))
+        .filter(|path| path.exists())
+        .map(|path| path.display().to_string())
+        .collect();
+    (!existing.is_empty()).then(|| format!("note: replaced {}", existing.join(" and ")))
 }
 
 fn load(folder: &Path) -> Result<Authority> {
@@ -225,6 +240,22 @@ fn devices_of(authority: &Path) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_note_names_the_files_that_are_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let folder = folder.path();
+        assert_eq!(replacement_note(folder, "door.7"), None);
+        let [certificate, key] = ["door.7.pem", "door.7.key"].map(|file| folder.join(file));
+        fs::write(&certificate, "").unwrap();
+        fs::write(&key, "").unwrap();
+        let expected = format!(
+            "note: replaced {} and {}",
+            certificate.display(),
+            key.display()
+        );
+        assert_eq!(replacement_note(folder, "door.7"), Some(expected));
+    }
 
     #[test]
     fn certificates_of_devices_stay_near_their_authority() {
