@@ -178,7 +178,7 @@ impl Client {
             let (request, body) = attempt();
             let request = request.body(body).map_err(|why| failed(why.to_string()))?;
             let answer = self.web.call(request, bounds).await;
-            let is_final = answer.as_ref().is_ok_and(|answer| !answer.is_transient());
+            let is_final = answer.as_ref().is_ok_and(|answer| !is_retryable(answer));
             match pauses.next() {
                 Some(pause) if !is_final && began.elapsed() < bounds.time => sleep(pause).await,
                 Some(_) | None => break answer,
@@ -188,13 +188,7 @@ impl Client {
         if answer.status.is_success() {
             return Ok(answer);
         }
-        // Only its code: the rest may repeat the signed request.
-        let text = String::from_utf8_lossy(&answer.body);
-        let code = text.split_once("<Code>").map_or("", |(_, rest)| rest);
-        let code: String = code
-            .chars()
-            .take_while(char::is_ascii_alphanumeric)
-            .collect();
+        let code = error_code(&answer);
         if answer.status == StatusCode::NOT_FOUND && code == "NoSuchKey" {
             return Err(MediaError::Gone);
         }
@@ -203,6 +197,22 @@ impl Client {
             answer.status.as_u16()
         )))
     }
+}
+
+/// The `Code` of an S3 error. The rest of the body may repeat the signed request.
+fn error_code(answer: &Answer) -> String {
+    let text = String::from_utf8_lossy(&answer.body);
+    let code = text.split_once("<Code>").map_or("", |(_, rest)| rest);
+    code.chars()
+        .take_while(char::is_ascii_alphanumeric)
+        .collect()
+}
+
+/// S3 reports a stalled upload with status 400, and a concurrent operation with 409.
+fn is_retryable(answer: &Answer) -> bool {
+    answer.is_transient()
+        || (answer.status.is_client_error()
+            && ["RequestTimeout", "OperationAborted"].contains(&error_code(answer).as_str()))
 }
 
 fn request(method: Method, url: &str) -> Builder {
@@ -285,6 +295,7 @@ mod tests {
     async fn an_upload_and_a_download_are_retried_after_a_transient_error() {
         let (client, server) = store(vec![
             (503, "<Code>SlowDown</Code>"),
+            (400, "<Code>RequestTimeout</Code>"),
             (200, ""),
             (500, "<Code>InternalError</Code>"),
             (206, "clip"),
@@ -300,8 +311,8 @@ mod tests {
         assert_eq!(client.read(id, 0, 4).await.unwrap(), "clip");
         assert!(matches!(client.read(id, 0, 4).await, Err(MediaError::Gone)));
         assert_eq!(
-            server.join().unwrap()[..2],
-            [b"clip".to_vec(), b"clip".to_vec()]
+            server.join().unwrap()[..3],
+            [b"clip".to_vec(), b"clip".to_vec(), b"clip".to_vec()]
         );
     }
 }
