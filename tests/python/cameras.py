@@ -138,10 +138,11 @@ def walk_through(dev: Dev) -> None:
     plays(dev, early)
     assert "error" in dev.api("GET", f"/api/media/thumbnail/{early}").json(404)
 
-    # 9. The will.
+    # 9. The will. Telegram defers its message, which must still arrive before that of the next connect.
+    telegram.refusals["Camera Offline"] = (429, {"ok": False, "parameters": {"retry_after": 2}})
     camera.cut()
     listed(dev, connection_status="disconnected")
-    telegram.about("Camera Offline", 1)
+    eventually("Telegram defers the message", lambda: not telegram.refusals)
 
     # 10. The mode is restored once: the next command is another.
     camera.connect()
@@ -167,6 +168,7 @@ def walk_through(dev: Dev) -> None:
     settings(dev, camera)
     rights(dev, early)
     assert [len(telegram.about(*words)) for words in (("Camera Online", 2), ("Camera Offline",), (sound,), (late,), (slow,))] == [2, 1, 0, 2, 1]
+    assert telegram.about("Camera Offline")[0]["answered"] < telegram.about("Camera Online")[1]["answered"]
     assert not was_in_time or len(telegram.about(prompt)) == 1
     assert "1:secret" not in (dev.folder / "log").read_text()
 

@@ -40,3 +40,25 @@ pub(crate) async fn wait(url: &str, chat: &str) {
     }
     *whole_at = (*whole_at).max(Instant::now()) + interval;
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    /// One test, because `CHATS` is shared and each test has its own paused clock.
+    #[tokio::test(start_paused = true)]
+    async fn each_chat_gets_a_burst_and_then_paced_messages_in_order() {
+        let start = Instant::now();
+        let seconds = |chat: &'static str| {
+            join_all((0..8).map(move |_| async move {
+                wait("https://telegram.example", chat).await;
+                start.elapsed().as_secs()
+            }))
+        };
+        let (group, private) = tokio::join!(seconds("-7"), seconds("7"));
+        assert_eq!(group, [0, 0, 0, 0, 0, 4, 8, 12]);
+        assert_eq!(private, [0, 0, 0, 0, 0, 1, 2, 3]);
+    }
+}
