@@ -409,3 +409,77 @@ fn config(target: &Kafka, tls: Option<&Tls>) -> ClientConfig {
     }
     config
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use rdkafka::{
+        mocking::MockCluster,
+        types::{RDKafkaApiKey, RDKafkaRespErr},
+    };
+    use tokio::time::Instant;
+    use umbel_core::{
+        message::{Message, Qos},
+        sink::{Address, NumericIds},
+        time::Timestamp,
+    };
+
+    use super::*;
+    use crate::record::Id;
+
+    /// A record that is too large to share a batch.
+    fn item(number: u64) -> Item {
+        let (topic, payload) = ("meter".to_owned(), Bytes::from(vec![b'x'; 200_000]));
+        let message = Message::from_cluster(topic, payload, Qos::AtLeastOnce, Timestamp::default());
+        Item {
+            number,
+            bytes: Bytes::new(),
+            record: Record {
+                id: Id { run: 1, number },
+                is_late: false,
+                body: Body::Message(message),
+                ids: None,
+            },
+            failures: 0,
+            sent_at: Instant::now(),
+            suspicion: None,
+            is_ahead: false,
+            outcome: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn records_behind_a_rejected_batch_are_sent_again_after_it() {
+        let broker = MockCluster::new(1).unwrap();
+        broker.create_topic("fleet", 1, 1).unwrap();
+        let address = broker.bootstrap_servers();
+        let (host, port) = address.rsplit_once(':').unwrap();
+        let target = Kafka {
+            brokers: vec![Address {
+                host: host.to_owned(),
+                port: port.parse().unwrap(),
+            }],
+            topic: "fleet".to_owned(),
+            partitions: 1,
+            replicas: None,
+            format: Format::Umbel,
+            ids: NumericIds::default(),
+            sasl: None,
+        };
+        let mut items: Vec<_> = (0..3).map(item).collect();
+        let too_large = RDKafkaRespErr::RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE;
+        broker.request_errors(RDKafkaApiKey::Produce, &[too_large]);
+
+        let producer = Producer::connect(target.clone(), None).await.unwrap();
+        assert!(producer.send_all(&mut items).await.is_err());
+        assert!(items.iter().all(|item| item.outcome.is_none()));
+
+        let producer = Producer::connect(target, None).await.unwrap();
+        assert!(producer.send_all(&mut items).await.is_ok());
+        assert!(
+            items
+                .iter()
+                .all(|item| item.outcome == Some(Outcome::Delivered))
+        );
+    }
+}

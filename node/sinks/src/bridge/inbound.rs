@@ -290,7 +290,128 @@ impl Session<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use futures_util::future::{BoxFuture, ready};
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::{TcpListener, TcpStream},
+    };
+    use umbel_core::{
+        ids::NodeId,
+        sink::{Address, Sink, SpoolLimits, WhenFull},
+        time::Timestamp,
+        topic::{Filter as TopicFilter, Limits},
+    };
+
     use super::*;
+    use crate::{
+        host::{Host, Room},
+        stats::Stats,
+    };
+
+    const SPOOL: SpoolLimits = SpoolLimits {
+        bytes_max: 1 << 20,
+        when_full: WhenFull::DropNewest,
+    };
+
+    /// A node with a bridge to this port.
+    struct Node(u16);
+
+    impl Host for Node {
+        fn node(&self) -> NodeId {
+            NodeId(1)
+        }
+
+        fn now(&self) -> Timestamp {
+            Timestamp::default()
+        }
+
+        fn room(&self) -> Room {
+            Room::Plenty
+        }
+
+        fn open(&self, _sink: Name) -> BoxFuture<'_, Result<Opened, String>> {
+            let bridge = Bridge {
+                address: Address {
+                    host: "127.0.0.1".to_owned(),
+                    port: self.0,
+                },
+                client_id: None,
+                username: None,
+                password: None,
+                outbound: Vec::new(),
+                inbound: vec![Mapping {
+                    filter: TopicFilter::parse("t", &Limits::default()).unwrap(),
+                    strip: String::new(),
+                    prefix: String::new(),
+                }],
+            };
+            let sink = Sink {
+                streams: Vec::new(),
+                topics: Vec::new(),
+                is_paused: false,
+                spool: SPOOL,
+                target: Target::Mqtt(bridge),
+                tls: None,
+            };
+            let cluster = "test".to_owned();
+            Box::pin(ready(Ok(Opened { sink, cluster })))
+        }
+
+        fn takes_inbound(&self) -> bool {
+            true
+        }
+
+        fn publish(&self, _message: Message) -> BoxFuture<'_, Result<(), NotPublished>> {
+            Box::pin(ready(Ok(())))
+        }
+    }
+
+    /// The type and body of the next packet. The bridge sends none of 128 bytes or more here.
+    async fn next_packet(socket: &mut TcpStream) -> (u8, Vec<u8>) {
+        let kind = socket.read_u8().await.unwrap() >> 4;
+        let mut body = vec![0; socket.read_u8().await.unwrap().into()];
+        socket.read_exact(&mut body).await.unwrap();
+        (kind, body)
+    }
+
+    /// Ignores Receive Maximum, as Mosquitto 2.0.11 does, and expects one PUBACK for each message, in order.
+    async fn send_backlog(listener: TcpListener, count: u16) {
+        const CONNACK: [u8; 5] = [0x20, 3, 0, 0, 0];
+        const PUBACK: u8 = 4;
+        let (mut socket, _) = listener.accept().await.unwrap();
+        next_packet(&mut socket).await;
+        let mut packets = CONNACK.to_vec();
+        for id in 1..=count {
+            let [high, low] = id.to_be_bytes();
+            packets.extend([0x32, 7, 0, 1, b't', high, low, 0, b'x']);
+        }
+        socket.write_all(&packets).await.unwrap();
+        let mut acknowledged = 0_u16;
+        while acknowledged < count {
+            if let (PUBACK, body) = next_packet(&mut socket).await {
+                acknowledged += 1;
+                assert!(body.starts_with(&acknowledged.to_be_bytes()));
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_backlog_beyond_receive_maximum_arrives_once_over_one_connection() {
+        const BACKLOG: u16 = 4000;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let host: Arc<dyn Host> = Arc::new(Node(listener.local_addr().unwrap().port()));
+        let name: Name = "hub".parse().unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let stats = Stats::new(&name, Arc::clone(&host));
+        let queue = Queue::new(folder.path(), host, stats, SPOOL);
+        tokio::select! {
+            Err(why) = Box::pin(session(&name, &queue)) => panic!("the bridge disconnected: {why}"),
+            () = send_backlog(listener, BACKLOG) => {},
+        }
+        assert_eq!(queue.stats.status().received, u64::from(BACKLOG));
+    }
 
     #[test]
     fn a_filter_covers_another_if_it_matches_all_of_its_topics() {
