@@ -5,6 +5,7 @@ use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 use umbel_core::{
     device::DeviceRecord,
     event::Event,
+    execution::Obsolete,
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
     message::Message,
     time::{Tick, Timestamp},
@@ -133,6 +134,12 @@ pub trait Outbox: Send + Sync + 'static {
     /// Whether this node knows that a client which is connected to it would not get a message of this topic.
     fn is_deaf_to(&self, _client: &ClientId, _topic: &str) -> bool {
         false
+    }
+
+    /// Drops obsolete messages from the persistent sessions of offline devices in a shard that this node owns. Resolves to
+    /// `false` if the sessions of the shard are not loaded yet.
+    fn drop_obsolete(&self, _obsolete: Vec<Obsolete>) -> BoxFuture<'static, bool> {
+        Box::pin(std::future::ready(true))
     }
 
     /// The session is over: the client's subscriptions and queued messages are gone from storage and have to go

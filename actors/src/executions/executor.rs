@@ -186,6 +186,10 @@ impl Executor<'_> {
     ) -> Result<Changes, Refused> {
         let mut changes = self.decide(tenure, rollouts, answers)?;
         self.sweep(&mut changes)?;
+        let obsolete = std::mem::take(&mut changes.obsolete);
+        if !obsolete.is_empty() && !self.shard.common.outbox.drop_obsolete(obsolete).await {
+            return Err(Refused::NotOwner);
+        }
         let writes = rows::writes(&changes)?;
         if !writes.is_empty() {
             self.propose(tenure.term, writes).await?;

@@ -16,13 +16,14 @@ use umbel_core::{
     ids::{ClientId, ShardId},
     query::Query,
     shadow::{Shadow, ShadowKind},
+    site_sync::{End, Item},
 };
 use umbel_storage::{
     codec,
     table::{Table, Write},
 };
 
-use crate::{fleet::query, model::Refused, records, shard::Shard};
+use crate::{fleet::query, model::Refused, records, shard::Shard, site_sync};
 
 const FORMAT: u8 = 1;
 /// Rows read at once.
@@ -199,6 +200,27 @@ impl Store for Shard {
 
     fn profile(&self, record: &DeviceRecord) -> Option<Arc<umbel_core::profile::Profile>> {
         self.common.profiles.load().of(&record.attributes).cloned()
+    }
+
+    fn is_unsynced(
+        &self,
+        device: &ClientId,
+        record: &DeviceRecord,
+        shadow: Option<&ShadowKind>,
+    ) -> Result<bool, Unreadable> {
+        let party = self.sites.party(record.attributes.site.as_deref());
+        let party = party.filter(|party| party.end == End::Cloud);
+        let (Some(party), Some(device)) = (party, device.as_device()) else {
+            return Ok(false);
+        };
+        let outbox = site_sync::rows::Changes::new(self.rows(), &party, self.common.clock.shared());
+        let shadow = shadow.map(|kind| Item::Shadow(device.clone(), kind.clone()));
+        for item in shadow.into_iter().chain([Item::Device(device)]) {
+            if outbox.is_queued(&outbox.load(&item)?)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn certificates(&self, device: &ClientId) -> Result<Vec<String>, Unreadable> {

@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::{
-    Activity, Command, Effect, Execution, Key, Progress, Status, Task, Tracker, commands, jobs,
+    Activity, Command, Effect, Execution, Key, Obsolete, Progress, Status, Task, Tracker, commands,
+    jobs,
 };
 use crate::{
     catalog::Name,
@@ -47,6 +48,15 @@ pub trait Store {
     fn profile(&self, _record: &DeviceRecord) -> Option<Arc<Profile>> {
         None
     }
+    /// In the cloud: whether the device's linked site has yet to acknowledge its record or this shadow.
+    fn is_unsynced(
+        &self,
+        _device: &ClientId,
+        _record: &DeviceRecord,
+        _shadow: Option<&ShadowKind>,
+    ) -> Result<bool, Unreadable> {
+        Ok(false)
+    }
     /// The ids of its certificates.
     fn certificates(&self, device: &ClientId) -> Result<Vec<String>, Unreadable>;
 }
@@ -73,6 +83,8 @@ pub struct Changes {
     pub purged: Vec<u64>,
     /// Progress to store, or to remove.
     pub progress: BTreeMap<u64, Option<Progress>>,
+    /// Queued messages to drop before the commit, so that no device receives them after its execution has ended.
+    pub obsolete: Vec<Obsolete>,
     /// For devices and subscribers, in this order.
     pub messages: Vec<Message>,
     /// Executions that got another status.

@@ -219,11 +219,8 @@ impl Batch<'_> {
                 self.changes.effects.push((key, effect));
             },
             _ if execution.withdrawal().is_some() => {
-                if !standing.is_shadow_behind
-                    && let Some(status) = execution.end_withdrawal()
-                {
-                    execution.before = None;
-                    self.set(execution, status);
+                if !standing.is_shadow_behind {
+                    self.finish_withdrawal(execution, record)?;
                 }
             },
             (_, Ok(true)) if is_reverting => self.end_rollback(execution, (forward, action))?,
@@ -267,6 +264,11 @@ impl Batch<'_> {
                 execution.is_restored = true;
                 self.set(&mut execution, Status::Reverting);
             },
+            // The shadow of a deleted device was deleted too, or was changed again.
+            Applied::Refused(_) if execution.withdrawal() == Some(Status::Skipped) => {
+                execution.end_withdrawal();
+                self.set(&mut execution, Status::Skipped);
+            },
             Applied::Refused(why) => self.fail(&mut execution, why),
             Applied::Unknown => {
                 self.tracker
@@ -278,7 +280,7 @@ impl Batch<'_> {
         self.review(key)
     }
 
-    fn fail(&mut self, execution: &mut Execution, mut why: String) {
+    pub(super) fn fail(&mut self, execution: &mut Execution, mut why: String) {
         if execution.status == Status::Reverting {
             execution.before = None;
             execution.end_withdrawal();
@@ -389,7 +391,7 @@ fn undo(action: &Action, execution: &Execution) -> Option<Action> {
 }
 
 /// Whether a merge patch would change nothing.
-fn holds(section: &Members, patch: &Members) -> bool {
+pub(super) fn holds(section: &Members, patch: &Members) -> bool {
     patch
         .iter()
         .all(|(name, wanted)| match (section.get(name), wanted) {

@@ -10,6 +10,7 @@ pub mod commands;
 mod forward;
 mod goal;
 pub mod jobs;
+mod obsolete;
 mod profile;
 mod record;
 mod request;
@@ -24,6 +25,7 @@ mod withdraw;
 
 pub use batch::{Batch, Changes, Context, Store, Unreadable};
 pub use goal::{Applied, Effect};
+pub use obsolete::{Obsolete, ObsoleteKind};
 pub use record::{
     ABSENT, COMMAND_RETENTION, Command, Delivery, Details, Execution, Invocation, Key, Source, Task,
 };

@@ -302,8 +302,7 @@ impl Batch<'_> {
         let (key, now) = (execution.key.clone(), self.context.now);
         let record = self.context.store.record(&key.device)?;
         if record.is_none() && !execution.is_sent_once() {
-            self.end_with(execution, Status::Skipped, "the device was deleted");
-            return Ok(());
+            return self.skip_deleted(execution);
         }
         if let (Task::Change, Some(record)) = (&execution.task, &record) {
             self.pursue(execution, record)?;

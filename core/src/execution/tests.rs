@@ -3,6 +3,7 @@
 mod deleted;
 mod profiles;
 mod sites;
+mod withdrawals;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -34,6 +35,8 @@ struct Rows {
     executions: BTreeMap<Key, Execution>,
     progress: BTreeMap<u64, Progress>,
     record: Option<DeviceRecord>,
+    shadow: Shadow,
+    is_unsynced: bool,
     certificates: Vec<String>,
     profile: Option<Arc<crate::profile::Profile>>,
 }
@@ -70,7 +73,16 @@ impl Store for Rows {
     }
 
     fn shadow(&self, _: &ClientId, _: &ShadowKind) -> Result<Shadow, Unreadable> {
-        Ok(Shadow::unmade(0))
+        Ok(self.shadow.clone())
+    }
+
+    fn is_unsynced(
+        &self,
+        _: &ClientId,
+        _: &DeviceRecord,
+        _: Option<&ShadowKind>,
+    ) -> Result<bool, Unreadable> {
+        Ok(self.is_unsynced)
     }
 
     fn profile(&self, _: &DeviceRecord) -> Option<Arc<crate::profile::Profile>> {
@@ -90,6 +102,8 @@ struct World {
     tracker: Tracker,
     told: Vec<(String, Value)>,
     effects: Vec<(Key, Effect)>,
+    /// What a persistent session would hold.
+    queued: Vec<crate::message::Message>,
     requests: u64,
 }
 
@@ -169,6 +183,9 @@ impl World {
             assert_eq!(progress.counts, counts);
         }
         self.effects.extend(changes.effects);
+        self.queued
+            .retain(|message| !changes.obsolete.iter().any(|one| one.matches(message)));
+        self.queued.extend(changes.messages.iter().cloned());
         self.told
             .extend(changes.messages.iter().filter_map(|message| {
                 let (_, topic) = message.topic.split_once("/d/")?.1.split_once('/')?;

@@ -1,11 +1,23 @@
 //! Takes back a change that was stored for a device, so that `canceled` and `expired` mean that the device will not get it.
 //!
-//! A withdrawal is a rollback that does not wait for the device: the execution is `reverting` until the old value is stored.
+//! A withdrawal is a rollback that does not wait for the device: the execution is `reverting` until the old value is stored,
+//! also at the device's linked site.
 
-use super::{Batch, Execution, Status, Task, batch::Read};
+use std::time::Duration;
+
+use super::{Batch, Effect, Execution, Status, Task, batch::Read, goal::holds};
+use crate::{
+    configuration::Held, device::DeviceRecord, rollout::Action, shadow::ShadowKind, time::Timestamp,
+};
+
+/// How long a withdrawal waits for the device's site.
+const SITE_TIMEOUT: Duration = Duration::from_hours(24);
+/// Poll interval of that wait, in milliseconds.
+const SITE_POLL_MILLIS: u64 = 2_000;
 
 /// Marks a withdrawal in [`Execution::details`], with the status in which it ends.
 const ENDS_AS: &str = "ends_as";
+const DELETED: &str = "the device was deleted";
 
 impl Execution {
     /// The status in which the execution ends, if its change is being withdrawn.
@@ -56,8 +68,102 @@ impl Batch<'_> {
                 .mark_due(&execution.key.device, super::Activity::Shadow);
         } else {
             execution.before.take_if(|_| is_stored);
+            if execution.status.is_open() {
+                self.mark_obsolete(execution)?;
+            }
             self.finish(execution, status);
         }
         Ok(())
+    }
+
+    /// The shadow that carries the change of an execution to its device.
+    pub(super) fn shadow_of(&self, execution: &Execution) -> Option<ShadowKind> {
+        match &self.rollout(&execution.key)?.definition.action {
+            Action::Shadow(kind, _) => Some(kind.clone()),
+            Action::Configuration(..) => {
+                let carrier = self.context.plan.terms().shadow.clone();
+                carrier.map(ShadowKind::Named)
+            },
+            Action::Edit(_)
+            | Action::Job { .. }
+            | Action::Command(_)
+            | Action::RenewCertificate => None,
+        }
+    }
+
+    /// Ends a withdrawal whose old value is stored, unless the device's site can still deliver the change.
+    pub(super) fn finish_withdrawal(
+        &mut self,
+        execution: &mut Execution,
+        record: &DeviceRecord,
+    ) -> Read {
+        let (store, now) = (self.context.store, self.context.now);
+        let shadow = self.shadow_of(execution);
+        let awaits_site = !record.is_here()
+            && store.is_unsynced(&execution.key.device, record, shadow.as_ref())?;
+        if awaits_site && !execution.is_restored {
+            execution.is_restored = true;
+            self.set(execution, Status::Reverting);
+        }
+        if awaits_site && now.since(execution.updated_at) < SITE_TIMEOUT {
+            // Rounded, so that repeated reviews share one timer.
+            let at = (now.millis() / SITE_POLL_MILLIS + 1) * SITE_POLL_MILLIS;
+            let timer = (Timestamp::from_millis(at), execution.key.clone());
+            self.tracker.timers.insert(timer);
+            return Ok(());
+        }
+        self.mark_obsolete(execution)?;
+        if awaits_site {
+            let why = "the site did not confirm the withdrawal within 24 hours, so the device may get the change";
+            self.fail(execution, why.to_owned());
+        } else if let Some(status) = execution.end_withdrawal() {
+            execution.before = None;
+            self.set(execution, status);
+        }
+        Ok(())
+    }
+
+    /// Skips the execution of a deleted device. Its shadows outlive it, so a pending shadow update is withdrawn first:
+    /// a new device with the same ID would get it.
+    pub(super) fn skip_deleted(&mut self, execution: &mut Execution) -> Read {
+        let key = execution.key.clone();
+        if execution.task == Task::Change {
+            if self.tracker.applying.contains_key(&key) {
+                return Ok(());
+            }
+            if let Some(effect) = self.undo_in_shadow(execution)? {
+                if execution.withdrawal() != Some(Status::Skipped) {
+                    let skipped = Status::Skipped.as_str().to_owned();
+                    execution.details.insert(ENDS_AS.to_owned(), skipped);
+                    execution.reason = Some(DELETED.to_owned());
+                    (execution.deadline, execution.is_restored) = (None, false);
+                    self.set(execution, Status::Reverting);
+                }
+                self.tracker.applying.insert(key.clone(), Status::Reverting);
+                self.changes.effects.push((key, effect));
+                return Ok(());
+            }
+            execution.end_withdrawal();
+        }
+        self.end_with(execution, Status::Skipped, DELETED);
+        Ok(())
+    }
+
+    /// The update that takes the change of a `shadow` action out of `desired`, if it is still there.
+    fn undo_in_shadow(&self, execution: &Execution) -> Read<Option<Effect>> {
+        let action = self
+            .rollout(&execution.key)
+            .map(|one| &one.definition.action);
+        let (Some(Action::Shadow(kind, patch)), Some(before)) = (action, &execution.before) else {
+            return Ok(None);
+        };
+        let held = Held::of(&self.context.store.shadow(&execution.key.device, kind)?);
+        let is_undone = execution.status == Status::Reverting && execution.is_restored;
+        let is_pending = !is_undone && holds(&held.desired, patch);
+        // The version keeps the update from recreating a shadow that is being deleted with its device.
+        Ok(held.version.filter(|_| is_pending).map(|version| {
+            let update = format!(r#"{{"state":{{"desired":{before}}},"version":{version}}}"#);
+            Effect::Shadow(kind.clone(), update.into())
+        }))
     }
 }

@@ -114,10 +114,12 @@ pub(crate) enum Drop {
     Unreadable,
     /// The client's node cannot be spoken to.
     NodeUnreachable,
+    /// Its execution was canceled or expired.
+    Withdrawn,
 }
 
 impl Drop {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::QueueFull,
         Self::Expired,
         Self::TooLarge,
@@ -126,6 +128,7 @@ impl Drop {
         Self::ConnectionEnded,
         Self::Unreadable,
         Self::NodeUnreachable,
+        Self::Withdrawn,
     ];
 
     pub(crate) const fn label(self) -> &'static str {
@@ -138,6 +141,7 @@ impl Drop {
             Self::ConnectionEnded => "connection_ended",
             Self::Unreadable => "unreadable",
             Self::NodeUnreachable => "node_unreachable",
+            Self::Withdrawn => "withdrawn",
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use umbel_actors::ports::{BoxFuture, EvictReason, Outbox};
 use umbel_core::{
     cluster::Release,
+    execution::Obsolete,
     ids::{ClientId, NodeId, SessionEpoch},
     message::Message,
 };
@@ -81,6 +82,10 @@ impl Outbox for Broker {
             !all.iter()
                 .any(|one| umbel_core::topic::matches(&one.filter, topic))
         })
+    }
+
+    fn drop_obsolete(&self, obsolete: Vec<Obsolete>) -> BoxFuture<'static, bool> {
+        Box::pin(Arc::clone(&self.sessions).drop_obsolete(obsolete))
     }
 
     fn end_session(&self, client: &ClientId, epoch: SessionEpoch) {

@@ -56,6 +56,12 @@ impl Outbound {
         before - self.waiting.len()
     }
 
+    /// Whether no row below this sequence number waits for its commit.
+    pub(crate) fn is_settled_below(&self, sequence: u64) -> bool {
+        let first = self.uncommitted.front();
+        first.is_none_or(|first| *first >= sequence)
+    }
+
     /// These rows expired. Says which of them go: not those that are in memory, which are looked at when they are sent. What
     /// an earlier connection may have been sent is sent again, however late (MQTT-4.4.0-1), unless it keeps out others.
     pub(crate) fn expire(&mut self, rows: &[Row], is_full: bool) -> Vec<u64> {

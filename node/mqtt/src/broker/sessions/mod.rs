@@ -11,6 +11,7 @@ mod durable;
 mod end;
 mod home;
 mod leavings;
+mod obsolete;
 mod recover;
 mod subscriptions;
 mod sweep;

@@ -23,6 +23,7 @@ mod homes_random;
 mod inside;
 mod moves;
 mod net;
+mod obsolete;
 mod outbound;
 mod peer_bytes;
 mod properties;

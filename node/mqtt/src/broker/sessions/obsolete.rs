@@ -1,0 +1,104 @@
+//! Drops queued messages of withdrawn executions, so that a device which resumes its session does not receive them.
+
+use std::sync::Arc;
+
+use tokio::task::spawn_blocking;
+use umbel_core::execution::Obsolete;
+
+use super::Sessions;
+use crate::broker::{
+    delivery::cost,
+    mailbox::Mailbox,
+    metrics::{self, Drop},
+    outbound::Row,
+    patience::Patience,
+};
+
+/// Rows read at a time.
+const PAGE: usize = 256;
+
+impl Sessions {
+    /// See [`Outbox::drop_obsolete`](umbel_actors::ports::Outbox::drop_obsolete).
+    pub(crate) async fn drop_obsolete(self: Arc<Self>, obsolete: Vec<Obsolete>) -> bool {
+        let mut queues = Vec::new();
+        for one in obsolete {
+            if !self.home_ready(self.common.shard_of(&one.device)) {
+                return false;
+            }
+            let home = self.homes.get(&one.device);
+            let home = home.filter(|home| !home.is_connected());
+            let next = home.as_ref().and_then(|home| {
+                let mut state = home.lock();
+                state.outbound_if_any().map(|queue| queue.next_sequence())
+            });
+            if let (Some(home), Some(next)) = (home, next) {
+                queues.push((home, next, one));
+            }
+        }
+        if queues.is_empty() {
+            return true;
+        }
+        // A message that was published a moment ago cannot be read before its row is committed.
+        for _ in Patience::tries() {
+            if queues.iter().all(|(home, next, _)| is_stored(home, *next)) {
+                break;
+            }
+            Patience::pause().await;
+        }
+        let sessions = Arc::clone(&self);
+        let dropped = spawn_blocking(move || {
+            for (home, _, obsolete) in &queues {
+                sessions.drop_from_queue(home, obsolete);
+            }
+        });
+        let is_done = dropped.await.is_ok();
+        self.delete_now().await;
+        is_done
+    }
+
+    fn drop_from_queue(&self, home: &Arc<Mailbox>, obsolete: &Obsolete) {
+        let base = home.lock().outbound_if_any().map(|queue| queue.base());
+        let Some(mut after) = base else {
+            return;
+        };
+        loop {
+            let (page, is_last) = self.read_queue(home, after, PAGE);
+            let Some(last) = page.last() else {
+                return;
+            };
+            after = last.sequence;
+            let rows = page.iter().filter(|row| obsolete.matches(&row.message));
+            let rows: Vec<_> = rows
+                .map(|row| Row {
+                    sequence: row.sequence,
+                    cost: cost(&row.message),
+                    qos: row.qos,
+                    released: row.released,
+                })
+                .collect();
+            let removed = {
+                let mut state = home.lock();
+                if state.ended {
+                    return;
+                }
+                // Also rows that may have been sent: after a restart, the first rows of every queue count as sent.
+                let queue = state.outbound_if_any();
+                queue.map_or_else(Vec::new, |queue| queue.expire(&rows, true))
+            };
+            metrics::dropped(Drop::Withdrawn, removed.len());
+            for sequence in removed {
+                self.delete_soon(home, sequence);
+            }
+            if is_last {
+                return;
+            }
+        }
+    }
+}
+
+/// Whether all rows below this sequence number are committed.
+fn is_stored(home: &Mailbox, next: u64) -> bool {
+    let mut state = home.lock();
+    let queue = state.outbound_if_any();
+    queue.is_none_or(|queue| queue.is_settled_below(next))
+}
