@@ -77,7 +77,7 @@ groups:
           summary: '{{ $value }} devices will be locked out within {{ $labels.within }}: their certificates expire'
           action: 'list them with `umbel ctl certificates --status active --ends-within {{ $labels.within }}`, find out why they do not renew, and issue new certificates'
       - alert: UmbelMessagesDropped
-        expr: sum by (reason) (rate(umbel_mqtt_messages_dropped_total[5m])) > 1
+        expr: sum by (reason) (rate(umbel_mqtt_messages_dropped_total{reason!="withdrawn"}[5m])) > 1
         for: 10m
         labels: { severity: ticket }
         annotations:
