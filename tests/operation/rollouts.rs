@@ -126,9 +126,7 @@ fn a_bulk_edit_is_counted_first_and_rolled_back_where_nobody_edited_since() {
     );
     put(&node, "devices/b", &json!({"site": "attic"}));
     ctl(&node, &["rollout", "rollback", "move"], 0);
-    assert!(
-        ctl(&node, &["rollout", "status", "move", "--wait"], 0).contains("changed again since")
-    );
+    assert!(ctl(&node, &["rollout", "status", "move", "--wait"], 0).contains("was changed again"));
     assert_eq!(
         [said("a"), said("b")],
         [json!(["hq", "a"]), json!(["attic", null])]

@@ -67,7 +67,7 @@ fn a_command_reaches_the_site_and_is_pending_until_its_device_answers() {
         cloud,
         "POST",
         "devices/box/commands/canceled/cancel",
-        &Value::Null,
+        &json!({}),
     );
     pair.line.mend();
     pair.sync();

@@ -1586,7 +1586,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * List the heartbeats of a device with their metrics.
+         * List the heartbeats of a device with their metrics, status and errors.
          * @description Oldest first. The default range is the last 24 hours.
          */
         get: operations["listHeartbeats"];
@@ -3926,7 +3926,7 @@ export interface components {
             config_update_available: boolean;
             /** @description The desired configuration version: `config_version` in the `desired` section of the shadow `config`. */
             config_version?: string | null;
-            /** @description Why the body of the heartbeat was truncated or not stored. Omitted if it was stored in full. */
+            /** @description Why the body of the heartbeat was truncated, repaired or not stored. Omitted if it was stored in full. */
             not_kept?: string | null;
             /** @description The server time, for devices without a clock. */
             server_time: components["schemas"]["Moment"];
@@ -4253,6 +4253,11 @@ export interface components {
              */
             verb: string;
         };
+        /**
+         * @description An authentication method.
+         * @enum {string}
+         */
+        AuthenticationMethod: "session" | "token" | "certificate" | "local" | "nothing";
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         AuthorityDefinition: {
             /** @description The resource kind. If given, it must match the path. */
@@ -4396,10 +4401,14 @@ export interface components {
             /** @description The last requested or reported mode: `armed`, `livestreamonly`, `privacy` or `unknown`. */
             status: string;
         };
-        /** @description A command that was published. */
+        /** @description A command that was published, or that waits for the camera's site. */
         CameraCommand: {
+            /** @description With `pending_site`: the ID under which `/api/v1/devices/{id}/commands` shows the result. */
+            execution?: string | null;
             /** @description A human-readable message. */
             message: string;
+            /** @description The edge site that has yet to send the command to the camera. */
+            pending_site?: string | null;
             /** @description Always `true`. */
             success: boolean;
             /** @description The topic of the command. */
@@ -4977,6 +4986,33 @@ export interface components {
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["ConfigurationSpec"];
         };
+        /** @description The progress of configuration delivery. */
+        ConfigurationProgress: {
+            /** @description Whether all devices have been checked since the last change. If not, the counts date from before that change. */
+            complete: boolean;
+            /**
+             * Format: int64
+             * @description Number of devices that report their desired configuration.
+             */
+            following: number;
+            /**
+             * Format: int64
+             * @description Number of devices that are skipped because another application uses their shadow `config`.
+             */
+            left_alone: number;
+            /**
+             * Format: int64
+             * @description Number of devices whose configuration cannot be applied. The `last_error` of each device has the reason.
+             */
+            misfits: number;
+            /** @description Up to 20 of the devices counted in `misfits` and `left_alone`. */
+            stuck: components["schemas"]["StuckDevice"][];
+            /**
+             * Format: int64
+             * @description Number of devices that have been or will be sent their configuration, and have not reported it yet.
+             */
+            waiting: number;
+        };
         /** @description A resource. */
         ConfigurationResource: {
             /** @description When the resource was last changed. */
@@ -5248,6 +5284,18 @@ export interface components {
             /** @description The device type, such as `camera` or `controller`. */
             type?: string | null;
         };
+        /** @description The certificates for a device. */
+        DeviceCertificateBundle: {
+            /** @description The CA certificates to trust, as Base64-encoded PEM. */
+            ca_chain: string;
+            /** @description The device certificate, as Base64-encoded PEM. */
+            device_cert: string;
+            /**
+             * Format: date-time
+             * @description When the device certificate expires. To renew it, the device registers again with it after two thirds of its lifetime.
+             */
+            expires_at: string;
+        };
         /** @description The desired configuration of a device: its own fields, plus the fields below. */
         DeviceConfiguration: {
             /**
@@ -5401,6 +5449,8 @@ export interface components {
         };
         /** @description A vector of little-endian float32 values in Base64. An array of numbers is also accepted, and stored in the same form. */
         Embedding: string | number[];
+        /** @description An empty object. It lets the request have the content type `application/json`. */
+        EmptyRequest: Record<string, unknown>;
         /** @description Endpoint addresses. They use the host name that the device connected to. */
         Endpoints: {
             /** @description The endpoint of the device's configuration. */
@@ -5562,6 +5612,8 @@ export interface components {
              * @description Number of deleted events.
              */
             events: number;
+            /** @description At an edge site: `true` until the cloud confirms that it deleted its copies of the events. Absent otherwise. */
+            pending_cloud?: boolean;
             /** @description Nodes that could not delete their files yet. They delete them as soon as they can. */
             pending_nodes: number[];
             /** @description Edge sites that have not confirmed the deletion yet. Repeat the request with `dry_run` to check again. Absent if there are none. */
@@ -5695,33 +5747,6 @@ export interface components {
             /** @description Up to 1,000 sites that have devices. The site with the largest share of offline or stale devices comes first. */
             sites: components["schemas"]["PlaceCounts"][];
         };
-        /** @description The progress of configuration delivery. */
-        Following: {
-            /** @description Whether all devices have been checked since the last change. If not, the counts date from before that change. */
-            complete: boolean;
-            /**
-             * Format: int64
-             * @description Number of devices that report their desired configuration.
-             */
-            following: number;
-            /**
-             * Format: int64
-             * @description Number of devices that are skipped because another application uses their shadow `config`.
-             */
-            left_alone: number;
-            /**
-             * Format: int64
-             * @description Number of devices whose configuration cannot be applied. The `last_error` of each device has the reason.
-             */
-            misfits: number;
-            /** @description Up to 20 of the devices counted in `misfits` and `left_alone`. */
-            stuck: components["schemas"]["StuckDevice"][];
-            /**
-             * Format: int64
-             * @description Number of devices that have been or will be sent their configuration, and have not reported it yet.
-             */
-            waiting: number;
-        };
         /** @description A definition that comes from a node's configuration instead of the catalog. */
         FromFile: components["schemas"]["Place"] & {
             /** @description The name. */
@@ -5820,7 +5845,7 @@ export interface components {
         };
         /** @description The heartbeat statistics of a device for one day. */
         HeartbeatDay: {
-            /** @description The date in UTC, such as `2026-11-20`. */
+            /** @description The date in the requested `time_zone`, such as `2026-11-20`. */
             date: string;
             /**
              * Format: int64
@@ -5837,16 +5862,19 @@ export interface components {
             /** @description Oldest first. */
             items: components["schemas"]["HeartbeatDay"][];
         };
-        /** @description A reason for rejection, as the device would receive it. */
-        Hindrance: {
-            /**
-             * @description The `errorCode`.
-             * @example InvalidParameters
-             */
-            code: string;
-            /** @description The problem and how to fix it. */
-            why: string;
-        };
+        /**
+         * @description The body of a heartbeat: any JSON object, or `{}`. Long strings and arrays are truncated to fit 64 values and 2 KiB.
+         * @example {
+         *       "metrics": {
+         *         "cpu_percent": 45.2,
+         *         "memory_percent": 62.1,
+         *         "temperature_c": 52
+         *       },
+         *       "queue_depth": 0,
+         *       "status": "operational"
+         *     }
+         */
+        HeartbeatRequest: Record<string, unknown>;
         /** @description The data that is missing from a response. */
         HistoryGaps: {
             /** @description Nodes that could not read all of their files. Their logs name the files. */
@@ -5877,11 +5905,6 @@ export interface components {
              */
             value?: number | null;
         };
-        /**
-         * @description An authentication method.
-         * @enum {string}
-         */
-        How: "session" | "token" | "certificate" | "local" | "nothing";
         /** @description The inventory that a device reports in its shadow `registration`. */
         Inventory: {
             /** @description The capabilities. Query field: `capability`. */
@@ -5969,7 +5992,7 @@ export interface components {
         /** @description The identity and permissions of the caller. */
         Me: {
             /** @description The authentication method. */
-            by: components["schemas"]["How"];
+            by: components["schemas"]["AuthenticationMethod"];
             /** @description The CSRF token, present with a session. Requests that change something send it in the `X-CSRF-Token` header. */
             csrf?: string | null;
             ends_at?: null | components["schemas"]["Moment"];
@@ -6217,23 +6240,6 @@ export interface components {
             /** @description Whether to record the first 256 bytes of each payload. Fleet provisioning payloads are never recorded. */
             payloads?: boolean;
         };
-        /** @description A device's request for a certificate. Other fields are stored as reported state in its shadow `registration`. */
-        Newcomer: {
-            /** @description A CSR (PKCS #10, PEM). Without a CSR, Umbel issues the certificate for the key of the client certificate. */
-            csr?: string | null;
-            /**
-             * @description The device ID to register.
-             * @example edge-jetson-001
-             */
-            device_id: string;
-            /**
-             * @description The device type.
-             * @example jetson_nano
-             */
-            device_type?: string | null;
-            /** @description The location of the device. */
-            location?: components["schemas"]["RegisteredLocation"];
-        };
         /** @description A node of the cluster. */
         Node: {
             /** @description The address at which other nodes reach this node. */
@@ -6333,40 +6339,6 @@ export interface components {
             /** @description The end, exclusive. */
             to: components["schemas"]["Moment"];
         };
-        /** @description The device that provisioning would create. */
-        Outlook: {
-            /**
-             * @description The status that the certificate would have, usually `active`.
-             * @example active
-             */
-            certificate: string;
-            /** @description The changes to the record, as a JSON merge patch (RFC 7396). Omitted if the device ID is not available. */
-            changes?: Record<string, unknown>;
-            /** @description The configuration that the device would receive. */
-            configuration: {
-                [key: string]: string;
-            };
-            /** @description Whether the device was already created or given attributes. */
-            exists: boolean;
-            /** @description The groups that the template names. */
-            groups: string[];
-            /** @description The device ID. */
-            id: string;
-            /** @description The names of the certificate's policies. */
-            policies: string[];
-        };
-        /** @description The certificates for a device. */
-        Papers: {
-            /** @description The CA certificates to trust, as Base64-encoded PEM. */
-            ca_chain: string;
-            /** @description The device certificate, as Base64-encoded PEM. */
-            device_cert: string;
-            /**
-             * Format: date-time
-             * @description When the device certificate expires. To renew it, the device registers again with it after two thirds of its lifetime.
-             */
-            expires_at: string;
-        };
         /** @description The passphrase that protects the secrets in a backup. */
         Passphrase: {
             /** @description The passphrase. You need it to restore the backup. */
@@ -6403,10 +6375,14 @@ export interface components {
         PastHeartbeat: {
             /** @description The time of receipt. */
             at: components["schemas"]["Moment"];
+            /** @description The `errors` of the same heartbeat. Omitted like `status`, and if the list was empty. */
+            errors?: unknown;
             /** @description The metrics of the heartbeat. */
             metrics: {
                 [key: string]: number;
             };
+            /** @description The `status` of the last non-empty heartbeat up to this one. Omitted if it had none, or if the timeline no longer has it. */
+            status?: unknown;
         };
         /** @description A page of heartbeats. It can be empty and still have a `next` cursor. */
         PastHeartbeats: components["schemas"]["HistoryGaps"] & {
@@ -6448,8 +6424,6 @@ export interface components {
             /** @description The name. */
             name: string;
         };
-        /** @description An empty object. It lets the request have the content type `application/json`. */
-        Plain: Record<string, unknown>;
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         PolicyDefinition: {
             /** @description The resource kind. If given, it must match the path. */
@@ -6823,7 +6797,7 @@ export interface components {
             /** @description The endpoints that the device uses next. */
             broker_endpoints: components["schemas"]["Endpoints"];
             /** @description The certificates that the device connects with. */
-            certificate: components["schemas"]["Papers"];
+            certificate: components["schemas"]["DeviceCertificateBundle"];
             /** @description The desired configuration, as `GET /api/v1/devices/{id}/config` returns it. */
             config: Record<string, unknown>;
             /** @description The device ID. */
@@ -6866,6 +6840,16 @@ export interface components {
             missing_shards: number[];
             /** @description The cursor of the next page. Omitted on the last page. */
             next?: string | null;
+        };
+        /** @description A reason for rejection, as the device would receive it. */
+        ProvisioningRejection: {
+            /**
+             * @description The `errorCode`.
+             * @example InvalidParameters
+             */
+            code: string;
+            /** @description The problem and how to fix it. */
+            why: string;
         };
         /** @description All quarantined devices. */
         Quarantine: {
@@ -6917,6 +6901,23 @@ export interface components {
                 [key: string]: string;
             };
             type?: string | null;
+        };
+        /** @description A device's request for a certificate. Other fields are stored as reported state in its shadow `registration`. */
+        RegistrationRequest: {
+            /** @description A CSR (PKCS #10, PEM). Without a CSR, Umbel issues the certificate for the key of the client certificate. */
+            csr?: string | null;
+            /**
+             * @description The device ID to register.
+             * @example edge-jetson-001
+             */
+            device_id: string;
+            /**
+             * @description The device type.
+             * @example jetson_nano
+             */
+            device_type?: string | null;
+            /** @description The location of the device. */
+            location?: components["schemas"]["RegisteredLocation"];
         };
         /** @description Options for removing a node. */
         Removal: {
@@ -7133,6 +7134,11 @@ export interface components {
             history: components["schemas"]["RolloutTransition"][];
             /** @description The name. */
             name: string;
+            /**
+             * @description The result of a rollout that is `done`: `succeeded`, `partial` (some executions were canceled), `failed` (on at least one
+             *     device) or `no_devices` (it reached no device). If `counts` is omitted, this field is `no_devices` or omitted too.
+             */
+            outcome?: string | null;
             /** @description Why the rollout entered this state or stage. */
             reason?: string | null;
             /** @description Number of stages that have started. */
@@ -8390,6 +8396,42 @@ export interface components {
             /** @description The versions that AWS tools created. Omit the field to keep them. */
             versions?: components["schemas"]["TemplateVersion"][];
         };
+        /** @description The device that provisioning would create. */
+        TemplateTestDevice: {
+            /**
+             * @description The status that the certificate would have, usually `active`.
+             * @example active
+             */
+            certificate: string;
+            /** @description The changes to the record, as a JSON merge patch (RFC 7396). Omitted if the device ID is not available. */
+            changes?: Record<string, unknown>;
+            /** @description The configuration that the device would receive. */
+            configuration: {
+                [key: string]: string;
+            };
+            /** @description Whether the device was already created or given attributes. */
+            exists: boolean;
+            /** @description The groups that the template names. */
+            groups: string[];
+            /** @description The device ID. */
+            id: string;
+            /** @description The names of the certificate's policies. */
+            policies: string[];
+        };
+        /** @description The result of a template test. */
+        TemplateTestResult: {
+            /** @description Whether the device would be provisioned. */
+            allowed: boolean;
+            device?: null | components["schemas"]["TemplateTestDevice"];
+            /**
+             * @description The pre-provisioning hook that would be called. It can reject the device or change its parameters. A test does not call
+             *     it.
+             * @example inventory
+             */
+            hook?: string | null;
+            /** @description All reasons why the device would be rejected. */
+            refusals?: components["schemas"]["ProvisioningRejection"][];
+        };
         /** @description A version of a template. */
         TemplateVersion: {
             /** @description The document. Omitted for the current version, which uses the document of the template. */
@@ -8578,20 +8620,6 @@ export interface components {
              * @description The node ID of the new owner.
              */
             to: number;
-        };
-        /** @description The result of a template test. */
-        Tried: {
-            /** @description Whether the device would be provisioned. */
-            allowed: boolean;
-            device?: null | components["schemas"]["Outlook"];
-            /**
-             * @description The pre-provisioning hook that would be called. It can reject the device or change its parameters. A test does not call
-             *     it.
-             * @example inventory
-             */
-            hook?: string | null;
-            /** @description All reasons why the device would be rejected. */
-            refusals?: components["schemas"]["Hindrance"][];
         };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         TypeDefinition: {
@@ -8852,19 +8880,6 @@ export interface components {
             /** @description The name in that row. */
             devicename?: string | null;
         };
-        /**
-         * @description The body of a heartbeat: any JSON object, or `{}`. Long strings and arrays are truncated to fit 64 values and 2 KiB.
-         * @example {
-         *       "metrics": {
-         *         "cpu_percent": 45.2,
-         *         "memory_percent": 62.1,
-         *         "temperature_c": 52
-         *       },
-         *       "queue_depth": 0,
-         *       "status": "operational"
-         *     }
-         */
-        Words: Record<string, unknown>;
         /** @description A part of a site. */
         Zone: {
             /** @description The floors that the zone covers, as integers or short strings. */
@@ -10122,7 +10137,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["Plain"];
+                "application/json": components["schemas"]["EmptyRequest"];
             };
         };
         responses: {
@@ -10149,7 +10164,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["Plain"];
+                "application/json": components["schemas"]["EmptyRequest"];
             };
         };
         responses: {
@@ -10226,7 +10241,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["Plain"];
+                "application/json": components["schemas"]["EmptyRequest"];
             };
         };
         responses: {
@@ -10686,7 +10701,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["Following"];
+                    "application/json": components["schemas"]["ConfigurationProgress"];
                 };
             };
         };
@@ -10700,7 +10715,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["Plain"];
+                "application/json": components["schemas"]["EmptyRequest"];
             };
         };
         responses: {
@@ -10748,7 +10763,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["Plain"];
+                "application/json": components["schemas"]["EmptyRequest"];
             };
         };
         responses: {
@@ -10804,7 +10819,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["Plain"];
+                "application/json": components["schemas"]["EmptyRequest"];
             };
         };
         responses: {
@@ -11866,7 +11881,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["Newcomer"];
+                "application/json": components["schemas"]["RegistrationRequest"];
             };
         };
         responses: {
@@ -12108,7 +12123,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["Plain"];
+                "application/json": components["schemas"]["EmptyRequest"];
             };
         };
         responses: {
@@ -12260,7 +12275,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["Plain"];
+                "application/json": components["schemas"]["EmptyRequest"];
             };
         };
         responses: {
@@ -12660,7 +12675,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["Words"];
+                "application/json": components["schemas"]["HeartbeatRequest"];
             };
         };
         responses: {
@@ -18149,7 +18164,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["Tried"];
+                    "application/json": components["schemas"]["TemplateTestResult"];
                 };
             };
         };
