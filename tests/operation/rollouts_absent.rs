@@ -1,7 +1,7 @@
 //! Rollouts to devices that are absent, replaced, or answer in their own way.
 
 use serde_json::{Value, json};
-use umbel_tests::{Node, Session, eventually, umbel};
+use umbel_tests::{Node, PATIENCE, Session, eventually, umbel};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 
@@ -88,6 +88,40 @@ fn a_canceled_or_expired_change_is_withdrawn_from_an_absent_device() {
     assert_eq!(
         shadow(&node, "pump", "light")["desired"]["mode"],
         Value::Null
+    );
+}
+
+#[test]
+fn a_persistent_session_does_not_deliver_a_canceled_change() {
+    let node = Node::start();
+    let resume = || {
+        let mut session = Session::new("lamp").durable(3600);
+        assert_eq!(session.try_open(node.at.mqtt), Some(0));
+        session
+    };
+    let mut lamp = resume();
+    lamp.subscribe("$aws/things/lamp/shadow/update/delta", 1);
+    lamp.disconnect();
+    eventually("the lamp is offline", || {
+        (node.get("/api/v1/devices/lamp")["state"] == "offline").then_some(())
+    });
+    let set = |name: &str| {
+        let action = json!({"shadow": {"desired": {name: true}}});
+        start(
+            &node,
+            name,
+            &json!({"targets": {"devices": ["lamp"]}, "action": action}),
+        );
+        reaches(&node, name, "lamp", "sent");
+    };
+    set("withdrawn");
+    ctl(&node, &["rollout", "abort", "withdrawn"], 0);
+    reaches(&node, "withdrawn", "lamp", "canceled");
+    set("kept");
+    let delta = resume().message(PATIENCE).unwrap().payload;
+    assert!(
+        delta.contains("kept") && !delta.contains("withdrawn"),
+        "{delta}"
     );
 }
 

@@ -152,6 +152,29 @@ fn a_camera_mode_is_pending_until_the_site_sends_it_and_a_later_mode_at_the_site
 }
 
 #[test]
+fn an_aborted_change_is_not_canceled_before_the_site_has_withdrawn_it() {
+    let pair = joined();
+    let (site, cloud) = (pair.site(), pair.cloud());
+    let desired = |node| get(node, &super::shadow("box"))["desired"]["mode"].clone();
+    let status = || get(cloud, "rollouts/night/executions")["items"][0]["status"].clone();
+    let action = json!({"shadow": {"desired": {"mode": "night"}}});
+    let spec = json!({"targets": {"devices": ["box"]}, "action": action});
+    write(cloud, "PUT", "rollouts/night", &json!({ "spec": spec }));
+    eventually("it is stored", || (status() == "sent").then_some(()));
+    pair.sync();
+    pair.line.cut();
+    done(cloud, "umbel ctl rollout abort night");
+    eventually("the cloud withdraws it", || {
+        desired(cloud).is_null().then_some(())
+    });
+    assert_eq!([status(), desired(site)], ["reverting", "night"]);
+    pair.line.mend();
+    pair.sync();
+    eventually("it is canceled", || (status() == "canceled").then_some(()));
+    assert_eq!(desired(site), Value::Null);
+}
+
+#[test]
 fn a_person_is_deleted_at_the_site_and_pending_until_then() {
     let pair = joined();
     let (site, cloud) = (pair.site(), pair.cloud());
