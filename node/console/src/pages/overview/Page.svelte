@@ -17,12 +17,14 @@
   import { link } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Card, Empty, Loaded, Page, Status } from '$lib/ui';
-  import { concerns } from './attention';
+  import { concerns, isWaiting } from './attention';
   import ConcernRow from './ConcernRow.svelte';
   import Throughput from './Throughput.svelte';
 
   const CONCERNS_SHOWN = 6;
   const PLACES_SHOWN = 5;
+  /** The most rollouts whose executions are read to find absent devices. */
+  const ROLLOUTS_CHECKED = 5;
 
   const fleet = loadFleet();
   const alerts = load(
@@ -60,7 +62,24 @@
   const rollouts = load(
     async (signal) => {
       if (!session.may('rollouts')) return undefined;
-      return ok(api.GET('/api/v1/rollout-status', { signal }));
+      const all = await ok(api.GET('/api/v1/rollout-status', { signal }));
+      const waiting = all.items
+        .filter((rollout) =>
+          isWaiting(
+            rollout,
+            untrack(() => clock.now),
+          ),
+        )
+        .slice(0, ROLLOUTS_CHECKED);
+      const query = { status: ['queued', 'sent'], limit: 20 };
+      const stalled = waiting.map(async ({ name }) => {
+        const { data } = await api.GET('/api/v1/rollouts/{name}/executions', {
+          params: { path: { name }, query },
+          signal,
+        });
+        return data?.items.length && data.items.every(({ code }) => code === 'DEVICE_ABSENT') ? [name] : [];
+      });
+      return { ...all, stalled: (await Promise.all(stalled)).flat() };
     },
     { on: ['catalog'], every: 10 },
   );
@@ -79,6 +98,7 @@
       warnings: cluster.value?.warnings,
       quarantined: cluster.value?.quarantined,
       rollouts: rollouts.value?.items,
+      stalled: rollouts.value?.stalled,
     }),
   );
   let isWhole = $state(false);

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import type { Schemas } from '$lib/api';
-import { concerns, type Alert, type Known } from './attention';
+import { concerns, isWaiting, type Alert, type Known } from './attention';
 
 const AT = '2027-01-31T03:00:00Z';
 const now = Date.parse(AT);
@@ -43,4 +43,14 @@ test('all is not well while rules are blind or nobody would be told', () => {
   const sent = (channel: string, status: string) => ({ channel, status, created_at: AT }) as Schemas['Delivery'];
   const deliveries = [sent('ops', 'failed'), sent('mail', 'delivered'), sent('mail', 'failed')];
   expect(titles({ deliveries })).toEqual(['Channel ops cannot deliver notifications']);
+});
+
+test('a rollout needs attention when it has waited ten minutes for absent devices', () => {
+  const history = [{ at: AT, by: '$umbel', stage: 1, state: 'running' }];
+  const rollout = { name: 'r', action: 'job', state: 'running', stage: 1, stages: 1, history, counts: { sent: 2 } };
+  const later = now + 601_000;
+  expect([isWaiting(rollout, now), isWaiting(rollout, later)]).toEqual([false, true]);
+  expect(isWaiting({ ...rollout, counts: { sent: 2, in_progress: 1 } }, later)).toBe(false);
+  expect(titles({ rollouts: [rollout] })).toEqual([]);
+  expect(titles({ rollouts: [rollout], stalled: ['r'] })).toEqual(['Rollout r is waiting for absent devices']);
 });

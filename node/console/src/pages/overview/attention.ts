@@ -34,10 +34,13 @@ export interface Known {
   warnings?: string[];
   quarantined?: Schemas['Quarantined'][];
   rollouts?: Schemas['RolloutStatus'][];
+  /** The names of the rollouts that wait only for absent devices. */
+  stalled?: string[];
 }
 
 const UNJUDGED_MS = 300_000;
 const UNDELIVERED_MS = 86_400_000;
+const STALLED_MS = 600_000;
 const ORDER: Tone[] = ['bad', 'warn', 'info', 'idle'];
 const SEVERITY: Record<string, Tone> = { critical: 'bad', warning: 'warn' };
 
@@ -56,7 +59,9 @@ export function concerns(known: Known): Concern[] {
     ...ofChannels(known),
     ...(known.warnings ?? []).map(ofWarning),
     ...ofQuarantine(known.quarantined ?? []),
-    ...(known.rollouts ?? []).filter((rollout) => !isTold('rollout', rollout.name)).flatMap(ofRollout),
+    ...(known.rollouts ?? [])
+      .filter((rollout) => !isTold('rollout', rollout.name))
+      .flatMap((rollout) => ofRollout(rollout, known.stalled ?? [])),
   ];
   const rank = ({ tone, handled }: Concern) => ORDER.indexOf(tone) + (handled ? ORDER.length : 0);
   return all.sort((one, other) => rank(one) - rank(other));
@@ -160,9 +165,18 @@ function ofFleet(fleet: Known['fleet'], alerts: Alert[]): Concern[] {
   return [{ key: 'fleet', tone, title, site: '', href: link.devices(DOWN), button: 'List devices' }];
 }
 
-function ofRollout({ name, state, reason, history }: Schemas['RolloutStatus']): Concern[] {
-  if (state !== 'paused') return [];
-  const [title, detail] = [`Rollout ${name} is paused`, capital(reason ?? '')];
+/** Whether a stage has run for a while, and none of its remaining devices has started. */
+export function isWaiting({ state, counts, history }: Schemas['RolloutStatus'], now: number): boolean {
+  const { queued = 0, sent = 0, in_progress: started = 0 } = counts ?? {};
+  const since = history.at(-1)?.at;
+  return state === 'running' && queued + sent > 0 && started === 0 && !!since && now - Date.parse(since) > STALLED_MS;
+}
+
+function ofRollout({ name, state, reason, history }: Schemas['RolloutStatus'], stalled: string[]): Concern[] {
+  const isPaused = state === 'paused';
+  if (!isPaused && !stalled.includes(name)) return [];
+  const title = `Rollout ${name} ${isPaused ? 'is paused' : 'is waiting for absent devices'}`;
+  const detail = isPaused ? capital(reason ?? '') : 'They are offline or have never connected. You can skip them.';
   const since = history.at(-1)?.at;
   return [
     { key: `rollout ${name}`, tone: 'warn', title, detail, since, href: link.rollout(name), button: 'Open rollout' },
