@@ -74,6 +74,9 @@ pub(crate) fn around(router: Router, role: Role, limits: &Limits) -> Router {
     });
     router
         .fallback(async move |request: Request| {
+            if let Some(page) = crate::console::not_found_page(role, &request) {
+                return page;
+            }
             match unknown_operation(&request).filter(|_| role == Role::Aws) {
                 Some(unknown) => unknown.into_response(),
                 None => Problem::new(Kind::NotFound)

@@ -7,7 +7,7 @@ mod files;
 use axum::{
     Router,
     extract::Request,
-    http::{HeaderMap, HeaderValue, header},
+    http::{HeaderMap, HeaderValue, Method, StatusCode, header},
     response::{IntoResponse, Response},
     routing::get,
 };
@@ -24,6 +24,7 @@ const PAGES: &[&str] = &[
     "account",
     "admin",
     "alerts",
+    "broker",
     "cameras",
     "catalog",
     "cluster",
@@ -64,6 +65,21 @@ pub(crate) fn routes<S: Clone + Send + Sync + 'static>(role: Role) -> Router<S> 
             .route(&format!("/{first}/"), page.clone())
             .route(&format!("/{first}/{{*rest}}"), page.clone())
     })
+}
+
+/// Returns the console with status 404 if a browser navigates to an unknown path outside the API.
+///
+/// `Accept` cannot identify a browser, because some HTTP libraries ask for HTML by default.
+pub(crate) fn not_found_page(role: Role, request: &Request) -> Option<Response> {
+    let is_page = matches!(role, Role::Api | Role::SecureApi)
+        && request.method() == Method::GET
+        && request.headers().get("sec-fetch-dest")? == "document"
+        && !request.uri().path().starts_with("/api/");
+    if !is_page {
+        return None;
+    }
+    let page = answer(role, request, INDEX).ok()?;
+    Some((StatusCode::NOT_FOUND, page).into_response())
 }
 
 fn answer(role: Role, request: &Request, name: &str) -> Result<Response, Problem> {
