@@ -8,6 +8,7 @@ const PAGES = {
   '/provisioning/log': 'Provisioning requests',
   '/provisioning/waiting': 'Pending approval',
   '/provisioning/authorities': 'CAs',
+  '/broker/slow': 'Broker',
   '/cluster': 'Nodes',
   '/catalog/streams': 'Streams',
   '/catalog/alert-rules': 'Alert rules',
@@ -30,4 +31,25 @@ test('every other page loads, is accessible, and fits a phone', async ({ page })
     await page.setViewportSize({ width: 390, height: 800 });
     expect(await page.evaluate(() => document.documentElement.scrollWidth), path).toBe(390);
   }
+});
+
+test('the menu lists a device family only when it is used', async ({ page, api }) => {
+  const entry = page.getByRole('navigation', { name: 'Main' }).getByRole('link', { name: 'Cameras' });
+  // The console checks the controllers after the cameras.
+  await Promise.all([page.waitForRequest('**/profiles/f2'), page.goto('/account')]);
+  await expect(entry).toHaveCount(0);
+
+  await api.put('devices/menu-camera', { type: 'hive-cam' });
+  await expect.poll(() => api.get('devices/count?q=type:hive-cam')).toMatchObject({ count: 1 });
+  await page.reload();
+  await expect(entry).toBeVisible();
+  await api.delete('devices/menu-camera');
+});
+
+test('an unknown path shows a page, whose search box finds part of an ID', async ({ page }) => {
+  expect((await page.goto('/devcies'))?.status()).toBe(404);
+  await expect(page.getByText('This page does not exist')).toBeVisible();
+  await page.getByLabel('Find a device').fill('0021');
+  await page.keyboard.press('Enter');
+  await expect(page.getByRole('link', { name: 'sim-0021' })).toBeVisible();
 });

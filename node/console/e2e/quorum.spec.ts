@@ -7,6 +7,8 @@ test('without quorum, no page shows an unknown number as zero', async ({ page })
   const [first, ...others] = cluster.nodes;
   const open = (path: string) => page.goto(`http://localhost:${first?.http.split(':')[1] ?? ''}${path}`);
   const main = page.getByRole('main');
+  const unknownCells = (name: string) =>
+    page.getByRole('region', { name }).getByRole('row', { name: 'Node 2' }).getByRole('cell', { name: 'unknown' });
   try {
     await until('every shard has three replicas', async () => {
       const whole = (await read(first, 'cluster')) as Schemas['Cluster'];
@@ -43,7 +45,20 @@ test('without quorum, no page shows an unknown number as zero', async ({ page })
     await expect(main).toContainText('Incomplete data');
     await expect(main).not.toContainText(/0 online|No devices in view/);
 
+    await open('/broker');
+    await expect(main).toContainText('nodes 2, 3 did not respond');
+    await expect(main).toContainText(/Messages dropped\s*(unknown|≥)/);
+
+    await open('/broker/clients');
+    await expect(main).toContainText('Incomplete data');
+    await expect(main).not.toContainText('No clients');
+
+    await open('/cluster');
+    await expect(unknownCells('Nodes')).toHaveCount(3);
+    await expect(unknownCells('Resource usage')).toHaveCount(3);
+
     await open('/');
+    await expect(unknownCells('Cluster')).toHaveCount(2);
     await expect(main).toContainText('2 of 2 shards are unavailable');
     await expect(main).not.toContainText(/No devices yet|Nothing needs attention/);
   } finally {

@@ -1,4 +1,5 @@
 import type { Schemas } from './api';
+import { partialCount } from './format';
 import type { Tone } from './ui';
 
 export const NODE_TONES: Record<Schemas['NodeState'], Tone> = {
@@ -17,3 +18,13 @@ export const SHARD_TONES: Record<Schemas['ShardState'], Tone> = {
   moving: 'info',
   ok: 'ok',
 };
+
+/** Lists the nodes that did not respond. The API returns zero for their counts, and omits their start time. */
+export function silentNodes(nodes: Schemas['Node'][]): number[] {
+  return nodes.filter((node) => !node.started_at).map((node) => node.id);
+}
+
+/** Formats a count that only the node itself can report. */
+export function nodeCount(node: Schemas['Node'], field: 'connections' | 'owned' | 'lag'): string {
+  return partialCount(node[field], silentNodes([node]));
+}

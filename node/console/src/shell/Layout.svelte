@@ -3,13 +3,14 @@
   import { action } from '$lib/action.svelte';
   import { clock } from '$lib/clock.svelte';
   import { live } from '$lib/live.svelte';
-  import { term } from '$lib/query';
+  import { load } from '$lib/load.svelte';
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { theme } from '$lib/theme.svelte';
   import { toasts } from '$lib/toast.svelte';
   import { Button, Icon, Status, Time } from '$lib/ui';
   import { api, ok, optional } from '$lib/api';
+  import { isUsed } from './families';
   import Logo from './Logo.svelte';
   import Navigation from './Navigation.svelte';
   import Outlet from './Outlet.svelte';
@@ -25,10 +26,21 @@
   let main: HTMLElement;
   let shownPath = router.path;
 
-  const places = $derived(
+  const permitted = $derived(
     SECTIONS.flatMap((section) => section.places).filter(
-      (place) => place.areas.length === 0 || place.areas.some((area) => session.may(area)),
+      ({ areas, verb }) => areas.length === 0 || areas.some((area) => session.may(area, verb)),
     ),
+  );
+  const used = $state<Record<string, boolean | undefined>>({});
+  load(
+    async (signal) => {
+      // An entry stays as it is while shards are unavailable.
+      for (const { family } of permitted) if (family) used[family] = (await isUsed(family, signal)) ?? used[family];
+    },
+    { on: ['catalog'], every: 60, pace: 5 },
+  );
+  const places = $derived(
+    permitted.filter(({ family, href }) => !family || router.path.startsWith(href) || used[family]),
   );
 
   live.open(() => visibilityState === 'visible');
@@ -42,15 +54,15 @@
     scrollTo(0, 0);
   });
 
-  /** A device ID opens the device, another word searches by ID prefix, site and type, and anything else is a query. */
+  /** A device ID opens the device, text with query syntax is a query, and other text is a substring search. */
   const search = action(async () => {
     const id = sought.trim();
-    const isWord = /^\w[\w.-]*$/.test(id);
+    const isQuery = /[:<>*?()"]|(^|\s)(AND|OR|NOT)\s/.test(id);
     const asked = () => optional(ok(api.GET('/api/v1/devices/{id}', { params: { path: { id } } })));
     const device = id && (await asked().catch(() => undefined));
     sought = '';
     if (device) router.go(link.device(id));
-    else router.go(link.devices(isWord ? `id:${id}* OR ${term('site', id)} OR ${term('type', id)}` : id));
+    else router.go(isQuery || !id ? link.devices(id) : `/devices?search=${encodeURIComponent(id)}`);
   });
 </script>
 

@@ -28,6 +28,8 @@ const ROUTES: [pattern: string, page: string][] = [
   ['/rollouts/:name', 'rollout'],
   ['/provisioning', 'provisioning'],
   ['/provisioning/:tab', 'provisioning'],
+  ['/broker', 'broker'],
+  ['/broker/:tab', 'broker'],
   ['/cluster', 'cluster'],
   ['/tools', 'tools'],
   ['/catalog', 'catalog'],
@@ -73,6 +75,10 @@ export interface Place {
   key: string;
   /** A user sees the entry with read permission for one of these areas. Empty: every user sees it. */
   areas: string[];
+  /** The permission that the entry needs instead of `read`. */
+  verb?: 'write';
+  /** The profile of a device family. The entry appears only if that family is in use. */
+  family?: string;
 }
 
 export const SECTIONS: { label: string; places: Place[] }[] = [
@@ -84,10 +90,17 @@ export const SECTIONS: { label: string; places: Place[] }[] = [
       { label: 'Map', href: '/map', icon: 'map', key: 'm', areas: ['devices'] },
       { label: 'Devices', href: '/devices', icon: 'device', key: 'd', areas: ['devices'] },
       { label: 'Sites', href: '/sites', icon: 'site', key: 's', areas: ['devices'] },
-      { label: 'Cameras', href: '/cameras', icon: 'camera', key: 'v', areas: ['devices', 'events'] },
+      {
+        label: 'Cameras',
+        href: '/cameras',
+        icon: 'camera',
+        key: 'v',
+        areas: ['devices', 'events'],
+        family: 'hive-cam',
+      },
       { label: 'Telemetry', href: '/telemetry', icon: 'chart', key: 't', areas: ['devices'] },
       { label: 'Events', href: '/events', icon: 'user', key: 'e', areas: ['events'] },
-      { label: 'Controllers', href: '/controllers', icon: 'door', key: 'w', areas: ['devices'] },
+      { label: 'Controllers', href: '/controllers', icon: 'door', key: 'w', areas: ['devices'], family: 'f2' },
     ],
   },
   {
@@ -101,8 +114,9 @@ export const SECTIONS: { label: string; places: Place[] }[] = [
   {
     label: 'Operate',
     places: [
+      { label: 'Broker', href: '/broker', icon: 'broker', key: 'b', areas: ['clients', 'cluster'] },
       { label: 'Cluster', href: '/cluster', icon: 'cluster', key: 'n', areas: ['cluster'] },
-      { label: 'Live tools', href: '/tools', icon: 'terminal', key: 'l', areas: ['clients'] },
+      { label: 'Live tools', href: '/tools', icon: 'terminal', key: 'l', areas: ['clients'], verb: 'write' },
       {
         label: 'Catalog',
         href: '/catalog',

@@ -41,7 +41,9 @@
   <Problem error={save.error} />
   <Loaded of={log}>
     {#snippet children({ items, next })}
-      {#if items.length === 0}
+      {#if items.length === 0 && log.value?.missing_shards?.length}
+        <p class="muted">No entries on the shards that responded.</p>
+      {:else if items.length === 0}
         <p class="muted">No entries found{next ? ' on this page. The next page may have some' : ''}.</p>
       {:else}
         <table class="table">

@@ -39,8 +39,9 @@
   {#snippet children({ items, next })}
     <Card flush>
       {#if items.length === 0}
-        <Empty title="No cameras" command="umbel dev --profile hive-cam">
-          A camera appears here after its first connection.
+        <Empty title="No cameras" command="umbel ctl profile apply hive-cam">
+          A camera appears here after its first connection. Cameras need the <code>[cameras]</code> section in the node’s
+          configuration, and this profile:
         </Empty>
       {:else}
         <table class="table">

@@ -89,9 +89,7 @@
       <Card><Empty title="No matching events" /></Card>
     {:else}
       <Card>
-        <Empty title="No camera events yet" command="umbel-loadtest cameras">
-          To simulate cameras, start <code>umbel dev --profile hive-cam</code> and run this command:
-        </Empty>
+        <Empty title="No camera events yet">An event appears here when an armed camera detects motion or sound.</Empty>
       </Card>
     {/if}
     <Pager {next} />

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { api, ok, type Schemas } from '$lib/api';
   import { capital, count } from '$lib/format';
-  import { NODE_TONES } from '$lib/nodes';
+  import { NODE_TONES, nodeCount } from '$lib/nodes';
   import { session } from '$lib/session.svelte';
   import { toast } from '$lib/toast.svelte';
   import { Button, Card, Dialog, Status, Time } from '$lib/ui';
@@ -75,10 +75,10 @@
           <td class="muted nowrap wide-only">{node.address ?? '–'} <bdi>{node.zone}</bdi></td>
           <td class={['wide-only', isMixed ? 'warn toned' : 'muted']}>{node.version ?? '–'}</td>
           <td class="muted wide-only"><Time at={node.started_at} /></td>
-          <td class="num wide-only">{count(node.connections)}</td>
-          <td class="num wide-only">{count(node.owned)}</td>
+          <td class="num wide-only">{nodeCount(node, 'connections')}</td>
+          <td class="num wide-only">{nodeCount(node, 'owned')}</td>
           <td class="num wide-only">{count(node.copies)}</td>
-          <td class="num wide-only">{count(node.lag)}</td>
+          <td class="num wide-only">{nodeCount(node, 'lag')}</td>
           <td class="num">
             {#if nodes.length > 1 && session.may('cluster', 'write')}
               {#if node.draining}<Button small aria-label="Undrain node {node.id}" onclick={() => ask('undrain', node)}>
@@ -109,6 +109,7 @@
   <Dialog
     title="{ORDERS[order][0]} node {node.id}"
     submit={ORDERS[order][0]}
+    changed={false}
     danger={order === 'remove'}
     confirm={order === 'undrain' ? undefined : `node ${node.id}`}
     onsubmit={() => send(order, node)}

@@ -1,13 +1,15 @@
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { api, ok, type Schemas } from '$lib/api';
-  import { count } from '$lib/format';
+  import { count, partialCount } from '$lib/format';
   import { load } from '$lib/load.svelte';
+  import { silentNodes } from '$lib/nodes';
   import Figures from '$lib/parts/Figures.svelte';
   import Sinks from '$lib/parts/Sinks.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Command, Dialog, Loaded, Page, Problem, Time } from '$lib/ui';
   import Nodes from './Nodes.svelte';
+  import Resources from './Resources.svelte';
   import Shards from './Shards.svelte';
 
   const cluster = load(
@@ -63,11 +65,18 @@
             note: `of ${whole.shards}`,
             tone: whole.shards_ok < whole.shards ? 'warn' : 'ok',
           },
-          { label: 'Connections', value: count(nodes.reduce((sum, node) => sum + node.connections, 0)) },
+          {
+            label: 'Connections',
+            value: partialCount(
+              nodes.reduce((sum, node) => sum + node.connections, 0),
+              silentNodes(nodes),
+            ),
+          },
         ]}
       />
       <Nodes {nodes} onchange={cluster.reload} />
       <Shards {shards} />
+      <Resources />
     {/snippet}
   </Loaded>
   {#if session.may('sinks')}<Sinks />{/if}

@@ -64,9 +64,8 @@
       {:else if router.param('mac')}
         <Empty title="No MAC address has this prefix" />
       {:else}
-        <Empty title="No controllers yet" command="umbel-loadtest controllers">
-          A controller appears here after it connects, or after you import its metadata. To simulate four controllers,
-          start <code>umbel dev --profile f2</code> and run this command:
+        <Empty title="No controllers yet" command="umbel ctl profile apply f2">
+          A controller appears here after it connects, or after you import its metadata. Controllers need this profile:
         </Empty>
       {/if}
       <Pager {next} />

@@ -5,14 +5,24 @@
   import { Status } from '$lib/ui';
   import { CATEGORIES, type Counts } from './clusters';
 
-  let { counts, isLegend = false }: { counts: Counts; isLegend?: boolean } = $props();
+  interface Props {
+    counts: Counts;
+    isLegend?: boolean;
+    /** Some devices are not counted, so zero means unknown. */
+    isPartial?: boolean;
+  }
+
+  let { counts, isLegend = false, isPartial = false }: Props = $props();
   const ORDER = ['online', 'stale', 'offline', 'never', 'maintenance'] as const;
   const isOne = $derived(!isLegend && ORDER.reduce((sum, state) => sum + counts[state], 0) === 1);
 </script>
 
 <span class="row">
-  {#each ORDER.filter((state) => isLegend || counts[state] > 0) as state (state)}
-    <Status tone={CATEGORIES[state].tone} label="{isOne ? '' : count(counts[state])} {CATEGORIES[state].label}" />
+  {#each ORDER.filter((state) => (isLegend && !isPartial) || counts[state] > 0) as state (state)}
+    <Status
+      tone={CATEGORIES[state].tone}
+      label="{isPartial ? '≥ ' : ''}{isOne ? '' : count(counts[state])} {CATEGORIES[state].label}"
+    />
   {/each}
 </span>
 

@@ -128,7 +128,7 @@
 
 <Page title="Map">
   {#snippet meta()}{#if map && (whole || !map.missing)}<span class={{ other: isOther }}>
-        <Counts counts={whole?.counts ?? NOBODY} isLegend />
+        <Counts counts={whole?.counts ?? NOBODY} isLegend isPartial={Boolean(map.missing)} />
       </span>{/if}{/snippet}
   {#snippet actions()}
     <Button

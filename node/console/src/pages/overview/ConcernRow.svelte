@@ -3,6 +3,7 @@
   import { outage } from '$lib/fleet';
   import { capital } from '$lib/format';
   import { load } from '$lib/load.svelte';
+  import Description from '$lib/parts/Description.svelte';
   import { BLAME, reasonText } from '$lib/presence';
   import { term } from '$lib/query';
   import { Button, Status, Time } from '$lib/ui';
@@ -28,7 +29,7 @@
   <Status bare tone={concern.tone} label={WORDS[concern.tone]} />
   <div class="what">
     <strong>{concern.title}</strong>
-    {#if detail}<p class="muted">{detail}</p>{/if}
+    {#if detail}<p class="muted"><Description text={detail} /></p>{/if}
   </div>
   <div class="row more">
     {#if concern.handled}<span class="chip idle">{concern.handled}</span>{/if}

@@ -6,7 +6,7 @@
   import { total, loadFleet } from '$lib/fleet';
   import { count } from '$lib/format';
   import { load } from '$lib/load.svelte';
-  import { NODE_TONES } from '$lib/nodes';
+  import { NODE_TONES, nodeCount } from '$lib/nodes';
   import Missing from '$lib/parts/Missing.svelte';
   import Places from '$lib/parts/Places.svelte';
   import Reasons from '$lib/parts/Reasons.svelte';
@@ -84,7 +84,7 @@
     { on: ['catalog'], every: 10 },
   );
 
-  const sources = { devices: fleet, alerts, 'the cluster': cluster, rollouts };
+  const sources = { devices: fleet, alerts, notifications: deliveries, 'the cluster': cluster, rollouts };
   const unknown = $derived(Object.entries(sources).filter(([, source]) => source.error));
   const isLoading = $derived(Object.values(sources).some((source) => source.loading));
   const all = $derived(
@@ -136,8 +136,8 @@
       <StateFigures counts={fleet.value.devices} missing={fleet.value.missing_shards} />
     {:else if fleet.value.missing_shards.length === 0}
       <Card>
-        <Empty title="No devices yet" command="umbel ca issue door-7">
-          Issue a certificate for your first device. The device appears here when it connects. To explore a simulated
+        <Empty title="No devices yet">
+          {#if session.may('devices', 'write')}<a href="/devices?add=1">Add your first device</a>.{/if} To explore a simulated
           fleet, run
           <code>umbel dev --demo</code>.
         </Empty>
@@ -175,7 +175,9 @@
     {/if}
 
     <div class="stack">
-      {#if fleet.value && total(fleet.value.devices) > 0}<Trend offline={fleet.value.devices.offline} />{/if}
+      {#if fleet.value?.missing_shards.length === 0 && total(fleet.value.devices) > 0}<Trend
+          offline={fleet.value.devices.offline}
+        />{/if}
       {#if fleet.value?.reasons.length}
         <Card flush title="Reasons for down devices"><Reasons reasons={fleet.value.reasons.slice(0, 4)} /></Card>
       {/if}
@@ -196,8 +198,8 @@
                   <tr>
                     <th scope="row">Node {node.id}</th>
                     <td><Status tone={NODE_TONES[node.state]} label={node.state} /></td>
-                    <td class="num">{count(node.connections)}</td>
-                    <td class="num">{count(node.owned)}</td>
+                    <td class="num">{nodeCount(node, 'connections')}</td>
+                    <td class="num">{nodeCount(node, 'owned')}</td>
                   </tr>
                 {/each}
               </tbody>

@@ -5,10 +5,11 @@
   import { Loaded } from '$lib/ui';
   import Missing from '$lib/parts/Missing.svelte';
   import Chart from './Chart.svelte';
-  import type { History } from './series';
+  import { seconds, type History } from './series';
 
   interface Props {
     metric: string;
+    unit?: string;
     device?: string;
     q?: string;
     from: string;
@@ -17,7 +18,7 @@
     onrange?: (from: Date, to: Date) => void;
   }
 
-  let { metric, device, q, from, to, height = 190, onrange }: Props = $props();
+  let { metric, unit, device, q, from, to, height = 190, onrange }: Props = $props();
   const history = load(
     (signal) => {
       const path = device ? `/api/v1/devices/${encodeURIComponent(device)}/history` : '/api/v1/history';
@@ -32,7 +33,15 @@
     {#snippet children(value)}
       <Missing nodes={value.missing_nodes} />
       {#if value.points.length > 0}
-        <Chart history={value} label={metric} {height} {onrange} />
+        <Chart
+          points={value.points}
+          from={seconds(value.from)}
+          to={seconds(value.to)}
+          label={metric}
+          {unit}
+          {height}
+          {onrange}
+        />
       {:else if !value.missing_nodes?.length}
         <p class="muted none">No values in this time range.</p>
       {/if}

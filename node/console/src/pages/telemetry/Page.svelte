@@ -2,9 +2,12 @@
   import { request, type Answer } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
   import { load } from '$lib/load.svelte';
+  import Filter from '$lib/parts/Filter.svelte';
+  import Pager from '$lib/parts/Pager.svelte';
   import { mistake } from '$lib/query';
   import { link, router } from '$lib/router.svelte';
   import { Button, Card, Dialog, Empty, Field, Loaded, Page, QueryBar } from '$lib/ui';
+  import DeviceLines from './DeviceLines.svelte';
   import Metric from './Metric.svelte';
 
   const RANGES = {
@@ -18,6 +21,8 @@
   };
   /** Default and maximum number of charts. Each chart queries every node. */
   const [USUAL, MOST] = [4, 12];
+  /** Devices per page, with a line per device. Each line is one request. */
+  const LINES = 10;
   const EXAMPLE = `mosquitto_pub -t umbel/devices/lamp/telemetry -m '{"temperature": 21.5}'`;
 
   const device = $derived(router.param('device'));
@@ -34,14 +39,21 @@
       const { items, missing_nodes } = await request<Answer<'/api/v1/history/metrics'>>('GET', path, { query, signal });
       if (items.length === 0 && missing_nodes?.length)
         throw new Error(`the metrics are unavailable: no response from node ${missing_nodes.join(', ')}`);
-      return items.map((item) => item.name).sort();
+      return new Map(items.map(({ name, unit }) => [name, unit ?? undefined]));
     },
     { every: 30 },
   );
+  const isPerDevice = $derived(!device && router.param('lines') === 'device');
+  const devices = load(async (signal) => {
+    if (!isPerDevice) return undefined;
+    const query = { q, limit: LINES, cursor: router.param('cursor') };
+    const { items, next } = await request<Answer<'/api/v1/devices'>>('GET', '/api/v1/devices', { query, signal });
+    return { ids: items.map(({ id }) => id), next };
+  });
   // The separator is a line break, because metric names can contain commas but no control characters.
   const chosen = $derived.by(() => {
     const named = [...new Set(router.param('metric').split('\n'))].filter(Boolean);
-    return named.length > 0 ? named.slice(0, MOST) : (names.value ?? []).slice(0, USUAL);
+    return named.length > 0 ? named.slice(0, MOST) : [...(names.value?.keys() ?? [])].slice(0, USUAL);
   });
   const download = $derived.by(() => {
     const pairs = Object.entries({ format: 'csv', device, q: device ? '' : q || '*', from, to }).filter(
@@ -85,6 +97,11 @@
     : []}
 >
   {#snippet actions()}
+    {#if !device}<Filter
+        name="lines"
+        label="Lines"
+        options={{ '': 'Average of all devices', device: 'Line per device' }}
+      />{/if}
     <select
       aria-label="Time range"
       value={isPreset ? from : ''}
@@ -99,10 +116,14 @@
     {#if chosen.length > 0}<Button icon="download" href={download}>CSV</Button>{/if}
   {/snippet}
 
-  {#if !device}<QueryBar value={q} error={names.error} onsubmit={(q) => router.set({ q }, { push: true })} />{/if}
+  {#if !device}<QueryBar
+      value={q}
+      error={names.error}
+      onsubmit={(q) => router.set({ q, cursor: null }, { push: true })}
+    />{/if}
   {#if !names.error || !mistake(names.error.message)}
     <Loaded of={names}>
-      {#snippet children(all)}
+      {#snippet children(units)}
         {#if chosen.length === 0}
           <Card>
             <Empty title="No telemetry in this time range" command={EXAMPLE}>
@@ -111,7 +132,7 @@
           </Card>
         {:else}
           <div class="row metrics" role="group" aria-label="Metrics">
-            {#each new Set([...all, ...chosen]) as name (name)}
+            {#each new Set([...units.keys(), ...chosen]) as name (name)}
               <label class={['chip', { info: chosen.includes(name) }]}>
                 <input
                   type="checkbox"
@@ -123,15 +144,37 @@
               </label>
             {/each}
           </div>
-          <div class="grid">
-            {#each chosen as metric (metric)}
-              <Card title={metric}><Metric {metric} {device} {q} {from} {to} onrange={show} /></Card>
-            {/each}
-          </div>
-          <p class="muted">
-            The line shows the average{device ? '' : ' of all matching devices'}. The band shows the minimum and
-            maximum. Drag across a chart to zoom in.
-          </p>
+          {#if isPerDevice}
+            <Loaded of={devices}>
+              {#snippet children(page)}
+                {#if page}
+                  <div class="grid">
+                    {#each chosen as metric (metric)}
+                      <Card title={metric}>
+                        <DeviceLines {metric} unit={units.get(metric)} devices={page.ids} {from} {to} onrange={show} />
+                      </Card>
+                    {/each}
+                  </div>
+                  <p class="muted">
+                    Each page shows up to {LINES} matching devices, sorted by ID. Drag across a chart to zoom in.
+                  </p>
+                  <Pager next={page.next} />
+                {/if}
+              {/snippet}
+            </Loaded>
+          {:else}
+            <div class="grid">
+              {#each chosen as metric (metric)}
+                <Card title={metric}>
+                  <Metric {metric} unit={units.get(metric)} {device} {q} {from} {to} onrange={show} />
+                </Card>
+              {/each}
+            </div>
+            <p class="muted">
+              The line shows the average{device ? '' : ' of all matching devices'}. The band shows the minimum and
+              maximum. Drag across a chart to zoom in.
+            </p>
+          {/if}
         {/if}
       {/snippet}
     </Loaded>
@@ -143,6 +186,7 @@
   <Dialog
     title="Custom time range ({clock.utc ? 'UTC' : 'local'})"
     submit="Show"
+    changed={false}
     onsubmit={() => apply(range)}
     onclose={() => (typed = undefined)}
   >

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { columns, reading, summary } from './series';
+import { columns, isolated, reading, summary, valueAt } from './series';
 
 const bucket = (seconds: number, avg: number, count = 1) => ({
   at: new Date(seconds * 1000).toISOString(),
@@ -20,6 +20,16 @@ test('no line is drawn across a silence', () => {
 
 test('the average of a range weighs each bucket by its samples', () => {
   expect(summary([bucket(0, 10, 3), bucket(10, 2)])).toEqual({ count: 4, avg: 8, min: 1, max: 11 });
+});
+
+test('a line has no value before its start, in a gap or after its end', () => {
+  const line = { label: 'a', times: [10, 20, 50, 80], values: [1, 2, null, 0] };
+  expect([10, 15, 20, 80, undefined].map((time) => valueAt(line, time))).toEqual([1, 1, 2, 0, 0]);
+  for (const time of [5, 30, 60, 90]) expect(valueAt(line, time)).toBeUndefined();
+});
+
+test('the samples of other lines do not isolate a value', () => {
+  expect(isolated([1, undefined, 2, null, undefined, 3, undefined])).toEqual([5]);
 });
 
 test('small and large values stay readable', () => {

@@ -3,25 +3,26 @@
   import { session } from '$lib/session.svelte';
   import { Button, Card, Field, Page, Tabs } from '$lib/ui';
   import Publish from './Publish.svelte';
-  import Retained from './Retained.svelte';
-  import SlowConsumers from './SlowConsumers.svelte';
   import Trace from './Trace.svelte';
   import Watch from './Watch.svelte';
 
-  const ALL = { client: 'MQTT client', retained: 'Retained messages', trace: 'Trace', slow: 'Slow consumers' };
-  const offered = $derived(Object.entries(ALL).filter(([key]) => key === 'slow' || session.may('clients', 'write')));
-  const tab = $derived((offered.find(([key]) => key === router.param('tab')) ?? offered[0])?.[0]);
+  const TABS = Object.entries({ client: 'MQTT client', trace: 'Trace' });
+  const tab = $derived(router.param('tab') === 'trace' ? 'trace' : 'client');
   const device = $derived(router.param('device'));
   let typed = $derived(device);
+
+  // Redirects the URLs that release 0.2 had for these views.
+  $effect(() => {
+    const asked = session.may('clients', 'write') ? router.param('tab') : 'slow';
+    if (asked === 'retained' || asked === 'slow') router.go(`/broker/${asked}`, { replace: true });
+  });
 </script>
 
 <Page title="Live tools">
-  <Tabs tabs={offered.map(([key, label]) => ({ label, href: `/tools?tab=${key}`, current: key === tab }))} />
+  <Tabs tabs={TABS.map(([key, label]) => ({ label, href: `/tools?tab=${key}`, current: key === tab }))} />
   {#if tab === 'client'}
     <div class="sides"><Watch /><Publish /></div>
-  {:else if tab === 'retained'}
-    <Retained />
-  {:else if tab === 'trace'}
+  {:else}
     <Card>
       <form
         class="stack"
@@ -40,8 +41,6 @@
       </form>
     </Card>
     {#if device}{#key device}<Trace id={device} />{/key}{/if}
-  {:else}
-    <SlowConsumers />
   {/if}
 </Page>
 

@@ -4,6 +4,7 @@
   import { load } from '$lib/load.svelte';
   import { Card, Empty, Loaded, Status } from '$lib/ui';
   import Missing from '$lib/parts/Missing.svelte';
+  import ClientLink from './ClientLink.svelte';
 
   const slow = load((signal) => ok(api.GET('/api/v1/slow-consumers', { signal })), { every: 10 });
 </script>
@@ -30,7 +31,7 @@
           <tbody>
             {#each items as one, index (index)}
               <tr>
-                <td><bdi class="truncate" title={one.client}>{one.client}</bdi></td>
+                <td><ClientLink id={one.client} /></td>
                 <td>
                   <Status tone={one.connected ? 'warn' : 'idle'} label={one.connected ? 'lagging' : 'disconnected'} />
                 </td>

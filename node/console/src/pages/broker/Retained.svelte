@@ -5,7 +5,7 @@
   import Pager from '$lib/parts/Pager.svelte';
   import { router } from '$lib/router.svelte';
   import { Button, Card, Dialog, Empty, Loaded, Time } from '$lib/ui';
-  import Payload from './Payload.svelte';
+  import Payload from '../tools/Payload.svelte';
 
   const cursor = $derived(router.param('cursor') || undefined);
   const page = load((signal) => ok(api.GET('/api/v1/retained', { params: { query: { cursor } }, signal })), {

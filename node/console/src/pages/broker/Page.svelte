@@ -1,0 +1,36 @@
+<script lang="ts">
+  import TabbedPage from '$lib/parts/TabbedPage.svelte';
+  import { router } from '$lib/router.svelte';
+  import { session } from '$lib/session.svelte';
+  import Client from './Client.svelte';
+  import Clients from './Clients.svelte';
+  import Retained from './Retained.svelte';
+  import SlowConsumers from './SlowConsumers.svelte';
+  import Traffic from './Traffic.svelte';
+
+  let { tab }: { tab?: string } = $props();
+
+  const TABS = [
+    { name: 'traffic', label: 'Traffic', area: 'cluster' },
+    { name: 'clients', label: 'Clients', area: 'clients' },
+    { name: 'slow', label: 'Slow consumers', area: 'clients' },
+    { name: 'retained', label: 'Retained messages', area: 'clients' },
+  ];
+  // A user who opens the URL without the permission sees the node's explanation.
+  const hasRetained = $derived(tab === 'retained' || session.reach('clients', 'write') === '*');
+  const parts = $derived(TABS.filter(({ name }) => name !== 'retained' || hasRetained));
+  const client = $derived(router.param('client'));
+</script>
+
+{#if client}
+  {#key client}<Client id={client} />{/key}
+{:else}
+  <TabbedPage title="Broker" base="/broker" {parts} asked={tab}>
+    {#snippet children(part)}
+      {#if part === 'traffic'}<Traffic />
+      {:else if part === 'clients'}<Clients />
+      {:else if part === 'slow'}<SlowConsumers />
+      {:else}<Retained />{/if}
+    {/snippet}
+  </TabbedPage>
+{/if}

@@ -1,0 +1,117 @@
+<!-- @component The axes, lines and cursor of a time chart. Dragging selects a time range. -->
+<script lang="ts">
+  import { untrack } from 'svelte';
+  import uPlot from 'uplot';
+  import 'uplot/dist/uPlot.min.css';
+  import { clock } from '$lib/clock.svelte';
+  import { theme } from '$lib/theme.svelte';
+  import { isolated, lineStyle, withUnit, type Frame } from './series';
+
+  interface Props extends Frame {
+    /** Unix times in seconds, then one column for each line. */
+    data: uPlot.AlignedData;
+    /** Draws the last two columns as a band instead of as lines. */
+    band?: boolean;
+    /** Receives the index of the time under the pointer. */
+    onpoint: (index: number | undefined) => void;
+  }
+
+  let { data, band = false, label, from, to, unit, fromZero, height = 190, onrange, onpoint }: Props = $props();
+  let width = $state(0);
+  let plot = $state.raw<uPlot>();
+  const lineCount = $derived(band ? 1 : data.length - 1);
+
+  function ticks(_plot: uPlot, times: number[], _axis: number, _space: number, step: number) {
+    const [from, to] = step >= 86_400 ? [5, 10] : [11, step < 60 ? 19 : 16];
+    return times.map((time) => {
+      const text = clock.format(time * 1000);
+      return text.slice(11, 19) === '00:00:00' ? text.slice(5, 10) : text.slice(from, to);
+    });
+  }
+
+  function select(chart: uPlot) {
+    const { left, width } = chart.select;
+    const at = (x: number) => new Date(chart.posToVal(x, 'x') * 1000);
+    if (width > 8) onrange?.(at(left), at(left + width));
+  }
+
+  function options(host: HTMLElement): uPlot.Options {
+    const color = (name: string) => getComputedStyle(host).getPropertyValue(name);
+    const axis = { stroke: color('--muted'), font: `11px ${color('--sans')}`, ticks: { show: false } };
+    const edge = { stroke: 'transparent', points: { show: false } };
+    const lines = Array.from({ length: lineCount }, (_, index): uPlot.Series => {
+      const { token, dash } = lineStyle(index);
+      return {
+        stroke: color(token),
+        dash: dash.map((length) => length * devicePixelRatio),
+        width: 1.5,
+        points: { show: false, size: 5, fill: color(token), filter: (chart, at) => isolated(chart.data[at] ?? []) },
+      };
+    });
+    return {
+      width: host.clientWidth,
+      height,
+      padding: [8, 16, 0, 0],
+      legend: { show: false },
+      tzDate: clock.utc ? (time) => uPlot.tzDate(new Date(time * 1000), 'Etc/UTC') : undefined,
+      cursor: {
+        y: false,
+        sync: { key: 'charts' },
+        drag: { x: Boolean(onrange), setScale: false },
+        points: { show: false },
+      },
+      scales: {
+        x: { range: () => [from, to] },
+        y: fromZero ? { range: (_plot, _min, max) => [0, max * 1.1 || 1] } : {},
+      },
+      axes: [
+        { ...axis, size: 26, space: 70, values: ticks, grid: { show: false } },
+        {
+          ...axis,
+          values: (_plot, values) => values.map((value) => withUnit(value, unit)),
+          size: (_plot, values: string[] | null) =>
+            16 + 6.5 * Math.max(3, ...(values ?? []).map((text) => text.length)),
+          grid: { stroke: color('--border'), width: 1 },
+        },
+      ],
+      series: [{}, ...lines, ...(band ? [edge, edge] : [])],
+      bands: band ? [{ series: [3, 2], fill: `${color('--info-fill')}30` }] : [],
+      hooks: { setCursor: [(chart) => onpoint(chart.cursor.idx ?? undefined)], setSelect: [select] },
+    };
+  }
+
+  function draw(host: HTMLElement) {
+    const created = untrack(() => new uPlot(options(host), data, host));
+    plot = created;
+    return () => created.destroy();
+  }
+
+  $effect(() => {
+    const [chart, values] = [plot, data];
+    if (chart?.series.length === values.length) untrack(() => chart.setData(values));
+  });
+  $effect(() => {
+    if (width > 0) plot?.setSize({ width, height });
+  });
+</script>
+
+<div
+  class="plot"
+  role="img"
+  aria-label="Chart of {label}{unit ? ` (${unit})` : ''}"
+  bind:clientWidth={width}
+  style:height="{height}px"
+>
+  <!-- uPlot reads its options only once. -->
+  {#key [clock.utc, theme.dark, lineCount, unit].join()}<div {@attach draw}></div>{/key}
+</div>
+
+<style>
+  .plot {
+    contain: inline-size;
+  }
+
+  .plot :global(.u-select) {
+    background: color-mix(in srgb, var(--accent) 15%, transparent);
+  }
+</style>
