@@ -62,7 +62,7 @@ test('on a phone an alert leads to its devices, and is acknowledged and silenced
   await page.getByRole('button', { name: 'End silence' }).click();
   await expect.poll(state).not.toBe('silenced');
 
-  await page.getByRole('link', { name: 'Notifications' }).click();
+  await page.getByRole('link', { name: 'Channels', exact: true }).click();
   await page.getByRole('button', { name: 'Test pager' }).click();
   await expect(page.getByRole('region', { name: 'Channels' })).toContainText('delivered');
   await expectAccessible(page);

@@ -1,7 +1,7 @@
 import { KINDS } from '../src/lib/kinds';
 import { expect, expectAccessible, test } from './fixtures';
 
-test('what the editor offers for a new resource is taken by the node', async ({ api }) => {
+test('the node accepts the example of each kind', async ({ api }) => {
   // The example of an authority has no real certificate; users and tokens have forms.
   const kinds = Object.entries(KINDS).filter(([kinds]) => !['authorities', 'users', 'tokens'].includes(kinds));
   for (const [name, { example }] of kinds) await api.post(`${name}?dry_run=true`, { name: 'events', spec: example });
@@ -16,16 +16,26 @@ test('a resource is edited with a review, and its numbers keep their digits', as
     data: Buffer.from('{"spec": {"payload": {"badge": 18446744073709551615}}}'),
   });
   await page.goto('/catalog/commands/unlock');
-  const editor = page.getByRole('textbox', { name: 'Spec' });
+  await expect(page.getByRole('region', { name: 'Spec' })).toContainText('badge: 18446744073709551615');
   await expectAccessible(page);
+  await page.getByRole('button', { name: 'Edit' }).click();
+  await page.getByRole('tab', { name: 'YAML' }).click();
+  const editor = page.locator('.cm-content');
 
-  await editor.fill('{"payload": {"badge": 18446744073709551615}, "colour": "red"}');
-  await page.getByRole('button', { name: 'Review…' }).click();
+  await editor.fill('payload: {firmware: 2.10}');
+  await expect(page.getByRole('alert')).toContainText('Write "2.10" for text');
+  await expect(page.getByRole('button', { name: 'Review…' })).toBeDisabled();
+  await editor.fill('payload: {badge: 18446744073709551615}\ncolour: red');
   await expect(page.getByRole('alert')).toContainText('spec.colour');
-  await editor.fill('{"payload": {"badge": 18446744073709551615}, "description": "opens the door"}');
+  await expectAccessible(page);
+  await page.getByRole('tab', { name: 'Form' }).click();
+  await page.getByLabel('Description').fill('opens the door');
+  await expect(page.getByRole('textbox', { name: 'Colour' })).toHaveValue('red');
+  await page.getByRole('textbox', { name: 'Colour' }).clear();
   await page.getByRole('button', { name: 'Review…' }).click();
-  await expect(page.getByRole('dialog')).toContainText('opens the door');
-  await expect(page.getByRole('dialog')).not.toContainText('badge');
+  const review = page.getByRole('dialog', { name: 'Change unlock' });
+  await expect(review).toContainText('opens the door');
+  await expect(review).not.toContainText('badge');
   await page.getByRole('button', { name: 'Save' }).click();
   await expect(page.getByRole('region', { name: 'Revisions' })).toContainText('opens the door');
   expect(await (await admin.request.get(path)).text()).toContain('18446744073709551615');

@@ -1,6 +1,6 @@
 /** Catalog resources of any kind. `kinds` is the plural, as used in paths and permissions. */
 import { raw, request, type Schemas } from './api';
-import { parseExact } from './json';
+import { parseExact, parseVerbatim } from './json';
 
 export type Spec = Record<string, unknown>;
 export type Resource<S = Spec> = Omit<Schemas['SiteResource'], 'spec'> & { spec: S };
@@ -25,8 +25,8 @@ function options({ revision, dryRun, signal }: Conditions) {
   return { query: { dry_run: dryRun }, headers: revision ? { 'If-Match': `"${revision}"` } : undefined, signal };
 }
 
-async function exactly<T>(answer: Promise<Response>): Promise<T> {
-  return parseExact(await (await answer).text()) as T;
+async function exactly<T>(answer: Promise<Response>, parse = parseVerbatim): Promise<T> {
+  return parse(await (await answer).text()) as T;
 }
 
 export const catalog = {
@@ -43,6 +43,9 @@ export const catalog = {
     return items;
   },
   get: <S = Spec>(kinds: string, name: string, signal?: AbortSignal) =>
+    exactly<Resource<S>>(raw('GET', path(kinds, name), { signal }), parseExact),
+  /** Like `get`, for a resource that is written back: numbers keep their spelling. */
+  source: <S = Spec>(kinds: string, name: string, signal?: AbortSignal) =>
     exactly<Resource<S>>(raw('GET', path(kinds, name), { signal })),
   revisions: (kinds: string, name: string, signal?: AbortSignal) =>
     exactly<Listing>(raw('GET', `${path(kinds, name)}/revisions`, { signal })),

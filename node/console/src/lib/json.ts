@@ -12,6 +12,26 @@ export function parseExact(text: string): unknown {
   });
 }
 
+/** Parses a JSON number and keeps its spelling. Returns `undefined` for other text, or if the browser would change it. */
+export function parseNumber(text: string): unknown {
+  if (!/^-?(0|[1-9]\d*)(\.\d+)?(e[-+]?\d+)?$/i.test(text)) return undefined;
+  return String(Number(text)) === text ? Number(text) : exact.rawJSON?.(text);
+}
+
+/** Like `parseExact`, but also keeps `1.0`, which the node distinguishes from `1`. Do not calculate with the result. */
+export function parseVerbatim(text: string): unknown {
+  return JSON.parse(text, (_name, value: unknown, context?: { source?: string }) => {
+    if (typeof value !== 'number') return value;
+    const kept = parseNumber(context?.source ?? '');
+    if (kept === undefined && Math.abs(value) > Number.MAX_SAFE_INTEGER) {
+      throw new Error(
+        'This browser would round a large number in this resource. Update the browser, or use umbel ctl.',
+      );
+    }
+    return kept ?? value;
+  });
+}
+
 export function isObject(value: unknown): value is Record<string, unknown> {
   return typeof value === 'object' && value !== null && !Array.isArray(value) && !exact.isRawJSON?.(value);
 }

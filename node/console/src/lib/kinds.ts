@@ -10,8 +10,13 @@ export interface Kind {
   about: string;
   /** Fields of `spec` that the list shows. */
   columns: string[];
-  /** The initial spec of a new resource. */
+  /** A valid spec, for the command that an empty list shows. */
   example: Spec;
+  /** Whether a new form contains the example, because the schema does not describe the document's structure. */
+  startsWithExample?: boolean;
+  /** The values of a new form. */
+  initial?: Spec;
+  onlyName?: string;
   /** The command that creates the first resource. Default: `umbel ctl apply`. */
   command?: string;
   /** The page that lists these resources. Default: the catalog. */
@@ -50,6 +55,7 @@ export const KINDS: Record<string, Kind> = {
     about: 'An alert rule defines the condition under which an alert fires.',
     columns: ['type', 'by', 'above', 'for', 'severity', 'disabled'],
     example: { type: 'offline', by: 'site', above: '50%', min_devices: 5, for: '60s', severity: 'critical' },
+    home: '/alerts?tab=rules',
   },
   channels: {
     label: 'Channels',
@@ -57,6 +63,7 @@ export const KINDS: Record<string, Kind> = {
     about: 'A channel sends alert notifications by webhook, Slack, Telegram, e-mail or MQTT.',
     columns: ['type', 'min_severity', 'disabled'],
     example: { type: 'webhook', url: 'http://localhost:9000/alerts' },
+    home: '/alerts?tab=channels',
   },
   silences: {
     label: 'Silences',
@@ -64,6 +71,7 @@ export const KINDS: Record<string, Kind> = {
     about: 'A silence suppresses the notifications of matching alerts for a period.',
     columns: ['rule', 'group', 'devices', 'ends_at', 'comment'],
     example: { group: 'eu-north', ends_at: '2030-01-31T12:00:00Z', comment: 'planned maintenance' },
+    home: '/alerts?tab=silences',
   },
   groups: {
     label: 'Groups',
@@ -89,6 +97,7 @@ export const KINDS: Record<string, Kind> = {
   policies: {
     label: 'Policies',
     singular: 'policy',
+    startsWithExample: true,
     about: 'A policy defines the MQTT permissions of devices and apps.',
     columns: [],
     example: {
@@ -99,6 +108,7 @@ export const KINDS: Record<string, Kind> = {
   settings: {
     label: 'Settings',
     singular: 'setting',
+    onlyName: 'events',
     about: 'The only setting is named events. It selects which AWS registry events Umbel publishes.',
     columns: [],
     example: { thing: true },
@@ -114,6 +124,7 @@ export const KINDS: Record<string, Kind> = {
   configurations: {
     label: 'Configurations',
     singular: 'configuration',
+    initial: { versions: { 'v1.0': {} } },
     about:
       'A configuration holds versioned device settings. When you create it, all devices of its type and site receive the active version immediately.',
     columns: ['type', 'site', 'active'],
@@ -123,6 +134,7 @@ export const KINDS: Record<string, Kind> = {
   rollouts: {
     label: 'Rollouts',
     singular: 'rollout',
+    startsWithExample: true,
     about: 'A rollout applies one change to many devices, in stages.',
     columns: ['description'],
     example: { draft: true, targets: { query: 'site:hq' }, action: { command: { name: 'reboot' } } },
@@ -131,6 +143,7 @@ export const KINDS: Record<string, Kind> = {
   templates: {
     label: 'Templates',
     singular: 'template',
+    startsWithExample: true,
     about: 'A provisioning template defines the ID, attributes and policies of a new device, in the AWS IoT format.',
     columns: ['enabled', 'hook', 'policies', 'description'],
     example: {
@@ -221,8 +234,8 @@ export function cell(resource: Resource, member: string): string {
 
 /** The example command that an empty list shows. */
 export function firstCommand(kinds: string): string {
-  const { singular, example, command } = kindOf(kinds);
-  const document = JSON.stringify({ kind: singular, name: kinds === 'settings' ? 'events' : 'first', spec: example });
+  const { singular, example, command, onlyName } = kindOf(kinds);
+  const document = JSON.stringify({ kind: singular, name: onlyName ?? 'first', spec: example });
   return (
     command ??
     (document.length < 220 ? `echo '${document}' | umbel ctl apply -f -` : `umbel ctl apply -f ${singular}.yaml`)

@@ -8,6 +8,9 @@ const url = $state({ pathname: '', search: '' });
 /** One reactive field per parameter, so that changing one does not reload data that depends on another. */
 const params = $state<Record<string, string>>({});
 
+/** The callbacks of open forms that have unsaved changes. */
+const guards = new Set<() => void>();
+
 function follow(): void {
   untrack(() => {
     const found = new URLSearchParams(location.search);
@@ -37,6 +40,11 @@ export const router = {
     else history.pushState(null, '', to);
     follow();
   },
+  /** Makes Back and Forward stay on the page and call `ask`. Returns the function that removes the guard. */
+  guard(ask: () => void): () => void {
+    guards.add(ask);
+    return () => guards.delete(ask);
+  },
   /** Sets query parameters. An empty value removes one. `push` adds a history entry. */
   set(changes: Record<string, string | null | undefined>, { push = false } = {}): void {
     const next = new URL(location.href);
@@ -48,7 +56,11 @@ export const router = {
   },
 };
 
-addEventListener('popstate', follow);
+addEventListener('popstate', () => {
+  if (guards.size > 0) history.pushState(null, '', router.here);
+  for (const ask of guards) ask();
+  follow();
+});
 
 addEventListener('click', (event) => {
   const anchor = event.target instanceof Element ? event.target.closest('a[href]') : null;

@@ -1,14 +1,12 @@
 <!-- @component Activates a version for all devices of a configuration at once. -->
 <script lang="ts">
-  import { api, ok } from '$lib/api';
   import { catalog, type Resource } from '$lib/catalog';
   import { load } from '$lib/load.svelte';
-  import { session } from '$lib/session.svelte';
   import { toast } from '$lib/toast.svelte';
   import { Dialog, Diff } from '$lib/ui';
   import { activeVersion, audience, type ConfigurationSpec } from '$lib/versions';
   import Reach from './Reach.svelte';
-  import { confirmation } from '../trial';
+  import { confirmation, countDevices } from '../trial';
 
   interface Props {
     resource: Resource<ConfigurationSpec>;
@@ -20,12 +18,7 @@
   let { resource, version, ondone, onclose }: Props = $props();
 
   const q = $derived(audience(resource.spec));
-  const trial = load(async (signal) => {
-    // A role with a device scope would get a count that is too low.
-    if (session.reach('devices') !== '*') return null;
-    const counted = await ok(api.GET('/api/v1/devices/count', { params: { query: { q } }, signal }));
-    return counted.missing_shards?.length ? null : counted.count;
-  });
+  const trial = load((signal) => countDevices(q, signal));
 
   async function activate() {
     await catalog.merge('configurations', resource.name, { active: version }, { revision: resource.revision });

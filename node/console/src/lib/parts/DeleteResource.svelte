@@ -1,13 +1,26 @@
 <script lang="ts">
   import { ApiError, type Dependent } from '../api';
-  import { catalog } from '../catalog';
+  import { catalog, type Spec } from '../catalog';
+  import { impactOf } from '../impact';
   import { nounOf } from '../kinds';
+  import { load } from '../load.svelte';
   import { session } from '../session.svelte';
   import { toast } from '../toast.svelte';
+  import { countDevices } from '../trial';
   import { Button, Dialog } from '../ui';
   import Dependents from './Dependents.svelte';
+  import Reach from './Reach.svelte';
 
-  let { kinds, name, small, ondone }: { kinds: string; name: string; small?: boolean; ondone: () => void } = $props();
+  interface Props {
+    kinds: string;
+    name: string;
+    /** The current spec, for counting the affected devices. */
+    spec?: Spec;
+    small?: boolean;
+    ondone: () => void;
+  }
+
+  let { kinds, name, spec, small, ondone }: Props = $props();
 
   const AFTERWARDS: Record<string, string> = {
     users: 'This also deletes the user’s tokens and ends the user’s sessions.',
@@ -21,6 +34,8 @@
   /** Set after the node has rejected the deletion. The next attempt then forces it. */
   let dependents = $state.raw<Dependent[]>([]);
   const force = $derived(dependents.length > 0);
+  const affected = $derived(isOpen && spec && impactOf(kinds, name, spec)?.query);
+  const trial = load(async (signal) => (affected ? countDevices(affected, signal) : null));
 
   async function remove() {
     try {
@@ -63,5 +78,6 @@
     >
       {#if force}<Dependents noun={nounOf(kinds)} {dependents} />{/if}
       <p>This cannot be undone. {AFTERWARDS[kinds]}</p>
+      {#if affected}<Reach {trial} atMost />{/if}
     </Dialog>{/key}
 {/if}

@@ -1,14 +1,17 @@
 <script lang="ts">
-  import { nounOf } from '../kinds';
+  import { homeOf, nounOf } from '../kinds';
   import { session } from '../session.svelte';
   import { Button } from '../ui';
-  import NewResource from './NewResource.svelte';
+  import ResourceDialog from './ResourceDialog.svelte';
 
   let { kinds }: { kinds: string } = $props();
   let isOpen = $state(false);
 </script>
 
-{#if session.may(kinds, 'write')}
+{#if kinds === 'tokens'}
+  <!-- Only that page shows the secret of a new token. -->
+  <Button small href={homeOf(kinds)}>Manage tokens</Button>
+{:else if session.may(kinds, 'write')}
   <Button small icon="plus" onclick={() => (isOpen = true)}>New {nounOf(kinds)}</Button>
 {/if}
-{#if isOpen}<NewResource {kinds} onclose={() => (isOpen = false)} />{/if}
+{#if isOpen}<ResourceDialog {kinds} onclose={() => (isOpen = false)} />{/if}

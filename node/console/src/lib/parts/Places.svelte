@@ -36,7 +36,7 @@
         </th>
         <td class="wide-only"><Bar parts={parts(devices)} /></td>
         <td class={['num', health(devices).tone === 'bad' ? 'bad toned' : 'muted']}>
-          {down(devices) > 0 ? percent(down(devices), expected(devices)) : ''}
+          {down(devices) > 0 && !missing?.length ? percent(down(devices), expected(devices)) : ''}
         </td>
         <td class={['num', { muted: down(devices) === 0 }]}>{partialCount(down(devices), missing)}</td>
         <td class="num muted">{partialCount(total(devices), missing)}</td>

@@ -1,10 +1,10 @@
-<!-- @component The number of devices that a rollout would affect, from a dry run. -->
+<!-- @component The number of devices that a change affects. With `atMost`, it is an upper bound. -->
 <script lang="ts">
   import { plural } from '../format';
   import type { Load } from '../load.svelte';
   import { Problem } from '../ui';
 
-  let { trial }: { trial: Load<number | null> } = $props();
+  let { trial, atMost }: { trial: Load<number | null>; atMost?: boolean } = $props();
 </script>
 
 <div role="status">
@@ -17,6 +17,8 @@
       The number of affected devices is unknown. Some shards did not respond, or your role cannot read all devices.
     </p>
   {:else}
-    <p class="notice info">This affects <strong>{plural(trial.value, 'device')}</strong>.</p>
+    <p class="notice info">
+      This affects {atMost && trial.value > 0 ? 'up to ' : ''}<strong>{plural(trial.value, 'device')}</strong>.
+    </p>
   {/if}
 </div>

@@ -22,7 +22,9 @@
       {const columns = $derived(kind.columns.filter((member) => items.some((one) => cell(one, member))))}
       {#if items.length + configured.length === 0}
         <Empty
-          title="No {kind.label.replace(/^[A-Z](?=[a-z])/, (first) => first.toLowerCase())} yet"
+          title="No {kinds === 'policies' ? 'custom ' : ''}{kind.label.replace(/^[A-Z](?=[a-z])/, (first) =>
+            first.toLowerCase(),
+          )} yet"
           command={firstCommand(kinds)}
         >
           {kind.about}

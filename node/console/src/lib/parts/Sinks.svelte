@@ -1,7 +1,7 @@
 <!-- @component The delivery status of all sinks. -->
 <script lang="ts">
   import { api, ok } from '../api';
-  import { count, duration } from '../format';
+  import { duration, partialCount, UNKNOWN } from '../format';
   import { firstCommand, kindOf } from '../kinds';
   import { load } from '../load.svelte';
   import { link } from '../router.svelte';
@@ -46,13 +46,17 @@
                     {#if status.state === 'failing'}<p class="muted">{status.last_error?.detail}</p>{/if}
                   </td>
                   <td class="muted wide-only">{spec.type}</td>
-                  <td class="num">{count(status.waiting)}</td>
-                  <td class="num wide-only">{duration(status.lag_seconds * 1000)}</td>
-                  <td class="num wide-only">{count(status.delivered)}</td>
-                  <td class="num wide-only">{count(status.retries)}</td>
-                  <td class={['num wide-only', { 'bad toned': status.dropped > 0 }]}>{count(status.dropped)}</td>
+                  <td class="num">{partialCount(status.waiting, status.missing_nodes)}</td>
+                  <td class="num wide-only">
+                    {status.missing_nodes.length > 0 ? UNKNOWN : duration(status.lag_seconds * 1000)}
+                  </td>
+                  <td class="num wide-only">{partialCount(status.delivered, status.missing_nodes)}</td>
+                  <td class="num wide-only">{partialCount(status.retries, status.missing_nodes)}</td>
+                  <td class={['num wide-only', { 'bad toned': status.dropped > 0 }]}>
+                    {partialCount(status.dropped, status.missing_nodes)}
+                  </td>
                   <td class={['num wide-only', { 'warn toned': status.dead_letters > 0 }]}>
-                    {count(status.dead_letters)}
+                    {partialCount(status.dead_letters, status.missing_nodes)}
                   </td>
                 {:else}
                   <td class="muted" colspan="8">Status unavailable</td>

@@ -1,7 +1,8 @@
 <!-- @component A modal form. If submitting fails, it stays open and shows the error. Show it with `{#if}`. -->
 <script lang="ts">
-  import type { Snippet } from 'svelte';
+  import { tick, type Snippet } from 'svelte';
   import { action } from '../action.svelte';
+  import { router } from '../router.svelte';
   import Button from './Button.svelte';
   import Field from './Field.svelte';
   import Problem from './Problem.svelte';
@@ -15,19 +16,30 @@
     wide?: boolean;
     /** Text that the user must type before submitting. */
     confirm?: string;
+    /** Whether closing asks first. Default: after any input in a dialog that has a submit button. */
+    changed?: boolean;
+    /** The question that closing asks. */
+    discard?: string;
     /** Resolves to `false` to stay open. */
     onsubmit?: () => unknown;
     onclose: () => void;
     children: Snippet;
   }
 
-  let { title, submit, danger, disabled, wide, confirm, onsubmit, onclose, children }: Props = $props();
+  let { title, submit, danger, disabled, wide, confirm, changed, discard, onsubmit, onclose, children }: Props =
+    $props();
   const id = $props.id();
   let typed = $state('');
+  let hasInput = $state(false);
+  let isAsking = $state(false);
+  let lastFocused: Element | null = null;
+  const isChanged = $derived(changed ?? (hasInput && submit !== undefined));
   const isReady = $derived(!disabled && (confirm === undefined || typed.trim() === confirm));
   const work = action(async () => {
     if ((await onsubmit?.()) !== false) onclose();
   });
+
+  $effect(() => (isChanged ? router.guard(leave) : undefined));
 
   function open(dialog: HTMLDialogElement) {
     const before = document.activeElement;
@@ -38,29 +50,56 @@
     };
   }
 
+  function leave() {
+    if (!isChanged) onclose();
+    else if (!isAsking) [isAsking, lastFocused] = [true, document.activeElement];
+  }
+
+  async function stay() {
+    isAsking = false;
+    await tick();
+    if (lastFocused instanceof HTMLElement) lastFocused.focus();
+  }
+
+  function cancel(event: Event) {
+    // A file input also fires `cancel`.
+    if (event.target !== event.currentTarget) return;
+    event.preventDefault();
+    leave();
+  }
+
+  /** Browsers close a dialog on the second Escape, even if the page prevents it. */
+  function reopen({ currentTarget: dialog }: { currentTarget: HTMLDialogElement }) {
+    if (dialog.isConnected && !dialog.open) dialog.showModal();
+  }
+
   function send(event: SubmitEvent) {
     event.preventDefault();
     if (isReady) void work.run();
   }
 </script>
 
-<dialog
-  {@attach open}
-  class={{ wide }}
-  aria-labelledby={id}
-  oncancel={(event) => event.target === event.currentTarget && onclose()}
->
-  <form class="stack" onsubmit={send}>
+<svelte:window onbeforeunload={(event) => isChanged && event.preventDefault()} />
+
+<dialog {@attach open} class={{ wide }} aria-labelledby={id} oncancel={cancel} onclose={reopen}>
+  <form class="stack" onsubmit={send} oninput={() => ([hasInput, isAsking] = [true, false])}>
     <h2 {id}>{title}</h2>
     {@render children()}
     {#if confirm !== undefined}
       <Field label="Type {confirm} to confirm">
-        <input bind:value={typed} autocomplete="off" spellcheck="false" />
+        <input bind:value={typed} oninput={(event) => event.stopPropagation()} autocomplete="off" spellcheck="false" />
       </Field>
     {/if}
     <Problem error={work.error} />
-    <div class="row buttons">
-      <Button onclick={onclose}>{submit ? 'Cancel' : 'Close'}</Button>
+    {#if isAsking}
+      <div class="notice warn row question" role="alert" {@attach (row) => row.querySelector('button')?.focus()}>
+        <p>{discard ?? 'Discard your changes?'}</p>
+        <Button onclick={stay}>Keep editing</Button>
+        <Button variant="danger" onclick={onclose}>Discard</Button>
+      </div>
+    {/if}
+    <div class="row buttons" hidden={isAsking}>
+      <Button onclick={leave}>{submit ? 'Cancel' : 'Close'}</Button>
       {#if submit}
         <Button type="submit" variant={danger ? 'danger' : 'primary'} pending={work.pending} disabled={!isReady}>
           {submit}
@@ -101,5 +140,18 @@
 
   .buttons {
     justify-content: end;
+  }
+
+  .buttons[hidden] {
+    display: none;
+  }
+
+  .question {
+    position: sticky;
+    bottom: 0;
+  }
+
+  .question p {
+    flex: auto;
   }
 </style>

@@ -1,4 +1,4 @@
-<!-- @component A JSON editor with highlighting and linting. A textarea is shown until the editor has loaded. -->
+<!-- @component Edits a JSON value as JSON or YAML text. A textarea is shown until the editor has loaded. -->
 <script lang="ts">
   import { onMount, untrack } from 'svelte';
   import type { Editor } from './codemirror';
@@ -6,11 +6,12 @@
   interface Props {
     value: string;
     label: string;
+    language?: 'json' | 'yaml';
     readonly?: boolean;
     rows?: number;
   }
 
-  let { value = $bindable(), label, readonly = false, rows = 10 }: Props = $props();
+  let { value = $bindable(), label, language = 'json', readonly = false, rows = 10 }: Props = $props();
   let host: HTMLElement;
   let field = $state<HTMLTextAreaElement>();
   let editor = $state.raw<Editor>();
@@ -21,7 +22,7 @@
       ({ mount }) => {
         // Do not replace the textarea while the user is typing in it.
         if (isGone || document.activeElement === field) return;
-        editor = mount(host, { text: value, label, onchange: (text) => (value = text) });
+        editor = mount(host, { text: value, label, language, onchange: (text) => (value = text) });
       },
       // Keep the textarea.
       () => undefined,

@@ -1,6 +1,7 @@
 /** CodeMirror for `JsonEditor`, in its own chunk. Tab keeps its default behavior, so the editor is no keyboard trap. */
 import { defaultKeymap, history, historyKeymap } from '@codemirror/commands';
 import { json, jsonParseLinter } from '@codemirror/lang-json';
+import { yaml } from '@codemirror/lang-yaml';
 import { HighlightStyle, indentOnInput, syntaxHighlighting } from '@codemirror/language';
 import { linter } from '@codemirror/lint';
 import { Compartment, EditorState } from '@codemirror/state';
@@ -14,6 +15,8 @@ export interface Editor {
 
 const COLOURS = HighlightStyle.define([
   { tag: tags.string, color: 'var(--ok)' },
+  { tag: tags.definition(tags.propertyName), color: 'var(--info)' },
+  { tag: tags.comment, color: 'var(--muted)' },
   { tag: tags.number, color: 'var(--info)' },
   { tag: [tags.bool, tags.null], color: 'var(--warn)' },
 ]);
@@ -29,7 +32,7 @@ const THEME = EditorView.theme({
 
 export function mount(
   host: HTMLElement,
-  given: { text: string; label: string; onchange: (text: string) => void },
+  given: { text: string; label: string; language: 'json' | 'yaml'; onchange: (text: string) => void },
 ): Editor {
   // The content security policy blocks `<style>` elements. In a shadow root, CodeMirror uses adopted style sheets.
   const root = host.attachShadow({ mode: 'open', delegatesFocus: true });
@@ -44,8 +47,9 @@ export function mount(
       lineNumbers(),
       history(),
       indentOnInput(),
-      json(),
-      linter((view) => (view.state.doc.length > 0 ? mistakes(view) : [])),
+      given.language === 'yaml'
+        ? yaml()
+        : [json(), linter((view) => (view.state.doc.length > 0 ? mistakes(view) : []))],
       syntaxHighlighting(COLOURS),
       keymap.of([...defaultKeymap, ...historyKeymap]),
       THEME,

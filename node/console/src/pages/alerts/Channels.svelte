@@ -1,7 +1,8 @@
 <script lang="ts">
   import { request } from '$lib/api';
   import { load } from '$lib/load.svelte';
-  import { Button, Card, Empty, Loaded } from '$lib/ui';
+  import NewButton from '$lib/parts/NewButton.svelte';
+  import { Card, Empty, Loaded } from '$lib/ui';
   import Channel from './Channel.svelte';
 
   const EXAMPLE = `echo '{"kind": "channel", "name": "ops", "spec": {"type": "mqtt", "topic": "alerts"}}' | umbel ctl apply -f -`;
@@ -16,7 +17,7 @@
 </script>
 
 <Card title="Channels" flush>
-  {#snippet actions()}<Button small href="/catalog/channels">Manage</Button>{/snippet}
+  {#snippet actions()}<NewButton kinds="channels" />{/snippet}
   <Loaded of={channels}>
     {#snippet children({ items })}
       {#if items.length === 0}

@@ -28,8 +28,8 @@
     {#snippet children({ items })}
       {#if items.length === 0}
         <Empty title="No notifications sent">
-          Notifications go to <a href="/catalog/channels"><u>channels</u></a>: a webhook, Slack, Telegram, e-mail or an
-          MQTT topic.
+          Notifications go to <a href="/alerts?tab=channels"><u>channels</u></a>: a webhook, Slack, Telegram, e-mail or
+          an MQTT topic.
         </Empty>
       {:else}
         <table class="table">

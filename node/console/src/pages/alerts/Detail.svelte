@@ -4,6 +4,7 @@
   import { api, ok, optional, request } from '$lib/api';
   import { capital, count } from '$lib/format';
   import { load } from '$lib/load.svelte';
+  import Description from '$lib/parts/Description.svelte';
   import { reasonText } from '$lib/presence';
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
@@ -89,9 +90,11 @@
   <Loaded of={alert}>
     {#snippet children(one)}
       <section class="notice stack tight {stateTone(one.state)}" aria-label="Cause">
-        <p class="headline"><strong><bdi>{one.summary}</bdi></strong></p>
+        <p class="headline"><strong><bdi><Description text={one.summary} /></bdi></strong></p>
         {#if side(one)}<p>
-            <strong>{side(one)}</strong>: {one.cause_detail}.{#if one.cause === 'ours' && session.may('cluster')}
+            <strong>{side(one)}</strong>: <Description
+              text={one.cause_detail ?? ''}
+            />.{#if one.cause === 'ours' && session.may('cluster')}
               <a href="/cluster">Check the nodes.</a>{/if}
           </p>{/if}
         {#if one.incomplete}<p>Some shards did not respond, so more devices may be affected.</p>{/if}
@@ -107,7 +110,9 @@
           <Card title="Devices" flush>
             {#snippet actions()}
               <Button small icon="map" href="/map?q={encodeURIComponent(q)}">Map</Button>
-              <Button small href={link.devices(q)}>All {count(one.count ?? 0)}</Button>
+              <Button small href={link.devices(q)}>
+                All {one.count == null || one.incomplete ? 'devices' : count(one.count)}
+              </Button>
             {/snippet}
             <Problem error={devices.error} />
             <table class="table">
@@ -155,7 +160,7 @@
                       {#if step.by}by <bdi>{step.by}</bdi>{/if}
                     </span><span class="muted"><Time at={step.at} /></span>
                   </div>
-                  {#if step.detail}<p class="muted"><bdi>{step.detail}</bdi></p>{/if}
+                  {#if step.detail}<p class="muted"><bdi><Description text={step.detail} /></bdi></p>{/if}
                 </li>
               {/each}
             </ol>

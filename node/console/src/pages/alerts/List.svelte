@@ -2,6 +2,7 @@
   import { request, type Schemas } from '$lib/api';
   import { capital } from '$lib/format';
   import { load } from '$lib/load.svelte';
+  import Description from '$lib/parts/Description.svelte';
   import Pager from '$lib/parts/Pager.svelte';
   import { link, router } from '$lib/router.svelte';
   import { Card, Empty, Loaded, Status, Time } from '$lib/ui';
@@ -36,11 +37,11 @@
             <li>
               <Status tone={stateTone(alert.state)} label={alert.state} />
               <div class="what">
-                <a href={link.alert(String(alert.id))}><bdi>{alert.summary}</bdi></a>
+                <a href={link.alert(String(alert.id))}><bdi><Description text={alert.summary} /></bdi></a>
                 <div class="row muted">
                   <span class="chip {severityTone(alert)}">{alert.severity}</span>
                   {#if side(alert)}<span class="chip">{side(alert)}</span>{/if}
-                  <span>{alert.cause_detail ? capital(alert.cause_detail) : alert.rule}</span>
+                  <span><Description text={alert.cause_detail ? capital(alert.cause_detail) : alert.rule} /></span>
                 </div>
               </div>
               <span class="muted nowrap when"><Time at={alert.resolved_at ?? alert.since} /></span>

@@ -2,6 +2,7 @@
   import { request } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
   import { load } from '$lib/load.svelte';
+  import NewButton from '$lib/parts/NewButton.svelte';
   import { link } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Card, Dialog, Empty, Loaded, Time } from '$lib/ui';
@@ -26,11 +27,10 @@
 </script>
 
 <Loaded of={silences}>
-  <Card flush>
+  <Card flush title="Silences">
+    {#snippet actions()}<NewButton kinds="silences" />{/snippet}
     {#if current.length === 0}
-      <Empty title="No silences">
-        Silence an alert on its page, or <a href="/catalog/silences"><u>schedule a silence</u></a> for planned maintenance.
-      </Empty>
+      <Empty title="No silences">Silence an alert on its page, or create a silence for planned maintenance.</Empty>
     {:else}
       <table class="table">
         <thead>

@@ -4,6 +4,7 @@
   import Sinks from '$lib/parts/Sinks.svelte';
   import TabbedPage from '$lib/parts/TabbedPage.svelte';
   import { session } from '$lib/session.svelte';
+  import BuiltInPolicies from './BuiltInPolicies.svelte';
   import Streams from './Streams.svelte';
 
   let { kinds }: { kinds?: string } = $props();
@@ -21,5 +22,6 @@
     <!-- Stream counters cover all devices, so a role with a device scope cannot read them. -->
     {#if part === 'streams' && session.reach('streams') === '*'}<Streams />{:else if part === 'sinks'}<Sinks
       />{:else}<ResourceTable kinds={part} />{/if}
+    {#if part === 'policies'}<BuiltInPolicies />{/if}
   {/snippet}
 </TabbedPage>

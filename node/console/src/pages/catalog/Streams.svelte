@@ -1,7 +1,7 @@
 <!-- @component The counters of each stream, and the last message that it could not decode. -->
 <script lang="ts">
   import { api, ok } from '$lib/api';
-  import { count } from '$lib/format';
+  import { partialCount } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Missing from '$lib/parts/Missing.svelte';
   import NewButton from '$lib/parts/NewButton.svelte';
@@ -16,7 +16,7 @@
 <Card flush title="Streams">
   {#snippet actions()}<NewButton kinds="streams" />{/snippet}
   <Loaded of={streams}>
-    {#snippet children({ items })}
+    {#snippet children({ items, missing_nodes })}
       <table class="table">
         <thead>
           <tr>
@@ -40,8 +40,10 @@
                 {:else}<a class="truncate" href={link.resource('streams', stream.name)}>{stream.name}</a>{/if}
               </th>
               <td class="muted wide-only"><Time at={stream.last_message_at} /></td>
-              <td class="num wide-only">{count(stream.messages)}</td>
-              <td class={['num', { 'warn toned': stream.failures > 0 }]}>{count(stream.failures)}</td>
+              <td class="num wide-only">{partialCount(stream.messages, missing_nodes)}</td>
+              <td class={['num', { 'warn toned': stream.failures > 0 }]}>
+                {partialCount(stream.failures, missing_nodes)}
+              </td>
               <td>
                 {#if stream.last_failure}
                   {const { at, reason, topic, payload } = $derived(stream.last_failure)}

@@ -1,10 +1,9 @@
 <script lang="ts">
   import { untrack } from 'svelte';
   import { catalog, type Resource } from '$lib/catalog';
-  import { parseObject, pretty } from '$lib/json';
+  import DocumentEditor from '$lib/forms/DocumentEditor.svelte';
   import { toast } from '$lib/toast.svelte';
   import { Dialog, Field } from '$lib/ui';
-  import JsonEditor from '$lib/ui/JsonEditor.svelte';
   import { activeVersion, nextVersion, versions, type ConfigurationSpec } from '$lib/versions';
 
   let {
@@ -15,10 +14,12 @@
 
   const { name, spec, revision } = untrack(() => resource);
   let version = $state(nextVersion(spec));
-  let text = $state(pretty(spec.versions[versions(spec)[0] ?? '']));
+  const latest = spec.versions[versions(spec)[0] ?? ''] ?? {};
+  let content = $state.raw<object>(latest);
+  let error = $state.raw<Error>();
 
   async function add() {
-    const all = { ...spec.versions, [version.trim()]: parseObject(text, 'the version') };
+    const all = { ...spec.versions, [version.trim()]: content };
     // Without `active`, all devices would receive the new version immediately.
     await catalog.replace(
       'configurations',
@@ -31,12 +32,20 @@
   }
 </script>
 
-<Dialog wide title="New version of {name}" submit="Add version" onsubmit={add} {onclose}>
+<Dialog
+  wide
+  title="New version of {name}"
+  submit="Add version"
+  disabled={Boolean(error)}
+  changed={content !== latest || version !== nextVersion(spec) || Boolean(error)}
+  onsubmit={add}
+  {onclose}
+>
   <Field
     label="Version"
     hint="Devices receive the version only when you roll it out or activate it. You cannot edit a version later."
   >
     <input bind:value={version} required spellcheck="false" autocapitalize="off" />
   </Field>
-  <JsonEditor bind:value={text} label="Content" rows={12} />
+  <DocumentEditor label="Content" bind:value={content} bind:error />
 </Dialog>

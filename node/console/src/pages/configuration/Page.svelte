@@ -14,7 +14,7 @@
 
   let { name }: { name: string } = $props();
 
-  const resource = load((signal) => catalog.get<ConfigurationSpec>('configurations', name, signal), {
+  const resource = load((signal) => catalog.source<ConfigurationSpec>('configurations', name, signal), {
     on: ['catalog'],
   });
   const spec = $derived(resource.value?.spec);
@@ -49,7 +49,7 @@
 <Page title={name} crumbs={[['Configurations', '/configurations']]}>
   {#snippet actions()}
     {#if spec}
-      <Button href={link.resource('configurations', name)}>{mayWrite ? 'Edit' : 'Source'}</Button>
+      <Button href="{link.resource('configurations', name)}?edit=1">{mayWrite ? 'Edit' : 'Source'}</Button>
       {#if mayWrite}<Button variant="primary" icon="plus" onclick={() => (isNew = true)}>New version</Button>{/if}
     {/if}
   {/snippet}

@@ -4,7 +4,7 @@
   import { count } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Figures from '$lib/parts/Figures.svelte';
-  import NewResource from '$lib/parts/NewResource.svelte';
+  import ResourceDialog from '$lib/parts/ResourceDialog.svelte';
   import Pager from '$lib/parts/Pager.svelte';
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
@@ -96,4 +96,4 @@
   {/if}
 </Page>
 
-{#if isNew}<NewResource kinds="configurations" onclose={() => (isNew = false)} />{/if}
+{#if isNew}<ResourceDialog kinds="configurations" onclose={() => (isNew = false)} />{/if}

@@ -1,15 +1,17 @@
 <script lang="ts">
   import { optional } from '$lib/api';
-  import { author, catalog } from '$lib/catalog';
+  import { author, catalog, type Spec } from '$lib/catalog';
   import { differences } from '$lib/diff';
-  import { pretty } from '$lib/json';
+  import AlertPreview from '$lib/forms/AlertPreview.svelte';
+  import YamlView from '$lib/forms/YamlView.svelte';
   import { homeOf, isKind, kindOf, pageOf } from '$lib/kinds';
   import { load } from '$lib/load.svelte';
   import DeleteResource from '$lib/parts/DeleteResource.svelte';
+  import ResourceDialog from '$lib/parts/ResourceDialog.svelte';
   import { router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Card, Diff, Loaded, Page, Time } from '$lib/ui';
-  import Editor from './Editor.svelte';
+  import RuleState from './RuleState.svelte';
   import SinkState from './SinkState.svelte';
   import Trial from './Trial.svelte';
 
@@ -19,7 +21,7 @@
     async (signal) => {
       if (!isKind(kinds)) throw new Error(`"${kinds}" is not a resource kind. Check the URL.`);
       const [resource, revisions] = await Promise.all([
-        catalog.get(kinds, name, signal),
+        catalog.source(kinds, name, signal),
         optional(catalog.revisions(kinds, name, signal)),
       ]);
       // Hide revisions that leave the spec unchanged, such as a rollout's progress.
@@ -32,14 +34,26 @@
     { on: ['catalog'] },
   );
   const mayWrite = $derived(session.may(kinds, 'write'));
-  let editor = $state<ReturnType<typeof Editor>>();
+  /** The earlier revision that the form starts from. */
+  let restored = $state.raw<Spec>();
+
+  function edit(from?: Spec) {
+    restored = from;
+    router.set({ edit: '1' });
+  }
 </script>
 
 <Page title={name} crumbs={isKind(kinds) ? [[kindOf(kinds).label, homeOf(kinds)]] : []}>
   {#snippet actions()}
     {#if found.value}
       {#if !pageOf(kinds, name).startsWith('/catalog')}<Button href={pageOf(kinds, name)}>Open details</Button>{/if}
-      {#if found.value.resource.revision}<DeleteResource {kinds} {name} ondone={() => router.go(homeOf(kinds))} />{/if}
+      {#if found.value.resource.revision}<DeleteResource
+          {kinds}
+          {name}
+          spec={found.value.resource.spec}
+          ondone={() => router.go(homeOf(kinds))}
+        />{/if}
+      {#if mayWrite}<Button variant="primary" icon="edit" onclick={() => edit()}>Edit</Button>{/if}
     {/if}
   {/snippet}
   <Loaded of={found}>
@@ -50,10 +64,16 @@
         </p>
       {/if}
       <div class="grid">
-        <Editor bind:this={editor} {kinds} {resource} onchange={found.reload} />
+        <Card title="Spec"><YamlView value={resource.spec} /></Card>
         <div class="stack">
+          {#if kinds === 'alert-rules'}
+            {#if session.may('alerts')}<RuleState {name} />{/if}
+            {#if session.reach(kinds, 'write') === '*'}<Card title="Current matches">
+                <AlertPreview spec={resource.spec} />
+              </Card>{/if}
+          {/if}
           {#if kinds === 'sinks'}<SinkState {name} />{/if}
-          {#if kinds === 'streams' || kinds === 'profiles' || kinds === 'templates' || (kinds === 'channels' && mayWrite)}<Trial
+          {#if kinds === 'streams' || kinds === 'profiles' || kinds === 'templates' || ((kinds === 'channels' || kinds === 'sinks') && mayWrite)}<Trial
               {kinds}
               {name}
             />{/if}
@@ -65,8 +85,8 @@
                     <span class="grow">
                       <Time at={changed_at} /> by {author(changed_by)} <span class="muted">revision {revision}</span>
                     </span>
-                    {#if at > 0 && mayWrite}<Button small variant="quiet" onclick={() => editor?.edit(pretty(spec))}>
-                        Load into editor
+                    {#if at > 0 && mayWrite}<Button small variant="quiet" onclick={() => edit(spec)}>
+                        Restore…
                       </Button>{/if}
                   </div>
                   {#if before}<Diff {before} after={spec} />{/if}
@@ -81,3 +101,13 @@
     {/snippet}
   </Loaded>
 </Page>
+
+{#if found.value && mayWrite && router.param('edit')}
+  <ResourceDialog
+    {kinds}
+    resource={found.value.resource}
+    from={restored}
+    onsaved={found.reload}
+    onclose={() => router.set({ edit: null })}
+  />
+{/if}

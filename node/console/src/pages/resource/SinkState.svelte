@@ -2,8 +2,9 @@
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { api, ok } from '$lib/api';
-  import { bytes, count, duration, plural } from '$lib/format';
+  import { bytes, duration, partialCount, UNKNOWN, plural } from '$lib/format';
   import { load } from '$lib/load.svelte';
+  import Missing from '$lib/parts/Missing.svelte';
   import { session } from '$lib/session.svelte';
   import { SINK_TONES } from '$lib/sinks';
   import { toast } from '$lib/toast.svelte';
@@ -26,7 +27,8 @@
 
   const retry = action(async () => {
     const done = await ok(api.POST('/api/v1/sinks/{name}/dead-letters/retry', { params: { path } }));
-    toast(`${plural(done.count, 'message')} queued for retry`);
+    const missing = done.missing_nodes.length > 0 ? `. No response from node ${done.missing_nodes.join(', ')}` : '';
+    toast(`${plural(done.count, 'message')} queued for retry${missing}`);
     sink.reload();
   });
 
@@ -44,13 +46,17 @@
           <dt>State</dt>
           <dd><Status tone={SINK_TONES[status.state] ?? 'idle'} label={status.state} /></dd>
           <dt>Queued</dt>
-          <dd>{count(status.waiting)}, {bytes(status.waiting_bytes)} of {bytes(status.spool_bytes_max)}</dd>
+          <dd>
+            {partialCount(status.waiting, status.missing_nodes)}{#if status.missing_nodes.length === 0}, {bytes(
+                status.waiting_bytes,
+              )} of {bytes(status.spool_bytes_max)}{/if}
+          </dd>
           <dt>Lag</dt>
-          <dd>{duration(status.lag_seconds * 1000)}</dd>
+          <dd>{status.missing_nodes.length > 0 ? UNKNOWN : duration(status.lag_seconds * 1000)}</dd>
           <dt>Delivered</dt>
-          <dd>{count(status.delivered)}</dd>
+          <dd>{partialCount(status.delivered, status.missing_nodes)}</dd>
           <dt>Dropped</dt>
-          <dd>{count(status.dropped)}</dd>
+          <dd>{partialCount(status.dropped, status.missing_nodes)}</dd>
           {#if status.last_error}
             <dt>Last error</dt>
             <dd>
@@ -59,6 +65,7 @@
             </dd>
           {/if}
         </dl>
+        <Missing nodes={status.missing_nodes} />
       {:else}<p class="muted">Status unavailable.</p>{/if}
     {/snippet}
   </Loaded>
@@ -76,6 +83,7 @@
     {/snippet}
     <div class="stack tight">
       <Problem error={retry.error ?? letters.error} />
+      <Missing nodes={letters.value?.missing_nodes} />
       {#each letters.value?.items ?? [] as letter, at (at)}
         <details>
           <summary>{letter.reason} <span class="muted"><Time at={letter.at} /></span></summary>

@@ -1,21 +1,23 @@
 <!--
 @component
-Tests a stream, profile, template or channel, and shows the result. Only a channel test sends anything.
+Tests a stream, profile, template, channel or sink. Only the tests of channels and sinks contact another server.
 -->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
-  import { api, ok } from '$lib/api';
+  import { api, ok, type Schemas } from '$lib/api';
   import { parseObject, pretty } from '$lib/json';
+  import Description from '$lib/parts/Description.svelte';
   import { Button, Card, Field, Problem } from '$lib/ui';
 
-  let { kinds, name }: { kinds: 'streams' | 'profiles' | 'templates' | 'channels'; name: string } = $props();
+  let { kinds, name }: { kinds: 'streams' | 'profiles' | 'templates' | 'channels' | 'sinks'; name: string } = $props();
 
   let topic = $state('');
   let text = $state('');
   let answer = $state.raw<{ error?: string | null; allowed?: boolean }>();
+  let sink = $state.raw<Schemas['SinkTest']>();
 
   const trial = action(async () => {
-    answer = undefined;
+    [answer, sink] = [undefined, undefined];
     const params = { path: { name } };
     if (kinds === 'streams') {
       answer = await ok(
@@ -28,6 +30,8 @@ Tests a stream, profile, template or channel, and shows the result. Only a chann
     } else if (kinds === 'templates') {
       const parameters = parseObject(text || '{}', 'the parameters') as Record<string, string>;
       answer = await ok(api.POST('/api/v1/templates/{name}/test', { params, body: { parameters } }));
+    } else if (kinds === 'sinks') {
+      sink = await ok(api.POST('/api/v1/sinks/{name}/test', { params }));
     } else {
       answer = await ok(api.POST('/api/v1/channels/{name}/test', { params }));
     }
@@ -53,11 +57,16 @@ Tests a stream, profile, template or channel, and shows the result. Only a chann
     {/if}
     <div class="row">
       <Button type="submit" pending={trial.pending}>{kinds === 'channels' ? 'Send a test message' : 'Run test'}</Button>
-      {#if kinds !== 'channels'}<span class="muted">The test uses the saved spec and changes nothing.</span>{/if}
+      {#if kinds === 'sinks'}<span class="muted">The test connects to the destination.</span>
+      {:else if kinds !== 'channels'}<span class="muted">The test uses the saved spec and changes nothing.</span>{/if}
     </div>
     <Problem error={trial.error} />
     <div role="status">
-      {#if answer && kinds === 'channels'}
+      {#if sink}
+        <p class={['notice', sink.ok ? 'ok' : 'bad']}>
+          The test {sink.ok ? 'passed' : 'failed'} on node {sink.node}: <Description text={sink.detail} />
+        </p>
+      {:else if answer && kinds === 'channels'}
         <p class={['notice', answer.error ? 'bad' : 'ok']}>
           {answer.error ? `Not delivered: ${answer.error}` : 'Delivered.'}
         </p>

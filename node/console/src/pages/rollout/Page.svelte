@@ -46,6 +46,7 @@
   {#snippet actions()}
     {#if rollout.value && session.may('rollouts', 'write')}<Steering
         status={rollout.value.status}
+        spec={rollout.value.spec}
         onchange={rollout.reload}
       />{/if}
   {/snippet}
@@ -87,7 +88,7 @@
         <div class="stack">
           <Card title="Plan">
             {#snippet actions()}
-              <Button small href={link.resource('rollouts', name)}>
+              <Button small href="{link.resource('rollouts', name)}?edit=1">
                 {session.may('rollouts', 'write') ? 'Edit' : 'Source'}
               </Button>
             {/snippet}

@@ -1,11 +1,16 @@
 <!-- @component The actions that are available in a rollout's current state. -->
 <script lang="ts">
+  import { untrack } from 'svelte';
   import { action } from '$lib/action.svelte';
   import { api, ok } from '$lib/api';
-  import { sum, type RolloutStatus } from '$lib/rollouts';
+  import { catalog } from '$lib/catalog';
+  import { load } from '$lib/load.svelte';
+  import Reach from '$lib/parts/Reach.svelte';
+  import { rolloutName, sum, type RolloutStatus } from '$lib/rollouts';
+  import { confirmation } from '$lib/trial';
   import { Button, Dialog, Field, Problem } from '$lib/ui';
 
-  let { status, onchange }: { status: RolloutStatus; onchange: () => void } = $props();
+  let { status, spec, onchange }: { status: RolloutStatus; spec: object; onchange: () => void } = $props();
 
   type Order = 'start' | 'pause' | 'resume' | 'advance' | 'abort' | 'rollback' | 'skip';
 
@@ -34,6 +39,19 @@
   const isReversible = $derived(['configuration', 'shadow', 'edit'].includes(status.action));
   const isWaiting = $derived(sum(status.counts ?? {}, ['queued', 'sent']) > 0);
   const isForMany = $derived(!status.counts || sum(status.counts) > 1);
+
+  async function affected(order: Order, signal: AbortSignal): Promise<number | null> {
+    if (order !== 'start')
+      return status.counts ? sum(status.counts, order === 'skip' ? ['queued', 'sent'] : undefined) : null;
+    // A draft has no executions yet, so a dry run of a copy counts its targets.
+    const copy = catalog.create('rollouts', rolloutName('count', Date.now()), spec, { dryRun: true, signal });
+    return (await copy.catch(() => undefined))?.device_count ?? null;
+  }
+
+  const trial = load(async (signal) => {
+    const order = asked;
+    return order ? untrack(() => affected(order, signal)) : null;
+  });
 
   async function send(chosen: Order) {
     const order = chosen === 'skip' ? 'resume' : chosen;
@@ -78,11 +96,17 @@
     title="{ASKED[order][0]} {status.name}"
     submit={ASKED[order][0]}
     danger={isFinal}
-    confirm={isFinal && isForMany ? ASKED[order][0].toLowerCase() : undefined}
+    confirm={isFinal && isForMany
+      ? ASKED[order][0].toLowerCase()
+      : order === 'start'
+        ? confirmation(trial.value)
+        : undefined}
+    disabled={trial.loading}
     onsubmit={() => send(order)}
     onclose={() => (asked = undefined)}
   >
     <p>{ASKED[order][1]}</p>
+    <Reach {trial} atMost={order !== 'start'} />
     <Field label="Reason" hint="Optional. Shown in the rollout's history.">
       <input bind:value={reason} maxlength="256" />
     </Field>

@@ -5,7 +5,7 @@ The form for a typical rollout. For schedules, rates and other gates, users save
 <script lang="ts">
   import { catalog } from '$lib/catalog';
   import { clock } from '$lib/clock.svelte';
-  import { parseObject } from '$lib/json';
+  import DocumentEditor from '$lib/forms/DocumentEditor.svelte';
   import { load } from '$lib/load.svelte';
   import Reach from '$lib/parts/Reach.svelte';
   import { rolloutName } from '$lib/rollouts';
@@ -13,7 +13,6 @@ The form for a typical rollout. For schedules, rates and other gates, users save
   import { session } from '$lib/session.svelte';
   import { confirmation, dryRun } from '$lib/trial';
   import { Dialog, Field, QueryBar } from '$lib/ui';
-  import JsonEditor from '$lib/ui/JsonEditor.svelte';
   import { versions, type ConfigurationSpec } from '$lib/versions';
   import StageForm, { toStages, type StageRow } from './StageForm.svelte';
 
@@ -36,7 +35,8 @@ The form for a typical rollout. For schedules, rates and other gates, users save
   let configuration = $state(router.param('configuration'));
   let version = $state(router.param('version'));
   let command = $state('');
-  let json = $state('{}');
+  let content = $state.raw<object>({});
+  let contentError = $state.raw<Error>();
   let timeout = $state('10m');
   let expires = $state('24h');
   let called = $state('');
@@ -58,9 +58,9 @@ The form for a typical rollout. For schedules, rates and other gates, users save
       case 'command':
         return command.trim() ? { name: command.trim() } : undefined;
       case 'shadow':
-        return { desired: parseObject(json, 'the desired state') };
+        return contentError ? undefined : { desired: content };
       case 'job':
-        return { document: parseObject(json, 'the job document') };
+        return contentError ? undefined : { document: content };
       case 'renew_certificate':
         return {};
     }
@@ -122,7 +122,11 @@ The form for a typical rollout. For schedules, rates and other gates, users save
     {/if}
   </div>
   {#if what === 'shadow' || what === 'job'}
-    <JsonEditor bind:value={json} label={what === 'job' ? 'Job document' : 'Desired state'} rows={4} />
+    <DocumentEditor
+      bind:value={content}
+      bind:error={contentError}
+      label={what === 'job' ? 'Job document' : 'Desired state'}
+    />
   {/if}
   <Field label="Targets" hint="Leave empty to target all devices.">
     <QueryBar eager label="Targets" value={query} onsubmit={(typed) => (query = typed)} />

@@ -28,7 +28,7 @@
     <Loaded of={rollouts}>
       {#snippet children({ items, count: all })}
         {#if items.length === 0}
-          <Empty title="No rollouts yet" command="umbel ctl command -q 'id:sim-000*' reboot">
+          <Empty title="No rollouts yet" command="umbel ctl apply -f rollout.yaml --dry-run">
             A rollout applies one change to many devices in stages. It starts with a few devices, and continues if they
             succeed.
           </Empty>

@@ -6,7 +6,7 @@
   import { capital, count, plural, UNKNOWN } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Missing from '$lib/parts/Missing.svelte';
-  import NewResource from '$lib/parts/NewResource.svelte';
+  import ResourceDialog from '$lib/parts/ResourceDialog.svelte';
   import Reasons from '$lib/parts/Reasons.svelte';
   import StateFigures from '$lib/parts/StateFigures.svelte';
   import Trend from '$lib/parts/Trend.svelte';
@@ -43,7 +43,8 @@
         never: of('never'),
         maintenance: resting.count,
       };
-      return { counts, reasons: reasons.items, gone: gone.items, cause, missing: states.missing_shards };
+      const missing = [...new Set([states, resting, reasons].flatMap((one) => one.missing_shards ?? []))];
+      return { counts, reasons: reasons.items, gone: gone.items, cause, missing };
     },
     { on: ['presence'], every: 15, pace: 5 },
   );
@@ -142,12 +143,12 @@
         {/if}
 
         <div class="stack">
-          {#if total(counts) > 0}<Trend query={here} offline={counts.offline} />{/if}
+          {#if total(counts) > 0 && !missing.length}<Trend query={here} offline={counts.offline} />{/if}
           {#if site.value}
             <Card title="About">
               {#snippet actions()}
                 {#if session.may('sites', 'write')}
-                  {#if spec}<Button small icon="edit" href={link.resource('sites', name)}>Edit</Button>
+                  {#if spec}<Button small icon="edit" href="{link.resource('sites', name)}?edit=1">Edit</Button>
                   {:else}<Button small icon="plus" onclick={() => (isNew = true)}>Add details</Button>{/if}
                 {/if}
               {/snippet}
@@ -202,4 +203,4 @@
   </Loaded>
 </Page>
 
-{#if isNew}<NewResource kinds="sites" called={name} onclose={() => (isNew = false)} />{/if}
+{#if isNew}<ResourceDialog kinds="sites" called={name} onclose={() => (isNew = false)} />{/if}

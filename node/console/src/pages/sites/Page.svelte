@@ -4,7 +4,7 @@
   import { count } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Missing from '$lib/parts/Missing.svelte';
-  import NewResource from '$lib/parts/NewResource.svelte';
+  import ResourceDialog from '$lib/parts/ResourceDialog.svelte';
   import Places from '$lib/parts/Places.svelte';
   import { term } from '$lib/query';
   import { link, router } from '$lib/router.svelte';
@@ -96,4 +96,4 @@
   </Card>
 </Page>
 
-{#if isNew}<NewResource kinds="sites" onclose={() => (isNew = false)} />{/if}
+{#if isNew}<ResourceDialog kinds="sites" onclose={() => (isNew = false)} />{/if}

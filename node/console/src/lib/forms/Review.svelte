@@ -1,0 +1,50 @@
+<!-- @component The last step before a save: the differences, and the number of devices that they reach. -->
+<script lang="ts">
+  import type { Resource, Spec } from '../catalog';
+  import type { Impact } from '../impact';
+  import { load } from '../load.svelte';
+  import Reach from '../parts/Reach.svelte';
+  import { confirmation, countDevices } from '../trial';
+  import { Dialog, Diff } from '../ui';
+  import { STORED_SECRET } from './schema';
+
+  interface Props {
+    before?: Resource;
+    /** The spec that the user entered. */
+    spec: Spec;
+    /** The result of the dry run. */
+    after: Resource;
+    impact?: Impact;
+    isLiveRollout: boolean;
+    onsubmit: () => unknown;
+    onclose: () => void;
+  }
+
+  let { before, spec, after, impact, isLiveRollout, onsubmit, onclose }: Props = $props();
+
+  const trial = load(async (signal) => {
+    if (isLiveRollout) return after.device_count ?? null;
+    return impact ? countDevices(impact.query, signal) : 0;
+  });
+  // The node shows an old and a new secret alike.
+  const shown = $derived(
+    Object.entries(after.spec).map(([name, value]) => [
+      name,
+      value === STORED_SECRET && (spec[name] ?? value) !== value ? 'new secret' : value,
+    ]),
+  );
+</script>
+
+<Dialog
+  wide
+  title="{before ? 'Change' : 'Create'} {after.name}"
+  submit={before ? 'Save' : 'Create'}
+  disabled={trial.value === undefined}
+  confirm={confirmation(trial.value)}
+  {onsubmit}
+  {onclose}
+>
+  <Diff before={before?.spec} after={Object.fromEntries(shown)} />
+  {#if impact}<p>{impact.effect}</p>{/if}
+  {#if impact || isLiveRollout}<Reach {trial} atMost={!isLiveRollout} />{/if}
+</Dialog>
