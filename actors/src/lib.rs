@@ -56,7 +56,10 @@ pub use model::{
     Counts, DeviceView, EditError, EntryPage, Filter, NamedPage, Page, Quarantined, Refused,
     visible,
 };
-pub use remote::events::{EventPage, Written};
+pub use remote::{
+    events::{EventPage, Written},
+    sorted::SortedPage,
+};
 pub use router::controllers::{ControllerStore, GroupScan};
 pub use router::{
     AlertStore, Committed, Executions, FleetRouter, KvStore, Opened, Pulse, RolloutProgress,

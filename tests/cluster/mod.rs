@@ -36,6 +36,7 @@ mod pressure;
 mod renewal;
 mod revocation;
 mod rollouts;
+mod search;
 mod sessions;
 mod settings;
 mod slow;

@@ -19,6 +19,7 @@ mod resync;
 pub(crate) mod running;
 mod serve;
 pub(crate) mod site_sync;
+mod sorted;
 mod tally;
 
 use std::sync::Arc;

@@ -22,7 +22,7 @@ use crate::{
 /// Most devices in a page.
 pub const PAGE_MAX: usize = 1_000;
 /// Most records looked at for one page. Where many are in doubt it may be short and still have a next one.
-const LOOKS_MAX: usize = 5_000;
+pub(super) const LOOKS_MAX: usize = 5_000;
 
 impl Filter {
     /// The devices of a shard that it may take, from what is known of all. Their records decide where that is not enough.
@@ -175,7 +175,7 @@ pub(crate) fn look(shard: &Shard, device: DeviceId) -> Result<Option<DeviceView>
 
 /// What a page weighs at most when it goes to another node. A device with all its attributes full weighs 65 KB, so a
 /// thousand of them are more than a message may hold.
-const PAGE_BYTES_MAX: usize = 4 << 20;
+pub(super) const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// Cuts a page that would be too large for a message. What is cut off is on the next.
 pub(crate) fn shorten(page: &mut Page) {
@@ -191,7 +191,7 @@ pub(crate) fn shorten(page: &mut Page) {
     }
 }
 
-fn weight(view: &DeviceView) -> usize {
+pub(super) fn weight(view: &DeviceView) -> usize {
     let said = &view.record.attributes;
     let pairs = said.tags.iter().chain(&said.free);
     let groups = said.groups.iter().map(|group| group.as_str().len());

@@ -10,7 +10,7 @@ use umbel_core::{
 
 use super::{
     LocalFleet, alerts, certificates, controllers, events, heartbeats, list_sync, lists, query,
-    reports, resync, site_sync, tally,
+    reports, resync, site_sync, sorted, tally,
 };
 use crate::{
     device::{Work, telling::Telling},
@@ -82,6 +82,7 @@ async fn answer(fleet: &LocalFleet, from: NodeId, verb: Verb) -> Answer {
         } => lists::devices(fleet, shards, filter, after, limit as usize).await,
         Verb::Kv(ask) => Answer::of(super::kv::serve(fleet, *ask).await, Answer::Kv),
         Verb::Find(find) => lists::find(fleet, *find).await,
+        Verb::Sorted(request) => Answer::of(sorted::serve(fleet, request).await, Answer::Sorted),
         Verb::Counts { shards } => lists::counts(fleet, &shards),
         Verb::AtSites { shards, sites } => tally::at_sites(fleet, &shards, &sites),
         Verb::Count(count) => tally::serve(fleet, *count).await,
@@ -258,6 +259,7 @@ fn subject(fleet: &LocalFleet, verb: &Verb) -> Option<Arc<Shard>> {
         | Verb::AtSites { .. }
         | Verb::Count(_)
         | Verb::Draw(_)
+        | Verb::Sorted(_)
         | Verb::Counts { .. }
         | Verb::Quarantined { .. }
         | Verb::Touched { .. }

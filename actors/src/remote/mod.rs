@@ -16,6 +16,7 @@ pub mod list_sync;
 pub mod map;
 pub mod reports;
 pub mod site_sync;
+pub mod sorted;
 mod view;
 
 use serde::{Deserialize, Serialize};
@@ -204,6 +205,8 @@ pub enum Verb {
     Sites(Box<site_sync::Ask>),
     /// Whether what a gateway holds is what is recorded. Since 0.2.
     Summary(Box<Summary>),
+    /// A page of a sorted device list. Since 0.3.
+    Sorted(Box<sorted::SortedRequest>),
 }
 
 /// What a gateway says of a connection that is recorded as its own.
@@ -289,6 +292,8 @@ pub enum Answer {
     Sites(Box<site_sync::Told>),
     /// Whether the owner has what a gateway's summary says. Since 0.2.
     Agrees(bool),
+    /// A page of a sorted device list. Since 0.3.
+    Sorted(Box<sorted::SortedPage>),
 }
 
 impl Verb {
@@ -325,6 +330,7 @@ impl Verb {
             | Self::Executions(_)
             | Self::Count(_)
             | Self::Draw(_)
+            | Self::Sorted(_)
             | Self::Alerts(_)
             | Self::Events(_)
             | Self::Sites(_)
@@ -369,6 +375,7 @@ impl Verb {
             | Self::Entries(_)
             | Self::Count(_)
             | Self::Draw(_)
+            | Self::Sorted(_)
             | Self::Configured { .. }
             | Self::Sites(_)
             | Self::Heartbeats(_) => false,
@@ -408,6 +415,7 @@ impl Verb {
             Self::Executions(_) => "executions",
             Self::Count(_) => "count",
             Self::Draw(_) => "draw",
+            Self::Sorted(_) => "sorted",
             Self::Configured { .. } => "configured",
             Self::Heartbeats(_) => "heartbeats",
             Self::Lists(_) => "lists",

@@ -30,6 +30,7 @@ mod reconciliation;
 mod route;
 mod shadows;
 pub(crate) mod site_sync;
+mod sorted;
 mod streams;
 mod tally;
 mod wills;

@@ -80,6 +80,8 @@ pub(crate) struct Shard {
     pub(crate) unsettled: Unsettled,
     /// What its devices can be asked for.
     pub(crate) index: RwLock<Index>,
+    /// The wall time of tick zero in milliseconds, for lists that are sorted by `last_seen`.
+    pub(crate) tick_origin: AtomicU64,
     /// How far its devices are with their configurations.
     pub(crate) configured: Tally,
     /// What its devices said with their heartbeats.
@@ -131,6 +133,7 @@ impl Shard {
             headcount: Headcount::default(),
             unsettled: Unsettled::default(),
             index: RwLock::default(),
+            tick_origin: AtomicU64::new(0),
             configured: Tally::default(),
             last_words: AllLastWords::default(),
             latest: RwLock::default(),

@@ -16,6 +16,7 @@ mod sessions;
 mod shadows;
 mod site_sync;
 mod sleep;
+mod sorted;
 mod sweep;
 mod wire;
 

@@ -1,6 +1,6 @@
 //! From a query to the devices that it wants.
 
-use super::{DeviceMap, Index, MapView, Tally, bits::Bits};
+use super::{DeviceMap, Index, MapView, SortField, SortKey, Tally, bits::Bits};
 use crate::{
     ids::DeviceId,
     query::{Facts, Field, Node, Query, Test, Value, lower},
@@ -93,6 +93,19 @@ impl Index {
 
     /// The devices for which the verdict of a part is `holds`. One that cannot say is in neither answer.
     pub(super) fn verdict(&self, part: &Node, holds: bool, metrics: Metrics<'_>) -> Answer {
+        // One pass over the devices, instead of one for each ID.
+        if let Some(ids) = part.id_list() {
+            let mut id = String::new();
+            let sure = self.there.iter().filter(|number| {
+                self.id(*number).clone_into(&mut id);
+                id.make_ascii_lowercase();
+                ids.contains(id.as_str()) == holds
+            });
+            return Answer {
+                sure: sure.collect(),
+                open: Bits::default(),
+            };
+        }
         match (part, holds) {
             (Node::Not(part), _) => self.verdict(part, !holds, metrics),
             (Node::All(parts), true) | (Node::Any(parts), false) => {
@@ -248,6 +261,12 @@ impl Found<'_> {
             .take(limit)
             .filter_map(|number| self.index.device(*number).cloned())
             .collect()
+    }
+
+    /// The unsorted keys of the devices, including those in doubt. For `last_seen`, a key has the time in the record.
+    pub fn sort_keys(mut self, field: SortField) -> Vec<SortKey> {
+        self.answer.sure.add(&self.answer.open);
+        self.index.sort_keys(&self.answer.sure, field)
     }
 
     /// Adds them to a map, but for those in doubt, which are given back.

@@ -12,14 +12,18 @@ mod bits;
 mod find;
 mod holders;
 mod map;
+mod sort;
 mod survey;
 mod tally;
 #[cfg(test)]
 mod tests;
 mod values;
 
+use std::num::NonZeroU64;
+
 pub use find::{Found, Metrics};
 pub use map::{Cluster, DeviceMap, MapView};
+pub use sort::{Sort, SortField, SortKey, SortValue};
 pub use tally::Tally;
 
 use self::{
@@ -32,6 +36,7 @@ use crate::{
     geo::Position,
     ids::DeviceId,
     query::{Facts, Field, Value},
+    time::Timestamp,
 };
 
 /// Tags and free attributes of a device that are kept.
@@ -71,6 +76,10 @@ struct Entry {
     id: DeviceId,
     /// Numbers of its values, in order.
     values: Box<[u32]>,
+    /// When its state began.
+    since: Timestamp,
+    /// The `last_seen` of its record in milliseconds, which takes half the space of an `Option<Timestamp>`.
+    last_seen: Option<NonZeroU64>,
 }
 
 impl Index {
@@ -94,6 +103,8 @@ impl Index {
         let Some(Some(entry)) = self.devices.get_mut(number as usize) else {
             return;
         };
+        entry.since = known.record.since;
+        entry.last_seen = NonZeroU64::new(known.record.last_seen.unwrap_or_default().millis());
         if *entry.values == *values {
             return;
         }
@@ -168,6 +179,8 @@ impl Index {
         let entry = Some(Entry {
             id: device.clone(),
             values: Box::default(),
+            since: Timestamp::default(),
+            last_seen: None,
         });
         let number = if let Some(number) = self.free.pop() {
             if let Some(free) = self.devices.get_mut(number as usize) {

@@ -136,6 +136,7 @@ const TERMS: &[&str] = &[
     "cam-1*",
     "id:CAM-*",
     "id:cam-64",
+    "id:(CAM-64 OR cam-0 OR cam-192 OR none)",
     "thingName:?am-*2*",
     "state:offline",
     "state:(never OR on*)",

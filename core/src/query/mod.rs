@@ -15,6 +15,7 @@ mod field;
 mod groups;
 mod parser;
 mod rewrite;
+mod search;
 mod sites;
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
 //! A query as it is evaluated.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::{Facts, field::Field, value::Test};
 
@@ -42,6 +42,20 @@ impl Node {
             Self::Not(part) => part.as_ref().clone(),
             Self::All(_) | Self::Any(_) | Self::Term(_) => Self::Not(Arc::new(self)),
         }
+    }
+
+    /// The IDs in lower case, if this part is only a list of IDs without wildcards.
+    pub(crate) fn id_list(&self) -> Option<BTreeSet<&str>> {
+        let Self::Any(parts) = self else { return None };
+        let ids = parts.iter().map(|part| {
+            if let Self::Term(term) = part
+                && let (Field::Id, Test::Same(word)) = term.as_ref()
+            {
+                return Some(word.text());
+            }
+            None
+        });
+        ids.collect()
     }
 
     /// Whether any term passes a check.

@@ -187,9 +187,17 @@ pub(crate) fn lower(text: &str) -> impl Iterator<Item = char> + Clone {
     text.chars().flat_map(char::to_lowercase)
 }
 
-/// Walks both, and goes back no further than to the last `*`.
 fn is_like(pieces: &[Piece], text: &str) -> bool {
-    let mut rest = lower(text);
+    // A search tests every device ID. IDs are ASCII, and need no Unicode case mapping.
+    if text.is_ascii() {
+        let bytes = text.bytes().map(|byte| byte.to_ascii_lowercase());
+        return matches_pattern(pieces, bytes.map(char::from));
+    }
+    matches_pattern(pieces, lower(text))
+}
+
+/// Matches lower-case characters. Backtracks only to the last `*`.
+fn matches_pattern(pieces: &[Piece], mut rest: impl Iterator<Item = char> + Clone) -> bool {
     let mut at = 0;
     let mut last_many = None;
     loop {

@@ -1,5 +1,7 @@
 //! A registry of many devices on three nodes: what its index costs, how fast it answers, and how long it takes to come back.
 
+mod search;
+
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -36,7 +38,7 @@ pub(crate) struct IndexArgs {
     /// Number of shards.
     #[arg(long, default_value_t = 64)]
     shards: u16,
-    /// Number of sequential requests to time for each kind of request.
+    /// Number of sequential requests to time for each kind of request. Maps, searches and sorts run a tenth as many rounds.
     #[arg(long, default_value_t = 500)]
     requests: usize,
     /// Seconds to wait after registering the devices, to exclude snapshots from the measurement.
@@ -82,6 +84,8 @@ pub(super) async fn run(args: IndexArgs) -> Result<()> {
     let mut latencies = ask(&nodes, devices, args.requests).await?;
     let maps = draw(&nodes, devices, args.requests.div_ceil(10)).await?;
     latencies.insert("map of the earth", maps);
+    let api = Api::new(nodes.api(0)?);
+    latencies.extend(search::measure(api, devices, args.requests.div_ceil(10)).await?);
     for (what, latency) in &latencies {
         println!("{what}: {latency}");
     }
@@ -106,8 +110,12 @@ pub(super) async fn run(args: IndexArgs) -> Result<()> {
     )
 }
 
+fn id(n: usize) -> String {
+    format!("device-{n:013}")
+}
+
 fn path(n: usize) -> String {
-    format!("devices/device-{n:013}")
+    format!("devices/{}", id(n))
 }
 
 fn position(n: usize) -> Value {

@@ -23,6 +23,9 @@ fn measured(verb: &[&str]) -> Value {
 fn every_registered_device_is_found_also_after_a_restart() {
     let report = measured(&["index", "--requests=5"]);
     assert_eq!(report["result"]["latencies"]["change visible"]["count"], 5);
+    for name in ["search in IDs", "sort by since", "selection of IDs"] {
+        assert_eq!(report["result"]["latencies"][name]["count"], 1, "{name}");
+    }
     assert!(report["result"]["start_seconds"].as_f64() > Some(0.0));
 }
 

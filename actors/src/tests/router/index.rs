@@ -1,6 +1,6 @@
 //! What owners know of their devices: lists and numbers over three nodes, while devices change and owners die.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use umbel_core::{
     cluster::Release,
@@ -141,4 +141,35 @@ async fn numbers_are_the_same_while_a_node_does_not_know_them() {
         ..Tally::default()
     };
     assert_eq!(all.tally, expected);
+}
+
+#[tokio::test]
+async fn a_node_of_release_0_2_gets_searches_but_no_sort_request() {
+    let net = fleet().await;
+    net.site(1).nodes.set_oldest_release(Release::V0_2);
+    let router = net.router(1);
+    let sort = "site".parse().expect("an order");
+    let page = router.sorted_devices(Filter::default(), sort, None, 7);
+    assert_eq!(page.await, Ok(None));
+    assert_eq!(net.asked("sorted"), 0);
+    let search = Filter::default().among(&Query::search("Q").expect("a search"));
+    let found = router.devices(search, None, DEVICES).await.expect("read");
+    assert_eq!(found.devices.len(), DEVICES / 3);
+}
+
+#[tokio::test]
+async fn sorting_by_last_seen_uses_activity_that_no_record_has() {
+    let net = fleet().await;
+    for id in ["d07", "d08"] {
+        net.connect(1, id, hello(None)).await.expect("admitted");
+        net.clock.advance(Duration::from_secs(1));
+    }
+    for node in 1..=3 {
+        net.router(node).local().touched(vec![(name(7).into(), 0)]);
+    }
+    let (router, sort) = (net.router(2), "-last_seen".parse().expect("an order"));
+    let page = router.sorted_devices(Filter::default(), sort, None, 3);
+    let page = page.await.expect("read").expect("sorted");
+    let ids: Vec<_> = page.devices.into_iter().map(|(key, _)| key.id).collect();
+    assert_eq!(ids, [7, 8, 0].map(name));
 }

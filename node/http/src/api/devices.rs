@@ -3,6 +3,7 @@
 mod admission;
 pub(super) mod counts;
 pub(super) mod filter;
+pub(super) mod list;
 pub(super) mod map;
 
 use std::sync::Arc;
@@ -24,22 +25,19 @@ use umbel_core::{
 
 pub(super) use self::admission::admitted;
 
-use self::{
-    admission::patch_admitted,
-    filter::{Wanted, Which, filter},
-};
+use self::admission::patch_admitted;
 use super::{
     Context, body,
-    docs::{Always, OnDevice, OnWrite},
-    input::{DevicePath, Only, Paging, Parameters, Segments, Unless},
+    docs::{OnDevice, OnWrite},
+    input::{DevicePath, Only, Parameters, Segments, Unless},
     shadows,
 };
 use crate::{
     audit::Change,
     etag::{self, Preconditions},
     grants::Grantor,
-    guard::{Principal, Scope},
-    model::{Device, Devices, LastHeartbeat, Registration, latest_values},
+    guard::Principal,
+    model::{Device, LastHeartbeat, Registration, latest_values},
     port::Backend,
     problem::{Kind, Problem},
 };
@@ -58,43 +56,6 @@ struct Leftovers {
     /// Whether to also delete the retained messages that count against the device's quota.
     #[param(required = false, default = false)]
     retained: bool,
-}
-
-/// List devices.
-///
-/// Sorted by ID. A page can have fewer than `limit` items and still have a `next` cursor.
-#[utoipa::path(
-    get,
-    path = "/api/v1/devices",
-    operation_id = "listDevices",
-    tag = "devices",
-    params(Which, Wanted, Paging),
-    responses(
-        (status = 200, description = "A page of devices", body = Devices,
-            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        Always
-    )
-)]
-pub(super) async fn list(
-    State(context): State<Context>,
-    scope: Scope,
-    parameters: Parameters,
-) -> Result<Response, Problem> {
-    let catalog = context.backend.catalog();
-    let filter = scope.narrow(filter(&parameters, &["limit", "cursor"], catalog)?);
-    let after = parameters.after(|key| DeviceId::parse(key).ok())?;
-    let limit = parameters.limit()?;
-    let mut page = context.backend.devices(filter, after, limit).await?;
-    page.devices.retain(|device| scope.has(device));
-    let next = page.next.as_ref().map(DeviceId::as_str);
-    Ok(parameters.page(next, |next| Devices {
-        items: page
-            .devices
-            .iter()
-            .map(|one| with_block(&context, one))
-            .collect(),
-        next,
-    }))
 }
 
 /// Get a device and its presence.

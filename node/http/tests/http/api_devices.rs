@@ -97,6 +97,13 @@ async fn a_query_that_makes_no_sense_is_refused_with_its_place() {
         ("tag=model", "query:tag"),
         ("tag==x", "query:tag"),
         ("q=", "query:q"),
+        ("search=", "query:search"),
+        ("search=+", "query:search"),
+        ("search=1+2+3+4+5+6+7+8+9", "query:search"),
+        ("sort=age", "query:sort"),
+        ("sort=--id", "query:sort"),
+        ("id=a+b", "query:id"),
+        (&"id=a&".repeat(101), "query:id"),
     ] {
         let answer = api.get(&format!("/api/v1/devices?{query}")).await;
         let body = answer.is_problem(400, "invalid-request");

@@ -41,6 +41,10 @@ pub(in crate::api) struct Which {
     /// Only devices within a bounding box: `WEST,SOUTH,EAST,NORTH`.
     #[param(required = false, example = "13.0,52.3,13.8,52.7")]
     bbox: String,
+    /// Only devices that contain each of these words in their ID, type, site, region, zone, static groups or tag values.
+    /// Case-insensitive plain text of up to 8 words.
+    #[param(required = false, min_length = 1, max_length = 128, example = "berlin")]
+    search: String,
 }
 
 /// Query filter.
@@ -84,7 +88,8 @@ pub(in crate::api) fn filter_beside(
     (others, repeated): (&[&str], &[&str]),
     catalog: &dyn Definitions,
 ) -> Result<Filter, Problem> {
-    let single = [&["q", "type", "site", "region", "near", "bbox"][..], others].concat();
+    let own = ["q", "search", "type", "site", "region", "near", "bbox"];
+    let single = [&own[..], others].concat();
     parameters.only(&single, &[&["state", "tag"][..], repeated].concat())?;
     let presences = parameters
         .all("state")
@@ -118,6 +123,10 @@ pub(in crate::api) fn filter_beside(
             };
             filter = filter.among(&area.map_err(wrong)?);
         }
+    }
+    if let Some(text) = parameters.text("search")? {
+        let wrong = |detail: String| Problem::invalid("query:search", "out-of-range", detail);
+        filter = filter.among(&Query::search(&text).map_err(wrong)?);
     }
     Ok(filter)
 }

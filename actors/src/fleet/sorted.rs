@@ -1,0 +1,122 @@
+//! The shard owner's part of a sorted device list: selects keys from the index, then reads the records of one page.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use umbel_core::{
+    index::{SortField, SortKey, SortValue},
+    time::Timestamp,
+};
+
+use super::{
+    LocalFleet,
+    query::{self, LOOKS_MAX, PAGE_BYTES_MAX, PAGE_MAX},
+};
+use crate::{
+    model::Refused,
+    remote::sorted::{SortedPage, SortedRequest},
+    shard::Shard,
+};
+
+/// How far the wall clock may drift from the monotonic clock before [`tick_origin`] follows it.
+const DRIFT_MILLIS_MAX: u64 = 250;
+
+pub(super) async fn serve(
+    fleet: &LocalFleet,
+    mut request: Box<SortedRequest>,
+) -> Result<Box<SortedPage>, Refused> {
+    if fleet.common.is_stopping() {
+        return Err(Refused::Stopping);
+    }
+    let shards = fleet.owned(&request.shards)?;
+    request.filter.query = request.query.take();
+    let read = move || {
+        let terms: Vec<_> = shards.iter().map(|shard| shard.term()).collect();
+        let page = read_page(&shards, &request)?;
+        for (shard, term) in shards.iter().zip(terms) {
+            shard.still(term?)?;
+        }
+        Ok(Box::new(page))
+    };
+    tokio::task::spawn_blocking(read)
+        .await
+        .unwrap_or(Err(Refused::Stopping))
+}
+
+fn read_page(shards: &[Arc<Shard>], request: &SortedRequest) -> Result<SortedPage, Refused> {
+    let limit = (request.limit as usize).clamp(1, PAGE_MAX);
+    let candidates = candidates(shards, request);
+    let mut page = SortedPage {
+        devices: Vec::new(),
+        next: candidates.get(LOOKS_MAX - 1).map(|(key, _)| key.clone()),
+    };
+    let mut bytes = 0;
+    for (key, shard) in candidates {
+        let view = query::look(shard, key.id.clone())?;
+        let Some(mut view) = view.filter(|view| request.filter.takes(shard, view)) else {
+            continue;
+        };
+        if page.devices.len() == limit || bytes >= PAGE_BYTES_MAX {
+            page.next = page.devices.last().map(|(key, _)| key.clone());
+            break;
+        }
+        // Shows the time that decided the position.
+        if let (SortField::LastSeen, Some(SortValue::Time(at))) = (request.sort.field, &key.value) {
+            view.last_seen = Some(*at);
+        }
+        bytes += query::weight(&view);
+        page.devices.push((key, view));
+    }
+    Ok(page)
+}
+
+/// The first [`LOOKS_MAX`] devices after the cursor that may match, in order.
+fn candidates<'a>(shards: &'a [Arc<Shard>], request: &SortedRequest) -> Vec<(SortKey, &'a Shard)> {
+    let (filter, sort, after) = (&request.filter, request.sort, request.after.as_ref());
+    let order = |one: &(SortKey, &Shard), other: &(SortKey, &Shard)| sort.compare(&one.0, &other.0);
+    let mut first = Vec::new();
+    for shard in shards {
+        let mut keys = filter
+            .find(shard, &shard.index.read())
+            .sort_keys(sort.field);
+        if sort.field == SortField::LastSeen {
+            add_recent_activity(shard, &mut keys);
+        }
+        keys.retain(|key| after.is_none_or(|after| sort.compare(key, after).is_gt()));
+        first.extend(keys.into_iter().map(|key| (key, shard.as_ref())));
+        if first.len() > 2 * LOOKS_MAX {
+            first.select_nth_unstable_by(LOOKS_MAX, order);
+            first.truncate(LOOKS_MAX);
+        }
+    }
+    first.sort_unstable_by(order);
+    first.truncate(LOOKS_MAX);
+    first
+}
+
+/// Raises the recorded `last_seen` to the latest packet or heartbeat, which only the device's slot knows.
+fn add_recent_activity(shard: &Shard, keys: &mut [SortKey]) {
+    let origin = tick_origin(shard);
+    for key in keys {
+        let slot = shard.find(&key.id.clone().into());
+        if let Some(tick) = slot.and_then(|slot| slot.last_seen()) {
+            let at = Timestamp::from_millis(origin.saturating_add(tick.millis()));
+            key.value = key.value.take().max(Some(SortValue::Time(at)));
+        }
+    }
+}
+
+/// The wall time of tick zero, in milliseconds. Two readings of the clocks differ by rounding, which would move idle devices
+/// across a cursor. So the shard keeps one reading.
+fn tick_origin(shard: &Shard) -> u64 {
+    let clock = &shard.common.clock;
+    let current = clock
+        .shared()
+        .millis()
+        .saturating_sub(clock.tick().millis());
+    let kept = shard.tick_origin.load(Ordering::Relaxed);
+    if kept.abs_diff(current) <= DRIFT_MILLIS_MAX {
+        return kept;
+    }
+    shard.tick_origin.store(current, Ordering::Relaxed);
+    current
+}

@@ -1,0 +1,33 @@
+//! Golden bytes of the messages for sorted device lists.
+
+use umbel_core::{ids::ShardId, index::Sort, query::Query};
+
+use super::wire::hex;
+use crate::{
+    Filter, SortedPage,
+    remote::{Answer, Verb, sorted::SortedRequest},
+};
+
+#[test]
+fn sort_messages_keep_their_bytes() {
+    let sort = |text: &str| text.parse::<Sort>().unwrap();
+    let request = Verb::Sorted(Box::new(SortedRequest {
+        shards: vec![ShardId(4)],
+        filter: Filter::default(),
+        query: Query::parse("id:d").ok(),
+        sort: sort("-site"),
+        after: sort("-site").parse_cursor("-site d s"),
+        limit: 7,
+    }));
+    assert_eq!(
+        hex(&request),
+        "240104000000000000010469643a6403010101010173016407"
+    );
+    let page = Answer::Sorted(Box::new(SortedPage {
+        devices: Vec::new(),
+        next: sort("since").parse_cursor("since d 5"),
+    }));
+    assert_eq!(hex(&page), "2100010100050164");
+    let fields = ["id", "since", "last_seen", "site", "type", "state"];
+    assert_eq!(hex(&fields.map(|name| sort(name).field)), "000102030405");
+}

@@ -1,0 +1,36 @@
+//! Queries that are built from plain text and from IDs. They use only the basic syntax, so nodes of release 0.2 evaluate
+//! them too.
+
+use super::Query;
+use crate::ids::DeviceId;
+
+/// Attributes and shadow fields are left out: they hold hashes and timestamps, which contain most short texts by chance.
+const SEARCHED_FIELDS: [&str; 7] = ["id", "type", "site", "region", "zone", "group", "tags"];
+/// Each word is compared with every device ID.
+const WORDS_MAX: usize = 8;
+
+impl Query {
+    /// Matches devices that have every word of `text` as a substring of a searched field. No character is special.
+    pub fn search(text: &str) -> Result<Self, String> {
+        let words: Vec<_> = text.split_whitespace().map(containing).collect();
+        if !(1..=WORDS_MAX).contains(&words.len()) {
+            return Err(format!(
+                "a search must have 1 to {WORDS_MAX} words, but this one has {}",
+                words.len()
+            ));
+        }
+        Self::try_from(words.join(" AND ")).map_err(|error| error.cause)
+    }
+
+    /// Matches the devices with one of these IDs. Like every query, it ignores case.
+    pub fn any_id(ids: &[DeviceId]) -> Result<Self, String> {
+        let terms: Vec<_> = ids.iter().map(|id| format!("id:\"{id}\"")).collect();
+        Self::try_from(terms.join(" OR ")).map_err(|error| error.cause)
+    }
+}
+
+fn containing(word: &str) -> String {
+    let escaped: String = word.chars().flat_map(|c| ['\\', c]).collect();
+    let terms = SEARCHED_FIELDS.map(|field| format!("{field}:*{escaped}*"));
+    format!("({})", terms.join(" OR "))
+}

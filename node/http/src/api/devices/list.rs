@@ -1,0 +1,121 @@
+//! The device list: selection by ID, sorting and pagination.
+
+use axum::{extract::State, response::Response};
+use umbel_actors::{DeviceView, Filter};
+use umbel_core::{ids::DeviceId, index::Sort, query::Query};
+
+use super::{
+    super::{
+        Context,
+        docs::Always,
+        input::{Paging, Parameters},
+    },
+    filter::{Wanted, Which, filter_beside},
+    with_block,
+};
+use crate::{
+    guard::Scope,
+    model::Devices,
+    port::Backend,
+    problem::{Kind, Problem},
+};
+
+/// Maximum number of `id` parameters: one default page.
+const IDS_MAX: usize = 100;
+
+/// Selection and order of the device list.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `list` reads")]
+struct ListOptions {
+    /// Only devices with one of these IDs. IDs are case-sensitive.
+    #[param(required = false, max_items = 100)]
+    id: Vec<String>,
+    /// The field to sort by: `id`, `since`, `last_seen`, `site`, `type` or `state`. A leading `-` sorts in descending order.
+    /// Devices that lack the field come last. Ties are sorted by ID.
+    #[param(
+        required = false,
+        default = "id",
+        pattern = "^-?(id|since|last_seen|site|type|state)$"
+    )]
+    sort: String,
+}
+
+/// List devices.
+///
+/// Sorted by ID, unless `sort` is set. A page can have fewer than `limit` items and still have a `next` cursor.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices",
+    operation_id = "listDevices",
+    tag = "devices",
+    params(Which, Wanted, ListOptions, Paging),
+    responses(
+        (status = 200, description = "A page of devices", body = Devices,
+            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
+        (status = 409, description = "This order needs release 0.3 or later on every node"),
+        Always
+    )
+)]
+pub(in crate::api) async fn list(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let backend = context.backend.as_ref();
+    let own = ["limit", "cursor", "sort"];
+    let mut filter = filter_beside(&parameters, (&own, &["id"]), backend.catalog())?;
+    let ids = selected_ids(&parameters)?;
+    if !ids.is_empty() {
+        filter = filter.among(&Query::any_id(&ids).map_err(invalid_id)?);
+    }
+    let (mut devices, next) = read_page(backend, scope.narrow(filter), &parameters).await?;
+    // The query also matches IDs that differ in case.
+    let is_selected = |id: &str| ids.is_empty() || ids.iter().any(|one| one.as_str() == id);
+    devices.retain(|device| scope.has(device) && is_selected(device.id.as_str()));
+    Ok(parameters.page(next.as_deref(), |next| Devices {
+        items: devices
+            .iter()
+            .map(|one| with_block(&context, one))
+            .collect(),
+        next,
+    }))
+}
+
+fn selected_ids(parameters: &Parameters) -> Result<Vec<DeviceId>, Problem> {
+    let count = parameters.all("id").count();
+    if count > IDS_MAX {
+        let detail = format!("a request can have at most {IDS_MAX} IDs, but this one has {count}");
+        return Err(Problem::invalid("query:id", "too-many", detail));
+    }
+    let parse = |id| DeviceId::parse(id).map_err(|error| invalid_id(error.to_string()));
+    parameters.all("id").map(parse).collect()
+}
+
+fn invalid_id(detail: String) -> Problem {
+    Problem::invalid("query:id", "malformed", detail)
+}
+
+/// Returns the devices and the key for the next cursor.
+async fn read_page(
+    backend: &dyn Backend,
+    filter: Filter,
+    parameters: &Parameters,
+) -> Result<(Vec<DeviceView>, Option<String>), Problem> {
+    let sort = parameters.one("sort").unwrap_or("id").parse::<Sort>();
+    let sort = sort.map_err(|detail| Problem::invalid("query:sort", "unknown", detail))?;
+    if sort == Sort::default() {
+        let after = parameters.after(|key| DeviceId::parse(key).ok())?;
+        let page = backend.devices(filter, after, parameters.limit()?).await?;
+        return Ok((page.devices, page.next.map(|id| id.to_string())));
+    }
+    let after = parameters.after(|key| sort.parse_cursor(key))?;
+    let page = backend.sorted_devices(filter, sort, after, parameters.limit()?);
+    let page = page.await?.ok_or_else(|| {
+        Problem::new(Kind::Conflict).with_detail(format!(
+            "sorting by `{sort}` needs release 0.3 or later on every node: finish the upgrade, or sort by `id`"
+        ))
+    })?;
+    let devices = page.devices.into_iter().map(|(_, device)| device);
+    Ok((devices.collect(), page.next.map(|key| sort.cursor(&key))))
+}
