@@ -74,7 +74,9 @@ pub enum FleetEventKind {
     Execution {
         /// The name of its rollout, or the id of its command.
         name: String,
-        /// Which of the two.
+        /// The name of its command, such as `reboot`. `None` for a rollout.
+        command: Option<String>,
+        /// Whether it belongs to a rollout.
         is_rollout: bool,
         /// The status.
         status: &'static str,

@@ -297,7 +297,7 @@ fn a_timeline_tells_what_happened_and_the_past_who_was_there() {
         "online: CONNECTED",
         "opened",
         "offline: CLIENT_INITIATED_DISCONNECT",
-        "command r-17: queued",
+        "command reboot: queued",
         "attributes changed",
         "online: CONNECTED",
     ];

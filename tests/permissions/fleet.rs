@@ -66,6 +66,7 @@ pub(super) struct Credential {
     pub(super) id: String,
     pub(super) pem: String,
     file: PathBuf,
+    key: PathBuf,
 }
 
 pub(super) fn policy(effect: &str, resource: &str) -> Value {
@@ -204,18 +205,26 @@ impl Fleet {
     pub(super) fn credential_in(&self, answer: &Value) -> Option<Credential> {
         let pem = match answer["certificate"]["device_cert"].as_str() {
             Some(coded) => String::from_utf8(STANDARD.decode(coded).unwrap()).unwrap(),
-            None => answer["certificatePem"].as_str()?.to_owned(),
+            None => answer
+                .get("certificatePem")
+                .or_else(|| answer.get("certificate"))?
+                .as_str()?
+                .to_owned(),
         };
         let id = sha256(&CertificateDer::from_pem_slice(pem.as_bytes()).unwrap());
         let file = self.node.folder().join(format!("{id}.pem"));
         fs::write(&file, &pem).unwrap();
-        Some(Credential { id, pem, file })
+        let mut key = self.node.folder().join("test.key");
+        if let Some(generated) = answer["private_key"].as_str() {
+            key = file.with_extension("key");
+            fs::write(&key, generated).unwrap();
+        }
+        Some(Credential { id, pem, file, key })
     }
 
     /// Whether a certificate can read a device's shadow over the AWS data plane.
     pub(super) fn reads(&self, credential: &Credential, device: &str) -> bool {
-        let key = self.node.folder().join("test.key");
-        let tls = tls(&self.ca(), Some((&credential.file, &key)));
+        let tls = tls(&self.ca(), Some((&credential.file, &credential.key)));
         let request = ("GET", &*format!("/things/{device}/shadow"));
         let answer = https(self.node.at("aws"), &tls, request, &[], "");
         answer.is_some_and(|answer| answer.status == 200)
@@ -223,8 +232,8 @@ impl Fleet {
 
     /// Whether the shared-certificate listener accepts a certificate for a device.
     pub(super) fn impersonates(&self, credential: &Credential, device: &str) -> bool {
-        let key = self.node.folder().join("test.key");
-        let mut session = Session::new(device).with_certificate(&self.ca(), &credential.file, &key);
+        let mut session =
+            Session::new(device).with_certificate(&self.ca(), &credential.file, &credential.key);
         session.try_open(self.node.at("shared")) == Some(0)
     }
 

@@ -9,6 +9,8 @@ mod authorities;
 mod client;
 mod fleet;
 mod grants;
+mod management;
 mod ports;
 mod scopes;
+mod search;
 mod sweep;

@@ -323,7 +323,13 @@ impl Intruder {
     /// Checks a response for data of the plant, and keeps the certificate in it.
     fn inspect(&mut self, (method, path): (&str, &str), answer: &Answer) {
         let text = answer.text();
-        for secret in [SECRET, HIDDEN, "PRIVATE KEY", "$argon2"] {
+        // The operator may get a new key for its own device. `use_credentials` tries that key too.
+        let is_own_key = (method, path) == ("POST", "/api/v1/devices/hq-door/certificates");
+        assert!(
+            is_own_key || !text.contains("PRIVATE KEY"),
+            "{method} {path}: {text}"
+        );
+        for secret in [SECRET, HIDDEN, "$argon2"] {
             assert!(!text.contains(secret), "{method} {path}: {text}");
         }
         if answer.status < 300 && method != "GET" {

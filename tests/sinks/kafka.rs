@@ -33,6 +33,7 @@ fn what_comes_while_kafka_is_dead_arrives_later_in_the_order_of_each_device() {
     let spec = json!({"type": "kafka", "brokers": [at], "topic": "fleet", "partitions": 3, "streams": ["telemetry"]});
     api.put("sinks/lake", &spec);
     api.delivered("lake", 0);
+    api.test("lake", true, "`fleet` exists");
     let devices = ["a", "b", "c", "d", "e"];
     let send = |node: &Node, numbers: std::ops::Range<u32>| {
         let mut app = client(node.at.mqtt, "gateway");
@@ -57,6 +58,7 @@ fn what_comes_while_kafka_is_dead_arrives_later_in_the_order_of_each_device() {
     kafka.kill();
     send(&node, 10..40);
     api.failing("lake", "Kafka cannot be reached");
+    api.test("lake", false, "Kafka cannot be reached");
     api.until("lake", |status| {
         status["waiting"] == 150 && status["lag_seconds"] != 0.0
     });

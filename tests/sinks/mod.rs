@@ -7,6 +7,7 @@
 )]
 
 mod bridge;
+mod connection_test;
 mod kafka;
 mod postgres;
 mod support;

@@ -27,7 +27,9 @@ fn rows_outlast_a_crash_of_postgres_and_a_record_that_it_refuses_blocks_nothing(
         &postgres.sink(&json!({"password": "not this one"})),
     );
     api.failing("db", "password authentication failed");
+    api.test("db", false, "password authentication failed");
     api.patch("db", &json!({"password": "open sesame"}));
+    api.test("db", true, "logged in");
     // Both find no tables, as the nodes of a cluster do.
     for twin in ["one", "other"] {
         api.put(

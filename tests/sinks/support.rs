@@ -80,6 +80,19 @@ impl Api {
         });
     }
 
+    /// Runs the connection test of a sink, and checks its result.
+    #[track_caller]
+    pub(crate) fn test(self, sink: &str, ok: bool, words: &str) {
+        let result = self
+            .send("POST", &format!("sinks/{sink}/test"), &Value::Null)
+            .json();
+        assert_eq!(result["ok"], ok, "{result}");
+        assert!(
+            result["detail"].as_str().unwrap().contains(words),
+            "{result}"
+        );
+    }
+
     pub(crate) fn dead_letters(self, sink: &str) -> Vec<Value> {
         let letters = self.get(&format!("sinks/{sink}/dead-letters"));
         letters["items"].as_array().unwrap().clone()

@@ -300,6 +300,9 @@ impl Executor<'_> {
             let status = execution.status.as_str();
             counter!(EXECUTIONS, "status" => status).increment(1);
             let kind = FleetEventKind::Execution {
+                command: execution
+                    .invocation()
+                    .map(|sent| sent.command.name.to_string()),
                 name: execution.name.into(),
                 is_rollout: execution.key.rollout().is_some(),
                 status,

@@ -4,8 +4,9 @@ use super::{Change, Kind, Rejected, Revise, Verb};
 use crate::cluster::Release;
 
 /// The kind, and a word that only the new part contains. Policies and templates may also be embedded in other kinds, as text.
-const SINCE_0_3: [(Option<Kind>, &str); 3] = [
+const SINCE_0_3: [(Option<Kind>, &str); 4] = [
     (Some(Kind::Stream), "time_zone"),
+    (Some(Kind::Stream), "\"units\":"),
     (None, "iot:Connection.Thing.IsAttached"),
     (None, "ThingPrincipalType"),
 ];
@@ -34,7 +35,8 @@ impl Change {
         };
         let applies = |kind: Option<Kind>| kind.is_none_or(|kind| kind == self.kind);
         let mut all = SINCE_0_3.into_iter();
-        all.find_map(|(kind, word)| (applies(kind) && text.contains(word)).then_some(word))
+        let (_, word) = all.find(|(kind, word)| applies(*kind) && text.contains(word))?;
+        Some(word.trim_matches(['"', ':']))
     }
 }
 
@@ -57,6 +59,7 @@ mod tests {
     fn a_new_field_is_rejected_until_every_node_runs_0_3() {
         for (kind, field) in [
             (Kind::Stream, "time_zone"),
+            (Kind::Stream, "units"),
             (Kind::Policy, "iot:Connection.Thing.IsAttached"),
             (Kind::Template, "ThingPrincipalType"),
         ] {
@@ -74,6 +77,7 @@ mod tests {
         for (kind, spec) in [
             (Kind::Site, r#"{"time_zone":"Europe/Berlin"}"#),
             (Kind::Stream, r#"{"time_pointer":"/at"}"#),
+            (Kind::Stream, r#"{"topics":["units"]}"#),
         ] {
             let change = change(kind, Verb::Replace(spec.to_owned()));
             assert!(change.check_release(Release::V0_2).is_ok(), "{spec}");

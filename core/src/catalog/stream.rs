@@ -1,5 +1,7 @@
 //! The spec of a stream, and the streams that are there without one.
 
+use std::collections::BTreeMap;
+
 use super::{
     copy::{Catalog, members},
     kind::{Kind, Name},
@@ -20,6 +22,7 @@ use crate::{
 /// Most streams: every message is compared with the topics of each.
 pub(super) const ALL_MAX: usize = 100;
 const TOPICS_MAX: usize = 16;
+const UNIT_BYTES_MAX: usize = 16;
 /// No payload is longer (MQTT 5.0, 2.1.4).
 const OFFSET_MAX: usize = 1 << 28;
 
@@ -35,13 +38,14 @@ const BUILT_IN: [(&str, &str); 2] = [
     ),
 ];
 
-const MEMBERS: [&str; 15] = [
+const MEMBERS: [&str; 16] = [
     "description",
     "topics",
     "heartbeats",
     "basic_ingest",
     "format",
     "metrics",
+    "units",
     "event",
     "device_pointer",
     "time_pointer",
@@ -54,7 +58,7 @@ const MEMBERS: [&str; 15] = [
 ];
 
 /// All that can be said of the stream of controllers: their metadata says the rest.
-const SWITCHES: [&str; 4] = ["description", "history", "sinks", "disabled"];
+const SWITCHES: [&str; 5] = ["description", "units", "history", "sinks", "disabled"];
 
 /// What only JSON has.
 const OF_JSON: [&str; 4] = ["event", "device_pointer", "time_pointer", "time_zone"];
@@ -120,6 +124,18 @@ impl Catalog {
             .collect()
     }
 
+    /// The units of metrics, by metric name. A metric has no unit if two streams disagree about it.
+    pub fn units(&self) -> BTreeMap<String, Option<String>> {
+        let mut all = BTreeMap::new();
+        for (_, stream) in self.list(Kind::Stream, None) {
+            for (metric, unit) in units(&Spec::new(&stream.members())).unwrap_or_default() {
+                let known = all.entry(metric).or_insert_with(|| Some(unit.clone()));
+                known.take_if(|known| *known != unit);
+            }
+        }
+        all
+    }
+
     /// One stream. `None` also if a later release wrote what this one cannot read.
     pub fn stream(&self, name: &Name) -> Option<Stream> {
         let stored = self.get(Kind::Stream, name);
@@ -128,12 +144,30 @@ impl Catalog {
     }
 }
 
+fn units(spec: &Spec<'_>) -> Result<Vec<(String, String)>, Fault> {
+    let Some(units) = spec.object("units")? else {
+        return Ok(Vec::new());
+    };
+    let read = |metric: &str| {
+        let unit = units
+            .text_up_to(metric, UNIT_BYTES_MAX)?
+            .unwrap_or_default();
+        Ok((metric.to_owned(), unit.to_owned()))
+    };
+    units
+        .members()
+        .iter()
+        .map(|(metric, _)| read(metric))
+        .collect()
+}
+
 pub(super) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
     if name.as_str().starts_with(STREAM_PREFIX) {
         let detail = format!("names that begin with `{STREAM_PREFIX}` are reserved for profiles");
         return Err(Fault::new("/name", detail));
     }
     Stream::of(name, spec.members())?;
+    units(spec)?;
     let used = |name| Use {
         kind: Kind::Sink,
         name,

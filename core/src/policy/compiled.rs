@@ -12,6 +12,7 @@ use crate::{
 
 use super::{
     action::{Action, Kind},
+    built_in,
     document::{PolicyError, Statement, Subject, parse},
     pattern::{Pattern, Patterns, Values, behind_prefix, tokens},
     reserved::client_may_publish,
@@ -20,10 +21,10 @@ use super::{
 /// Characters that would turn a value into a pattern or a filter.
 const WILDCARDS: [char; 4] = ['*', '?', '+', '#'];
 
-static DEVICE_DEFAULT: LazyLock<Policy> = LazyLock::new(|| built_in(include_str!("device.json")));
-static APP_DEFAULT: LazyLock<Policy> = LazyLock::new(|| built_in(include_str!("app.json")));
-static OPEN: LazyLock<Policy> = LazyLock::new(|| built_in(include_str!("open.json")));
-static CLAIM: LazyLock<Policy> = LazyLock::new(|| built_in(include_str!("claim.json")));
+static DEVICE_DEFAULT: LazyLock<Policy> = LazyLock::new(|| built_in(built_in::DEVICE));
+static APP_DEFAULT: LazyLock<Policy> = LazyLock::new(|| built_in(built_in::APP));
+static OPEN: LazyLock<Policy> = LazyLock::new(|| built_in(built_in::OPEN));
+static CLAIM: LazyLock<Policy> = LazyLock::new(|| built_in(built_in::CLAIM));
 
 /// A parsed policy. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -14,6 +14,7 @@
 //! A client chooses its id, so a variable without a usable value grants nothing and evades no `Deny`.
 
 mod action;
+pub mod built_in;
 mod compiled;
 mod document;
 mod extent;

@@ -7,14 +7,14 @@ use futures_util::{FutureExt, stream};
 use umbel_actors::{
     AlertStore, AuditPage, ConfigurationProgress, Counted, Delivery, DeviceView, EditError, Events,
     Executions, Filter, FleetRouter, LastWords, Lists, NamedPage, Noted, Page, Quarantined,
-    Refused, StreamStatuses, ports::Clock,
+    Refused, SortedPage, StreamStatuses, ports::Clock,
 };
 use umbel_core::{
     audit::{self, Entry, Stamp},
     configuration::{Plan, resources},
     device::Heartbeat,
     ids::{ClientId, DeviceId, ShadowName, ShardId},
-    index::{DeviceMap, MapView},
+    index::{DeviceMap, MapView, Sort, SortKey},
     message::Message,
     shadow,
     stream::{Author, Latest},
@@ -29,7 +29,7 @@ use umbel_mqtt::{
 };
 
 use crate::{
-    alerts::Channels,
+    alerts::AlertService,
     aws::Caller,
     catalog::Definitions,
     certificates::Certificates,
@@ -106,6 +106,18 @@ impl Backend for Api {
         limit: usize,
     ) -> BoxFuture<'_, Result<Page, Refused>> {
         self.router.devices(filter, after, limit).boxed()
+    }
+
+    fn sorted_devices(
+        &self,
+        filter: Filter,
+        sort: Sort,
+        after: Option<SortKey>,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Option<SortedPage>, Refused>> {
+        self.router
+            .sorted_devices(filter, sort, after, limit)
+            .boxed()
     }
 
     fn tally(&self, filter: Filter, by: Option<String>) -> BoxFuture<'_, Result<Counted, Refused>> {
@@ -377,8 +389,8 @@ impl Backend for Api {
         self.router.alerts()
     }
 
-    fn channels(&self) -> Option<&dyn Channels> {
-        self.instruments.channels.as_deref()
+    fn alert_service(&self) -> Option<&dyn AlertService> {
+        self.instruments.alert_service.as_deref()
     }
 
     fn site_links(&self) -> Option<&dyn SiteLinks> {

@@ -13,7 +13,7 @@ use umbel_core::{
     ids::DeviceId,
     time::Timestamp,
 };
-use umbel_pki::SigningRequest;
+use umbel_pki::{NewKey, SigningRequest};
 
 pub use crate::api::{Declined, claim};
 use crate::port::BoxFuture;
@@ -30,7 +30,7 @@ pub enum Door {
     FirstConnect,
     /// EST.
     Est,
-    /// `POST /api/v1/devices/register`, which `umbel device register` and `umbel ca issue --from` use, too.
+    /// `POST /api/v1/devices/register` and `POST /api/v1/devices/{id}/certificates`.
     Register,
     /// The certificate service of F2 controllers.
     F2,
@@ -72,6 +72,12 @@ pub trait Enrolment: Send + Sync + 'static {
     fn authorities(&self) -> Vec<CertificateDer<'static>>;
     /// Where devices speak MQTT with their certificate.
     fn mqtt_port(&self) -> Option<u16>;
+    /// The certificate chain of that listener, leaf first.
+    fn server_chain(&self) -> BoxFuture<'_, Result<Vec<CertificateDer<'static>>, Unsigned>>;
+    /// The port of the HTTPS API.
+    fn api_port(&self) -> Option<u16>;
+    /// Generates a key of the type that the site's CA specifies.
+    fn new_key(&self, site: Option<&str>) -> BoxFuture<'_, Result<NewKey, Unsigned>>;
     /// Who of an authority's devices is refused, as a revocation list (RFC 5280, DER).
     fn revocation_list<'a>(
         &'a self,

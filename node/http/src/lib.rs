@@ -35,6 +35,7 @@ pub mod serve;
 pub mod sinks;
 pub mod sites;
 pub mod time;
+pub mod usage;
 mod visibility;
 
 pub use axum::Router;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use utoipa::ToSchema;
 
-use crate::{guard::Secret, history::Gathered, port::BoxFuture, time::Moment};
+use crate::{guard::Secret, history::Gathered, port::BoxFuture, time::Moment, usage::ClusterUsage};
 
 /// Why an operator's wish was not carried out. Unless said otherwise nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -40,6 +40,10 @@ pub trait Operator: Send + Sync + 'static {
     fn cluster(&self) -> BoxFuture<'_, Cluster>;
     /// Every node.
     fn nodes(&self) -> BoxFuture<'_, Vec<Node>>;
+    /// The newest `limit` usage samples of every node.
+    fn usage(&self, _limit: usize) -> BoxFuture<'_, ClusterUsage> {
+        Box::pin(std::future::ready(ClusterUsage::default()))
+    }
     /// Every shard.
     fn shards(&self) -> BoxFuture<'_, Vec<Shard>>;
     /// Moves everything away from a node, or lets it come back.

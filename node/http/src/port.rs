@@ -11,7 +11,7 @@ use futures_util::Stream;
 pub use umbel_actors::ports::BoxFuture;
 use umbel_actors::{
     AlertStore, AuditPage, ConfigurationProgress, Counted, DeviceView, EditError, EventStore,
-    Executions, Filter, LastWords, Lists, NamedPage, Noted, Page, Quarantined, Refused,
+    Executions, Filter, LastWords, Lists, NamedPage, Noted, Page, Quarantined, Refused, SortedPage,
     StreamStatuses,
 };
 use umbel_core::{
@@ -19,7 +19,7 @@ use umbel_core::{
     configuration::Plan,
     device::{Attributes, Heartbeat},
     ids::{ClientId, DeviceId, ShadowName, ShardId},
-    index::{DeviceMap, MapView},
+    index::{DeviceMap, MapView, Sort, SortKey},
     message::Message,
     shadow,
     stream::Latest,
@@ -34,7 +34,7 @@ use umbel_mqtt::{
 };
 
 use crate::{
-    alerts::Channels,
+    alerts::AlertService,
     aws::Caller,
     backend::Diagnosis,
     catalog::Definitions,
@@ -98,6 +98,16 @@ pub trait Backend: Send + Sync + 'static {
         after: Option<DeviceId>,
         limit: usize,
     ) -> BoxFuture<'_, Result<Page, Refused>>;
+    /// Devices in the order `sort`. Returns `None` while a node runs a release that cannot sort.
+    fn sorted_devices(
+        &self,
+        _filter: Filter,
+        _sort: Sort,
+        _after: Option<SortKey>,
+        _limit: usize,
+    ) -> BoxFuture<'_, Result<Option<SortedPage>, Refused>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
     /// How many devices there are; with the name of a field, also how many have each of its values.
     fn tally(&self, filter: Filter, by: Option<String>) -> BoxFuture<'_, Result<Counted, Refused>>;
     /// Where devices are, and the shards that nobody could read.
@@ -293,8 +303,8 @@ pub trait Backend: Send + Sync + 'static {
     fn alerts(&self) -> Result<AlertStore, Refused> {
         Err(Refused::Unavailable)
     }
-    /// Who sends notifications, if anybody does here.
-    fn channels(&self) -> Option<&dyn Channels> {
+    /// Tests of channels and alert rules, if this node has them.
+    fn alert_service(&self) -> Option<&dyn AlertService> {
         None
     }
     /// Who links sites, if anybody does here.

@@ -23,6 +23,8 @@ pub struct Gathered<T> {
 pub trait Sinks: Send + Sync {
     /// How each is doing.
     fn statuses(&self) -> BoxFuture<'_, Gathered<BTreeMap<Name, Status>>>;
+    /// Tests the connection from this node. Returns the node's ID and a description of the result.
+    fn test(&self, sink: Name) -> BoxFuture<'_, (NodeId, Result<String, String>)>;
     /// The oldest dead letters of one.
     fn dead_letters(&self, sink: Name, limit: usize) -> BoxFuture<'_, Gathered<Vec<DeadLetter>>>;
     /// Puts them into the spools again, and tells how many.

@@ -38,6 +38,7 @@ pub use issued_by::{certificate_id, has_signed};
 pub use issuer::{NoAuthority, check_authority};
 pub use new_key::NewKey;
 pub use period::{CLOCK_SKEW, Issuers, Moment, Period, shown};
+pub use renewal::server_names;
 pub use request::{RequestError, SigningRequest};
 pub use revocation_list::{LIST_LIFE, Listed, revocation_list_pem};
 pub use signer::{Signed, Signer, SignerError, pem, public_key_pem, template_of_claim};

@@ -34,6 +34,22 @@ impl Signer {
     }
 }
 
+/// The host names and IP addresses that a server certificate covers.
+pub fn server_names(certificate: &CertificateDer<'_>) -> Vec<String> {
+    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
+        return Vec::new();
+    };
+    let extension = parsed.subject_alternative_name().ok().flatten();
+    let names = extension.iter().flat_map(|one| &one.value.general_names);
+    names
+        .filter_map(|name| match alternative_name(name) {
+            Ok(SanType::DnsName(name)) => Some(name.as_str().to_owned()),
+            Ok(SanType::IpAddress(address)) => Some(address.to_string()),
+            _ => None,
+        })
+        .collect()
+}
+
 /// By which names clients reach a server.
 fn names(certificate: &X509Certificate<'_>) -> Result<Vec<SanType>, SignerError> {
     let names = certificate.subject_alternative_name().ok().flatten();
@@ -81,5 +97,6 @@ mod tests {
             format!("{} {:?}", parsed.subject(), names.value.general_names)
         };
         assert_eq!(said(&new), said(&old));
+        assert_eq!(server_names(&new), names);
     }
 }

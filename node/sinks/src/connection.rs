@@ -12,7 +12,14 @@ use umbel_core::{
 };
 use umbel_web::{client_config, webhook::SigningKey};
 
-use crate::{bridge, host::Opened, kafka, postgres, queue::Queue, record::Record, webhook};
+use crate::{
+    bridge,
+    host::{Host, Opened},
+    kafka, postgres,
+    queue::Queue,
+    record::{Id, Record},
+    webhook,
+};
 
 /// A record on its way.
 #[derive(Debug)]
@@ -135,10 +142,37 @@ pub(crate) async fn connect(
         )?),
         Target::Mqtt(target) => {
             let tls = tls_config(tls).await?;
-            let connected = bridge::Outbound::connect(name, target, tls, cluster, host);
+            let connected = bridge::Outbound::connect(name, "out", target, tls, cluster, host);
             Box::new(Box::pin(connected).await?)
         },
     })
+}
+
+/// Tests a separate connection, and creates nothing on the server. `id` identifies the test event of a webhook.
+pub(crate) async fn test(name: &Name, host: Arc<dyn Host>, id: Id) -> Result<String, String> {
+    let Opened { sink, cluster } = host.open(name.clone()).await?;
+    let tls = sink.tls.as_ref();
+    match sink.target {
+        Target::Kafka(target) => kafka::Producer::test(target, tls).await,
+        Target::Postgres(target) => {
+            let _connection = postgres::log_in(&target, tls_config(tls).await?).await?;
+            Ok(format!("logged in to Postgres at {}", target.address))
+        },
+        Target::Webhook(target) => {
+            let endpoint = webhook::Endpoint::new(target, tls_config(tls).await?, host)?;
+            endpoint.test(id).await
+        },
+        Target::Mqtt(target) => {
+            let detail = format!("the broker at {} accepted the connection", target.address);
+            let tls = tls_config(tls).await?;
+            // With the bridge's own client ID, the broker would disconnect the bridge.
+            Box::pin(bridge::Outbound::connect(
+                name, "test", target, tls, cluster, host,
+            ))
+            .await?;
+            Ok(detail)
+        },
+    }
 }
 
 /// It reads the system's authorities from the disk.

@@ -3,9 +3,9 @@
 use std::fmt::{Display, Write as _};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use umbel_core::{json::write_string, message::Message, stream::Report};
+use umbel_core::{json::write_string, message::Message, stream::Report, time::Timestamp};
 
-use crate::record::{Body, Record};
+use crate::record::{Body, Id, Record};
 
 /// Rises when a member goes or changes its meaning; new members come without it.
 const VERSION: u32 = 1;
@@ -94,6 +94,17 @@ pub(crate) fn cloud_event(record: &Record) -> String {
         .text("time", &time.rfc3339())
         .text("datacontenttype", "application/json")
         .value("data", umbel(record));
+    out.end()
+}
+
+/// The event that a connection test sends. It has no data.
+pub(crate) fn test_event(id: Id, now: Timestamp) -> String {
+    let mut out = Object::new();
+    out.text("specversion", "1.0")
+        .text("id", &id.to_string())
+        .text("source", "/umbel/sinks")
+        .text("type", &format!("umbel.test.v{VERSION}"))
+        .text("time", &now.rfc3339());
     out.end()
 }
 

@@ -150,18 +150,38 @@ enum NotTaken {
 }
 
 impl Producer {
-    /// Connects, and makes the topic if it is not there.
-    pub(crate) async fn connect(target: Kafka, tls: Option<&Tls>) -> Result<Self, String> {
+    async fn new(target: Kafka, tls: Option<&Tls>) -> Result<Self, String> {
         check(&target, tls).map_err(|(_, detail)| detail)?;
-        let (config, listener) = (config(&target, tls), Listener::default());
-        let client = create(&config, listener.clone()).await?;
-        let producer = Self {
+        let listener = Listener::default();
+        let client = create(&config(&target, tls), listener.clone()).await?;
+        Ok(Self {
             target,
             client,
             listener,
+        })
+    }
+
+    /// Reads the metadata of the topic, without creating it.
+    pub(crate) async fn test(target: Kafka, tls: Option<&Tls>) -> Result<String, String> {
+        let producer = Self::new(target, tls).await?;
+        let state = if producer.has_topic().await? {
+            "exists"
+        } else {
+            "does not exist yet"
         };
+        Ok(format!(
+            "connected to Kafka; the topic `{}` {state}",
+            producer.target.topic
+        ))
+    }
+
+    /// Connects, and makes the topic if it is not there.
+    pub(crate) async fn connect(target: Kafka, tls: Option<&Tls>) -> Result<Self, String> {
+        let producer = Self::new(target, tls).await?;
         if !producer.has_topic().await? {
-            producer.create_topic(&config).await?;
+            producer
+                .create_topic(&config(&producer.target, tls))
+                .await?;
         }
         producer.listener.is_up();
         Ok(producer)

@@ -15,6 +15,7 @@ use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use ring::rand::{SystemRandom, generate};
 use tokio::{
+    sync::Semaphore,
     task::spawn_blocking,
     time::{sleep, timeout},
 };
@@ -27,7 +28,7 @@ use umbel_core::{
 };
 
 use crate::{
-    bridge,
+    bridge, connection,
     delivery::Delivery,
     format,
     host::Host,
@@ -40,6 +41,9 @@ use crate::{
 const SPOOLED_WITHIN: Duration = Duration::from_secs(2);
 /// How much of a dead letter is shown.
 const SHOWN_BYTES_MAX: usize = 2 << 10;
+/// Each test of a Kafka sink starts several threads.
+const TESTS_MAX: usize = 4;
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Between the name of a sink and the revision that made it, in the name of its folder. No name has it.
@@ -67,6 +71,7 @@ pub struct Sinks {
     folders: Mutex<BTreeSet<String>>,
     /// Whether any wants messages as they were published: every message of the node asks.
     has_topics: AtomicBool,
+    tests: Semaphore,
 }
 
 struct Running {
@@ -90,6 +95,7 @@ impl Sinks {
             all: RwLock::default(),
             folders: Mutex::default(),
             has_topics: AtomicBool::new(false),
+            tests: Semaphore::new(TESTS_MAX),
         }
     }
 
@@ -188,6 +194,22 @@ impl Sinks {
                 Err(error) => tracing::warn!(folder, %error, "cannot delete a spool"),
             }
         }
+    }
+
+    /// Tests the connection from this node to the destination of a sink. Both results describe what happened.
+    pub async fn test(&self, sink: &Name) -> Result<String, String> {
+        let Ok(_permit) = self.tests.try_acquire() else {
+            return Err(format!(
+                "{TESTS_MAX} other tests are running on this node: retry later"
+            ));
+        };
+        let id = Id {
+            run: self.run,
+            number: self.numbers.fetch_add(1, Ordering::Relaxed),
+        };
+        let test = Box::pin(connection::test(sink, Arc::clone(&self.host), id));
+        let result = timeout(TEST_TIMEOUT, test).await;
+        result.map_err(|_elapsed| format!("the test timed out after {TEST_TIMEOUT:?}"))?
     }
 
     /// How each is doing on this node.

@@ -20,9 +20,9 @@ use umbel_web::{Answer, Bounds, Web, webhook::SigningKey};
 
 use crate::{
     connection::{Connection, Failure, Item, Outcome},
-    format::{CLOUD_EVENTS, cloud_event},
+    format::{CLOUD_EVENTS, cloud_event, test_event},
     host::Host,
-    record::Record,
+    record::Id,
     verdict::Verdict,
 };
 
@@ -65,7 +65,7 @@ impl Endpoint {
     /// Stops at the first record that is to be tried again.
     async fn send_in_order(&self, items: Vec<&mut Item>) -> Result<(), Failure> {
         for item in items {
-            let request = self.request(&item.record)?;
+            let request = self.request(item.record.id, cloud_event(&item.record))?;
             item.sent_at = Instant::now();
             let (verdict, failure, said) = match self.web.call(request, BOUNDS).await {
                 Ok(answer) if answer.status.is_success() => {
@@ -102,8 +102,22 @@ impl Endpoint {
         Ok(())
     }
 
-    fn request(&self, record: &Record) -> Result<Request<Full<bytes::Bytes>>, String> {
-        let body = cloud_event(record);
+    /// Sends one test event, signed like a record.
+    pub(crate) async fn test(&self, id: Id) -> Result<String, String> {
+        let request = self.request(id, test_event(id, self.host.now()))?;
+        let answer = self.web.call(request, BOUNDS).await;
+        let status = answer
+            .map_err(|why| format!("the endpoint does not answer: {why}"))?
+            .status;
+        let detail = format!("the endpoint answered {status} to a test event");
+        if status.is_success() {
+            Ok(detail)
+        } else {
+            Err(detail)
+        }
+    }
+
+    fn request(&self, id: Id, body: String) -> Result<Request<Full<bytes::Bytes>>, String> {
         let mut request = Request::post(&self.target.url)
             .header(CONTENT_TYPE, CLOUD_EVENTS)
             .header(USER_AGENT, concat!("umbel/", env!("CARGO_PKG_VERSION")));
@@ -111,7 +125,7 @@ impl Endpoint {
             request = request.header(AUTHORIZATION, authorization.expose());
         }
         if let Some(key) = &self.key {
-            let (id, now) = (record.id.to_string(), self.host.now().seconds());
+            let (id, now) = (id.to_string(), self.host.now().seconds());
             for (name, value) in key.headers(&id, now, body.as_bytes()) {
                 request = request.header(name, value);
             }

@@ -6,6 +6,7 @@
 mod evaluator;
 mod metrics;
 mod sender;
+mod service;
 mod sources;
 
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
-pub(crate) use self::{metrics::describe, sender::Sender, sources::Sources};
+pub(crate) use self::{metrics::describe, sender::Sender, service::Service, sources::Sources};
 
 /// Has this node evaluate whenever it is its turn, as long as the handle is there.
 pub(crate) fn start(sources: Sources, sender: Arc<Sender>) -> AbortOnDropHandle<()> {

@@ -7,14 +7,13 @@ use std::{
 
 use umbel_actors::{
     FleetRouter,
-    ports::{BoxFuture, Clock, Outbox},
+    ports::{Clock, Outbox},
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     alert::{Channel, Delivery, Failure, Notification},
     catalog::{Kind, Name},
 };
-use umbel_http::alerts::Channels;
 use umbel_notify::Notifier;
 
 use crate::{compose::Endpoints, secrets};
@@ -83,26 +82,22 @@ impl Sender {
         let opened = opened.map_err(|unopened| Failure::transient(unopened.to_string()))?;
         Channel::of(name, &opened).map_err(|fault| Failure::permanent(fault.detail))
     }
-}
 
-impl Channels for Sender {
-    fn test<'a>(&'a self, channel: &'a Name) -> BoxFuture<'a, Option<Delivery>> {
-        Box::pin(async move {
-            let stored = self
-                .catalog
-                .read(|catalog| catalog.get(Kind::Channel, channel).cloned())?;
-            let title = format!("[TEST] Test notification from Umbel for the channel {channel}");
-            let mut test = Notification {
-                delivery: Delivery::new(channel.clone(), &title, self.clock.shared()),
-                alerts: Vec::new(),
-            };
-            test.delivery.revision = stored.revision;
-            let outcome = self.send(&test).await;
-            let once = outcome.map_err(|failure| Failure::permanent(failure.detail));
-            test.delivery.attempted(once, self.clock.shared());
-            // Whoever tests a channel while the cluster is in trouble still wants to know.
-            let recorded = async { self.router.alerts()?.record(test.delivery.clone()).await };
-            Some(recorded.await.unwrap_or(test.delivery))
-        })
+    pub(super) async fn test(&self, channel: &Name) -> Option<Delivery> {
+        let stored = self
+            .catalog
+            .read(|catalog| catalog.get(Kind::Channel, channel).cloned())?;
+        let title = format!("[TEST] Test notification from Umbel for the channel {channel}");
+        let mut test = Notification {
+            delivery: Delivery::new(channel.clone(), &title, self.clock.shared()),
+            alerts: Vec::new(),
+        };
+        test.delivery.revision = stored.revision;
+        let outcome = self.send(&test).await;
+        let once = outcome.map_err(|failure| Failure::permanent(failure.detail));
+        test.delivery.attempted(once, self.clock.shared());
+        // Whoever tests a channel while the cluster is in trouble still wants to know.
+        let recorded = async { self.router.alerts()?.record(test.delivery.clone()).await };
+        Some(recorded.await.unwrap_or(test.delivery))
     }
 }

@@ -7,7 +7,8 @@ use umbel_actors::{AlertStore, FleetRouter, Refused, SiteStore, ports::Clock};
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     alert::{
-        Condition, DeviceRule, EXAMPLES_MAX, Evaluation, Finding, Level, Populations, Rule, Silence,
+        Condition, DeviceRule, EXAMPLES_MAX, Evaluation, Finding, Level, Populations, Probe, Rule,
+        Silence,
     },
     catalog::{Kind, Name},
     certificate::{Filter, Status},
@@ -24,6 +25,7 @@ use crate::rollouts;
 const CERTIFICATES_AT_ONCE: usize = 1_000;
 
 /// Whom rules ask.
+#[derive(Clone)]
 pub(crate) struct Sources {
     pub(crate) catalog: Arc<CatalogStore>,
     pub(crate) router: FleetRouter,
@@ -80,6 +82,16 @@ impl Sources {
         evaluated.unwrap_or_else(Evaluation::failed)
     }
 
+    pub(super) fn probe(&self, question: &Question, rule: &DeviceRule) -> Result<Probe, String> {
+        let (name, now) = (&question.rule.name, self.clock.shared());
+        rule.indexed(&self.shadow_fields)
+            .map_err(|fault| fault.detail)?;
+        let probe = self
+            .catalog
+            .read(|catalog| rule.probe(name, catalog, &question.silences, now));
+        probe.map_err(|error| error.cause)
+    }
+
     async fn devices(
         &self,
         question: &Question,
@@ -87,12 +99,7 @@ impl Sources {
         memory: &mut Memory,
     ) -> Result<Evaluation, String> {
         let (name, now) = (&question.rule.name, self.clock.shared());
-        rule.indexed(&self.shadow_fields)
-            .map_err(|fault| fault.detail)?;
-        let probe = self
-            .catalog
-            .read(|catalog| rule.probe(name, catalog, &question.silences, now));
-        let probe = probe.map_err(|error| error.cause)?;
+        let probe = self.probe(question, rule)?;
         let (groups, missing) = question
             .store
             .survey(&probe, &question.tracked)

@@ -6,12 +6,13 @@ mod revocation_list;
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
+    path::PathBuf,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
-use tokio::sync::Mutex;
+use tokio::{sync::Mutex, task::spawn_blocking};
 use umbel_actors::{CertificateError, FleetRouter, ports::BoxFuture};
 use umbel_core::{
     catalog::Name,
@@ -23,7 +24,8 @@ use umbel_http::enrolment::{
     Certificate, Claim, Door, Enrolment, Fresh, Keys, Made, Order, Unsigned, Waiting,
 };
 use umbel_pki::{
-    Bearer, NewKey, Period, SignerError, SigningRequest, certificate_id, public_key_pem,
+    Bearer, NewKey, Period, SignerError, SigningRequest, certificate_id, load_certificates,
+    public_key_pem,
 };
 
 use super::{Issued, SignError, Signers, Wish};
@@ -52,6 +54,9 @@ pub(crate) struct Desk {
     admission: Admission,
     /// The listener that devices are told of, and its port once that is bound.
     mqtt: Option<(String, OnceLock<u16>)>,
+    api_port: OnceLock<u16>,
+    /// `tls.certificate`. An automatic renewal keeps its names and its issuer.
+    server_certificate: Option<PathBuf>,
     /// Common names of certificates that many devices share.
     shared: Vec<String>,
     /// Makes keys for devices that have none.
@@ -89,6 +94,8 @@ impl Desk {
                 };
                 (listener.name.clone(), port)
             }),
+            api_port: OnceLock::new(),
+            server_certificate: config.tls.as_ref().map(|tls| tls.certificate.clone()),
             shared: config
                 .listeners
                 .iter()
@@ -100,8 +107,15 @@ impl Desk {
         }
     }
 
-    /// The MQTT listeners are bound: now a port that was configured as 0 is known.
-    pub(crate) fn listening(&self, listeners: &BTreeMap<String, SocketAddr>) {
+    /// The listeners are bound: now a port that was configured as 0 is known.
+    pub(crate) fn listening(
+        &self,
+        listeners: &BTreeMap<String, SocketAddr>,
+        api: Option<SocketAddr>,
+    ) {
+        if let Some(api) = api {
+            self.api_port.get_or_init(|| api.port());
+        }
         if let Some((name, port)) = &self.mqtt
             && let Some(bound) = listeners.get(name)
         {
@@ -282,7 +296,7 @@ impl Desk {
         }
         let key = match request {
             Some(_) => None,
-            None => Some(self.keys.make(self.signers.device_keys()).await?),
+            None => Some(self.keys.make(self.signers.device_keys(None)).await?),
         };
         let request_of_key = key.as_ref().map(NewKey::request).transpose();
         let request_of_key = request_of_key.map_err(SignError::from)?;
@@ -357,6 +371,25 @@ impl Enrolment for Desk {
 
     fn mqtt_port(&self) -> Option<u16> {
         self.mqtt.as_ref()?.1.get().copied()
+    }
+
+    fn api_port(&self) -> Option<u16> {
+        self.api_port.get().copied()
+    }
+
+    fn server_chain(&self) -> BoxFuture<'_, Result<Vec<CertificateDer<'static>>, Unsigned>> {
+        Box::pin(async move {
+            let Some(file) = self.server_certificate.clone() else {
+                return Ok(Vec::new());
+            };
+            let chain = spawn_blocking(move || load_certificates(&file)).await;
+            let chain = chain.map_err(|panic| Unsigned::Failed(panic.to_string()))?;
+            chain.map_err(|error| Unsigned::Failed(error.to_string()))
+        })
+    }
+
+    fn new_key(&self, site: Option<&str>) -> BoxFuture<'_, Result<NewKey, Unsigned>> {
+        Box::pin(self.keys.make(self.signers.device_keys(site)))
     }
 
     fn revocation_list<'a>(

@@ -174,11 +174,11 @@ impl Signers {
         Some(signer.and_then(|signer| Ok(signer.renew_server(certificate, self.now())?)))
     }
 
-    /// The keys to make for devices that have none, and no name yet.
-    pub(crate) fn device_keys(&self) -> KeyKind {
+    /// The type of key to generate for a device of this site.
+    pub(crate) fn device_keys(&self, site: Option<&str>) -> KeyKind {
         let all = self.authorities();
         let trusts = |certificate: &CertificateDer<'_>| self.trusted.has(certificate);
-        let chosen = choose(&all, None, None, (self.now(), &trusts));
+        let chosen = choose(&all, None, site, (self.now(), &trusts));
         chosen.map_or_else(KeyKind::default, |chosen| chosen.authority.device_keys)
     }
 

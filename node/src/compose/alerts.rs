@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::ports::{Clock, Outbox};
-use umbel_http::{alerts::Channels, port::Backend};
+use umbel_http::{alerts::AlertService, port::Backend};
 
 use super::{cluster::Cluster, endpoints::Endpoints, services::Services};
 use crate::{
@@ -41,8 +41,11 @@ impl Alerting {
         }
     }
 
-    pub(super) fn channels(&self) -> Arc<dyn Channels> {
-        Arc::clone(&self.sender) as Arc<dyn Channels>
+    pub(super) fn alert_service(&self) -> Arc<dyn AlertService> {
+        Arc::new(alerts::Service {
+            sources: self.sources.clone(),
+            sender: Arc::clone(&self.sender),
+        })
     }
 
     /// Has chats told of the cameras that this node owns, as long as the handle is there.

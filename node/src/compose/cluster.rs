@@ -247,6 +247,7 @@ impl Cluster {
             clocks: self.clocks(),
             started_at: self.started_at,
             cuts: Cuts::default(),
+            usage: operator::UsageLog::default(),
             sinks: Arc::clone(&services.sinks.sinks),
             access: Arc::clone(access),
         }));

@@ -104,7 +104,7 @@ impl Edges {
             f2_certificates: f2.as_ref().map(Server::local_addr),
             ..Endpoints::default()
         };
-        desks.1.listening(&endpoints.listeners);
+        desks.1.listening(&endpoints.listeners, endpoints.api);
         let camera = super::cameras::start(config, desks, &endpoints, &mut tls, &limits).await?;
         endpoints.camera = camera.as_ref().map(Server::local_addr);
         Ok(Self {

@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::ports::Clock as _;
 use umbel_cluster::Shards;
 use umbel_http::{
-    Instruments, alerts::Channels, enrolment::Enrolment, port::Check, sites::SiteLinks,
+    Instruments, alerts::AlertService, enrolment::Enrolment, port::Check, sites::SiteLinks,
 };
 use umbel_mqtt::broker::Broker;
 use umbel_storage::{
@@ -83,7 +83,7 @@ impl Health {
         operations: Operations,
         catalog: Defined,
         (certificates, enrolment, sites): (CertificateDesk, &Arc<Desk>, &Arc<Sites>),
-        channels: Arc<dyn Channels>,
+        alert_service: Arc<dyn AlertService>,
     ) -> Instruments {
         let (checks, metrics) = (Arc::clone(self), Arc::clone(self));
         Instruments {
@@ -93,7 +93,7 @@ impl Health {
             catalog: Arc::new(catalog),
             certificates: Arc::new(certificates),
             enrolment: Some(Arc::clone(enrolment) as Arc<dyn Enrolment>),
-            channels: Some(channels),
+            alert_service: Some(alert_service),
             site_links: Some(Arc::clone(sites) as Arc<dyn SiteLinks>),
             operator: Arc::new(operations.clone()),
             elsewhere: Arc::new(operations),
@@ -208,6 +208,11 @@ impl Health {
                 "not every node and shard has reported its subscriptions".to_owned()
             },
         }
+    }
+
+    /// The metrics, without the refresh in [`Self::render`], which visits every session.
+    pub(super) fn metrics(&self) -> PrometheusHandle {
+        self.metrics.clone()
     }
 
     /// The page that Prometheus reads.

@@ -22,6 +22,7 @@ mod services;
 mod streams;
 mod sys_topics;
 mod tls;
+mod usage;
 
 use std::{
     sync::Arc,
@@ -54,7 +55,8 @@ pub(crate) use self::{
 pub use self::{endpoints::Endpoints, error::StartError};
 use crate::{
     authorities::Desk, cautions, clock::SystemClock, config::Config, configurations, datadir,
-    identity::RevocationList, membership, provisioning, renewal, rollouts, sites::Sites,
+    identity::RevocationList, membership, operator::Operations, provisioning, renewal, rollouts,
+    sites::Sites,
 };
 
 /// Share of the drain in which connections are sent away; the rest is for their sessions and the disk.
@@ -97,9 +99,9 @@ impl Node {
         access.attach(Arc::new(Arc::downgrade(&services.router)));
         let readiness = cluster.readiness(disk.shards.shards());
         let health = Health::new(&disk, readiness, &services.broker, metrics, config.http);
-        sys_topics::start(&health, &services.broker, config.mqtt.sys_interval);
         let broker = Arc::clone(&services.broker);
         let operations = cluster.operations(&disk, &services, (&clock, &access));
+        start_statistics(config, &health, &operations);
         let signers = people::signers(&cluster.catalog, &clock, &access);
         let (people, defined) = people::start(config, &cluster, checks, &clock, &signers);
         let enrolment = Arc::new(Desk::new(config, &signers, &services.router, &access));
@@ -107,7 +109,7 @@ impl Node {
         let alerting = Alerting::new(config, &cluster, &services, &operations, &clock);
         let sites = Sites::new(config, &certificates, &signers, disk.shards.shards());
         let desks = (certificates.clone(), &enrolment, &sites);
-        let instruments = health.instruments(operations, defined, desks, alerting.channels());
+        let instruments = health.instruments(operations, defined, desks, alerting.alert_service());
         let router = services.router.as_ref().clone();
         let api = Api::new(router, Arc::clone(&broker), Arc::clone(&clock), instruments);
         let backends = Backends {
@@ -203,6 +205,12 @@ impl Node {
         self.cluster.leave().await;
         self.disk.close().await;
     }
+}
+
+/// Starts the tasks that read this node's metrics periodically.
+fn start_statistics(config: &Config, health: &Arc<Health>, operations: &Operations) {
+    sys_topics::start(health, &operations.0.broker, config.mqtt.sys_interval);
+    usage::start(operations, health.metrics(), &config.node.data_dir);
 }
 
 /// Ends what a start had begun before a port could not be opened.

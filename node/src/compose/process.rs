@@ -1,6 +1,6 @@
 //! What the process itself takes, as Linux tells it.
 
-use std::fs;
+use std::{fs, path::Path, str::FromStr};
 
 use metrics::{Unit, describe_gauge, gauge};
 
@@ -27,13 +27,13 @@ pub(super) fn describe() {
 /// Reads the numbers, for a scrape. What the system does not tell is left out.
 pub(super) fn record() {
     gauge!(BUILD_INFO, "version" => env!("CARGO_PKG_VERSION")).set(1.0);
-    if let Some(kib) = field("/proc/self/status", "VmRSS:") {
+    if let Some(kib) = field::<f64>("/proc/self/status", "VmRSS:") {
         gauge!(RESIDENT).set(kib * 1024.0);
     }
     if let Some(files) = open_files() {
         gauge!(OPEN_FILES).set(f64::from(u32::try_from(files).unwrap_or(u32::MAX)));
     }
-    if let Some(most) = field("/proc/self/limits", "Max open files") {
+    if let Some(most) = field::<f64>("/proc/self/limits", "Max open files") {
         gauge!(OPEN_FILES_MAX).set(most);
     }
 }
@@ -48,8 +48,24 @@ fn open_files() -> Option<u64> {
     }
 }
 
-/// The number behind a name.
-fn field(path: &str, name: &str) -> Option<f64> {
+pub(super) fn resident_bytes() -> Option<u64> {
+    field::<u64>("/proc/self/status", "VmRSS:")?.checked_mul(1024)
+}
+
+/// The lowest of the machine's memory and the cgroup v2 limits above the process.
+pub(super) fn memory_limit_bytes() -> Option<u64> {
+    let machine = field::<u64>("/proc/meminfo", "MemTotal:").map(|kib| kib * 1024);
+    let cgroup: String = field("/proc/self/cgroup", "0::").unwrap_or_default();
+    let limit = |group: &Path| field(&format!("/sys/fs/cgroup{}/memory.max", group.display()), "");
+    Path::new(&cgroup)
+        .ancestors()
+        .filter_map(limit)
+        .chain(machine)
+        .min()
+}
+
+/// The value behind a name.
+fn field<T: FromStr>(path: &str, name: &str) -> Option<T> {
     let text = fs::read_to_string(path).ok()?;
     let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
     rest.split_whitespace().next()?.parse().ok()
@@ -61,8 +77,8 @@ mod tests {
 
     #[test]
     fn the_system_tells() {
-        assert!(field("/proc/self/status", "VmRSS:").is_some_and(|kib| kib > 0.0));
-        assert!(field("/proc/self/limits", "Max open files").is_some());
-        assert!(field("/proc/self/status", "Nothing:").is_none());
+        assert!(field::<f64>("/proc/self/status", "VmRSS:").is_some_and(|kib| kib > 0.0));
+        assert!(field::<f64>("/proc/self/limits", "Max open files").is_some());
+        assert!(field::<f64>("/proc/self/status", "Nothing:").is_none());
     }
 }

@@ -179,7 +179,7 @@ impl Status {
 }
 
 /// The values of a page of metrics: each with its labels, and the sum of each name.
-fn sums(page: &str) -> HashMap<String, f64> {
+pub(super) fn sums(page: &str) -> HashMap<String, f64> {
     let mut sums = HashMap::new();
     for line in page.lines().filter(|line| !line.starts_with('#')) {
         let Some((series, value)) = line.rsplit_once(' ') else {

@@ -243,7 +243,7 @@ pub async fn cluster(
     ended: impl Future<Output = ()>,
     mut tell: impl FnMut(&str),
 ) -> Result<()> {
-    let mut members = many::start(args, files).await?;
+    let mut members = Box::pin(many::start(args, files)).await?;
     let apis: Vec<_> = members.iter().map(|member| member.at.http).collect();
     files.profiles.apply(&apis).await?;
     let ports = many::ports_json(&members, &files.ca);

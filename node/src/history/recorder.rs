@@ -80,13 +80,15 @@ impl Observer for Recorder {
         let event = match event {
             FleetEventKind::Execution {
                 name,
+                command,
                 is_rollout,
                 status,
                 reason,
             } => {
                 let what = if *is_rollout { "rollout" } else { "command" };
                 let why = reason.as_ref().map(|reason| format!(" ({reason})"));
-                let summary = format!("{what} {name}: {status}{}", why.unwrap_or_default());
+                let title = command.as_ref().unwrap_or(name);
+                let summary = format!("{what} {title}: {status}{}", why.unwrap_or_default());
                 let details = json!({ "name": name, "is_rollout": is_rollout, "status": status, "reason": reason });
                 note(Kind::Execution, &summary, &details)
             },

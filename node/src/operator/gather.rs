@@ -27,6 +27,7 @@ use umbel_http::{
     guard,
     history::Gathered,
     operator::{BackupStream, Cluster, Denied, Node, Operator, Shard, Token},
+    usage::ClusterUsage,
 };
 use umbel_mqtt::broker::Broker;
 use umbel_storage::{
@@ -38,6 +39,7 @@ use super::{
     cuts::Cuts,
     report::{CopyReport, Report, ailments, clock_ailment},
     service::{Answer, Ask},
+    usage::UsageLog,
     views::World,
 };
 use crate::{
@@ -84,6 +86,7 @@ pub(crate) struct Parts {
     pub(crate) clocks: Option<Arc<ClockOffsets>>,
     pub(crate) started_at: Timestamp,
     pub(crate) cuts: Cuts,
+    pub(crate) usage: UsageLog,
     pub(crate) sinks: Arc<umbel_sinks::Sinks>,
     /// Judges who is connected here.
     pub(crate) access: Arc<AccessControl>,
@@ -160,6 +163,7 @@ impl Operations {
             Ask::Diagnose(ask) => Answer::Diagnosis(self.diagnose_here(ask).await?),
             Ask::Sinks(ask) => Answer::Sinks(self.answer_for_sinks(ask).await?),
             Ask::Media(ask) => Answer::Media(Box::pin(self.answer_for_media(ask)).await?),
+            Ask::Usage { limit } => Answer::Usage(self.0.usage.newest(limit)),
             Ask::Bearers(ids) => Answer::Bearers(self.bearers_here(&ids)),
             Ask::Attached(attachment) => {
                 self.heard(*attachment).await;
@@ -265,6 +269,7 @@ impl Operations {
                 | Answer::Sinks(_)
                 | Answer::History(_)
                 | Answer::Media(_)
+                | Answer::Usage(_)
                 | Answer::Cut(_)
                 | Answer::Part(_)
                 | Answer::Connection(..)
@@ -338,6 +343,10 @@ impl Operator for Operations {
 
     fn nodes(&self) -> BoxFuture<'_, Vec<Node>> {
         Box::pin(async { self.world().await.nodes() })
+    }
+
+    fn usage(&self, limit: usize) -> BoxFuture<'_, ClusterUsage> {
+        Box::pin(self.usage_of_all(limit.try_into().unwrap_or(u16::MAX)))
     }
 
     fn shards(&self) -> BoxFuture<'_, Vec<Shard>> {

@@ -12,6 +12,7 @@ mod media;
 mod report;
 mod service;
 mod sinks;
+mod usage;
 mod views;
 
 pub(crate) use alone::Alone;
@@ -19,3 +20,4 @@ pub(crate) use cuts::Cuts;
 pub(crate) use gather::{Council, Operations, Parts};
 pub(crate) use report::distance;
 pub(crate) use service::{Answer, Ask, serve};
+pub(crate) use usage::UsageLog;

@@ -16,8 +16,9 @@ use umbel_core::{
     certificate::CertificateId,
     ids::{ClientId, NodeId, ShardId},
     message::Message,
+    time::Timestamp,
 };
-use umbel_http::Carried;
+use umbel_http::{Carried, usage::Usage};
 use umbel_mqtt::broker::{ClientView, Kick, SubscriptionView, diagnostics};
 
 use super::{
@@ -72,6 +73,8 @@ pub(crate) enum Ask {
     History(Box<umbel_history::Query>),
     /// About its media. Asked from release 0.2.0 on.
     Media(MediaAsk),
+    /// Its newest usage samples. Since release 0.3.
+    Usage { limit: u16 },
 }
 
 /// What happened on a node.
@@ -101,6 +104,7 @@ pub(crate) enum Answer {
     Sinks(SinkAnswer),
     History(Box<umbel_history::Answer>),
     Media(MediaAnswer),
+    Usage(Vec<(Timestamp, Usage)>),
 }
 
 /// Lets other nodes ask this one.

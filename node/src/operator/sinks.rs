@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
     catalog::Name,
+    ids::NodeId,
     sink::{DeadLetter, Status},
 };
 use umbel_http::sinks::{Gathered, Sinks};
@@ -102,6 +103,10 @@ impl Sinks for Operations {
             }
         };
         Box::pin(self.gather(SinkAsk::Statuses, STATUS_WITHIN, add))
+    }
+
+    fn test(&self, sink: Name) -> BoxFuture<'_, (NodeId, Result<String, String>)> {
+        Box::pin(async move { (self.0.nodes.me(), self.0.sinks.test(&sink).await) })
     }
 
     fn dead_letters(&self, sink: Name, limit: usize) -> BoxFuture<'_, Gathered<Vec<DeadLetter>>> {

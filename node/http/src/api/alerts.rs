@@ -358,8 +358,11 @@ async fn test(
     State(context): State<Context>,
     Segments(ResourcePath { name }): Segments<ResourcePath>,
 ) -> Result<Json<Delivery>, Problem> {
-    let channels = context.backend.channels().ok_or(Refused::Unavailable)?;
-    let tested = channels.test(&name).await;
+    let service = context
+        .backend
+        .alert_service()
+        .ok_or(Refused::Unavailable)?;
+    let tested = service.test(&name).await;
     let tested = tested.ok_or_else(|| Problem::not_found("channel", name.as_str()))?;
     Ok(Json(tested.into()))
 }

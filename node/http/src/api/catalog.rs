@@ -5,6 +5,7 @@ mod configured;
 mod counts;
 mod dependents;
 pub(super) mod described;
+pub(super) mod form_hints;
 mod input;
 mod wish;
 

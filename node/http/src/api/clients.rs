@@ -20,7 +20,8 @@ use super::{
 use crate::{
     audit::Change,
     guard::Scope,
-    model::{Client, Clients},
+    model::{Client, Clients, Subscriptions},
+    port::{Backend, ClientPage},
     problem::Problem,
 };
 
@@ -34,7 +35,7 @@ const CLIENT: &str = "connected client";
     path = "/api/v1/clients",
     operation_id = "listClients",
     tag = "clients",
-    params(Paging),
+    params(("prefix" = Option<String>, Query, min_length = 1, max_length = 128, description = "Only clients whose ID starts with this text"), Paging),
     responses(
         (status = 200, description = "A page of clients", body = Clients,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
@@ -46,18 +47,78 @@ pub(super) async fn list(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["limit", "cursor"], &[])?;
+    parameters.only(&["prefix", "limit", "cursor"], &[])?;
     let after = parameters.after(|key| ClientId::parse(key).ok())?;
-    let page = context.backend.clients(after, parameters.limit()?).await;
+    let (backend, limit) = (context.backend.as_ref(), parameters.limit()?);
+    let prefix = parameters.text("prefix")?.unwrap_or_default();
+    let mut page = match ClientId::parse(&prefix) {
+        // With a device scope, the end of the pages would reveal the IDs of other clients.
+        Ok(prefix) if scope.is_whole() => seek(backend, &prefix, after, limit).await?,
+        Ok(_) | Err(_) => backend.clients(after, limit).await,
+    };
+    page.clients.retain(|client| client.id.starts_with(&prefix));
     let next = page.next.as_ref().map(ClientId::as_str);
     let missing_shards: Vec<_> = page.missing.iter().map(|shard| shard.0).collect();
-    let backend = context.backend.as_ref();
     let items = scope.only(backend, page.clients, |client| &client.id);
     let items = items.await;
     Ok(parameters.page(next, |next| Clients {
         items,
         next,
         missing_shards,
+    }))
+}
+
+/// Reads a page that starts at `prefix` or later. It has no `next` once the IDs have passed the prefix.
+async fn seek(
+    backend: &dyn Backend,
+    prefix: &ClientId,
+    after: Option<ClientId>,
+    limit: usize,
+) -> Result<ClientPage, Problem> {
+    let is_first = after.is_none();
+    let mut page = backend
+        .clients(after.or_else(|| Some(prefix.clone())), limit)
+        .await;
+    // The page starts after the prefix, which can be a client ID itself.
+    if is_first
+        && backend.subscriptions(prefix).await.is_some()
+        && let Some(exact) = backend.client(prefix).await?
+    {
+        page.clients.insert(0, exact);
+        if page.clients.len() > limit {
+            page.clients.pop();
+            page.next = page
+                .clients
+                .last()
+                .and_then(|last| ClientId::parse(&last.id).ok());
+        }
+    }
+    page.next
+        .take_if(|next| !next.as_str().starts_with(prefix.as_str()));
+    Ok(page)
+}
+
+/// List the subscriptions of an MQTT client.
+#[utoipa::path(
+    get,
+    path = "/api/v1/clients/{id}/subscriptions",
+    operation_id = "listClientSubscriptions",
+    tag = "clients",
+    params(ClientPath),
+    responses((status = 200, description = "The subscriptions", body = Subscriptions), OnOne)
+)]
+pub(super) async fn subscriptions(
+    State(context): State<Context>,
+    Segments(path): Segments<ClientPath>,
+) -> Result<Json<Subscriptions>, Problem> {
+    let id = path.client(CLIENT)?;
+    let Some(found) = context.backend.subscriptions(&id).await else {
+        // Fails if the session's shard is unavailable: the session may exist.
+        context.backend.client(&id).await?;
+        return Err(Problem::not_found("MQTT session", id.as_str()));
+    };
+    Ok(Json(Subscriptions {
+        items: found.into_iter().map(Into::into).collect(),
     }))
 }
 

@@ -69,6 +69,8 @@ pub(crate) fn openapi() -> Value {
             methods.insert(method.to_owned(), operation.clone());
         }
     }
+    let schemas = document.pointer_mut("/components/schemas");
+    catalog::form_hints::add(schemas.expect("the header has schemas"));
     document
 }
 

@@ -25,9 +25,11 @@ use crate::{
     serve::Role,
 };
 
+mod alert_preview;
 mod alerts;
 mod audit;
 mod body;
+mod built_in_policies;
 mod cameras;
 mod catalog;
 mod certificate_policies;
@@ -36,6 +38,7 @@ mod clients;
 mod cluster;
 mod configurations;
 mod controllers;
+mod csv_preview;
 mod device_certificates;
 mod device_events;
 mod devices;
@@ -67,6 +70,7 @@ mod shadows;
 mod sinks;
 mod site_links;
 mod streams;
+mod usage;
 mod waiting;
 mod zones;
 
@@ -217,7 +221,7 @@ fn device_called_like_a_route(request: &Request) -> Option<&'static str> {
 fn table() -> Vec<Route> {
     let groups = [
         routes![
-            devices::list,
+            devices::list::list,
             devices::counts::count,
             devices::counts::counts
         ],
@@ -234,7 +238,12 @@ fn table() -> Vec<Route> {
             shadows::delete
         ],
         diagnostics::routes(),
-        routes![clients::list, clients::get, clients::kick],
+        routes![
+            clients::list,
+            clients::get,
+            clients::subscriptions,
+            clients::kick
+        ],
         of_new_and_broken_devices(),
         of_the_fleet(),
         catalog::routes(),
@@ -246,6 +255,7 @@ fn table() -> Vec<Route> {
         rollouts::routes(),
         executions::routes(),
         alerts::routes(),
+        routes![alert_preview::preview, built_in_policies::list],
         history::routes(),
         device_events::routes(),
         faces::routes(),
@@ -297,6 +307,8 @@ fn of_configurations() -> Vec<Route> {
 fn of_new_and_broken_devices() -> Vec<Route> {
     routes![
         enrolment::register::register,
+        enrolment::issue::issue,
+        csv_preview::preview,
         enrolment::log::list,
         enrolment::trial::attempt,
         heartbeat::send,
@@ -327,6 +339,7 @@ fn of_the_cluster() -> Vec<Route> {
     routes![
         cluster::get,
         cluster::nodes,
+        usage::get,
         cluster::drain,
         cluster::undrain,
         cluster::remove,

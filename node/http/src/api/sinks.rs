@@ -24,7 +24,7 @@ use crate::{
 const HIDDEN_REASON: &str = "the reason and the payload need permission to read events";
 
 pub(super) fn routes() -> Vec<Route> {
-    routes![list, delete, retry]
+    routes![list, delete, retry, test]
 }
 
 /// Says of sinks how they are doing.
@@ -49,6 +49,41 @@ pub(super) async fn add_status(
         });
         resource.status = Some(SinkStatus::new(status, &missing));
     }
+}
+
+/// The result of a connection test.
+#[derive(serde::Serialize, utoipa::ToSchema)]
+struct SinkTest {
+    /// Whether the test succeeded.
+    ok: bool,
+    /// What the test verified, or why it failed.
+    detail: String,
+    /// The node that ran the test.
+    node: u64,
+}
+
+/// Test the connection of a sink.
+///
+/// The responding node connects and logs in, even if the sink is paused. A webhook receives one event of the type `umbel.test.v1`.
+/// Other destinations receive no data.
+#[utoipa::path(
+    post,
+    path = "/api/v1/sinks/{name}/test",
+    operation_id = "testSink",
+    tag = "catalog",
+    params(ResourcePath),
+    responses((status = 200, description = "The result", body = SinkTest), OnOne)
+)]
+async fn test(
+    State(context): State<Context>,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+) -> Result<Json<SinkTest>, Problem> {
+    let (node, result) = sinks(&context, &name)?.test(name).await;
+    Ok(Json(SinkTest {
+        ok: result.is_ok(),
+        detail: result.unwrap_or_else(|why| why),
+        node: node.0,
+    }))
 }
 
 /// The size of the list.

@@ -87,6 +87,8 @@ const SPECIAL: &[(&str, &str, &str)] = &[
         "alert",
         "unsilence",
     ),
+    ("POST /api/v1/sinks/{name}/test", "sink", "test"),
+    ("POST /api/v1/alert-rule-preview", "alert-rule", "test"),
     ("POST /api/v1/channels/{name}/test", "channel", "test"),
     ("POST /api/v1/devices/{id}/commands", "execution", "create"),
     (
@@ -179,11 +181,15 @@ impl Act {
     ) -> Option<Self> {
         let route = format!("{method} {path}");
         if let Some(door) = enrolment::door(&route) {
+            let id = segments
+                .iter()
+                .find(|(name, id)| *name == "id" && DeviceId::parse(id).is_ok());
+            let device = id.map(|(_, id)| (*id).to_owned());
             return Some(Self {
                 verb: door.verb(),
                 kind: "device".to_owned(),
-                name: None,
-                device: None,
+                name: device.clone(),
+                device,
                 is_trial: false,
                 door: Some(door),
             });

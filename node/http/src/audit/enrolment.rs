@@ -15,7 +15,12 @@ pub(super) fn door(route: &str) -> Option<Door> {
     if route.starts_with("POST /.well-known/est/") {
         return Some(Door::Est);
     }
-    (route == "POST /api/v1/devices/register").then_some(Door::Register)
+    [
+        "POST /api/v1/devices/register",
+        "POST /api/v1/devices/{id}/certificates",
+    ]
+    .contains(&route)
+    .then_some(Door::Register)
 }
 
 /// Says in an answer which door gave it and, if it is a refusal, why.

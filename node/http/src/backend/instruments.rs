@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Elsewhere;
 use crate::{
-    alerts::Channels, catalog::Definitions, certificates::Certificates, enrolment::Enrolment,
+    alerts::AlertService, catalog::Definitions, certificates::Certificates, enrolment::Enrolment,
     operator::Operator, port::Check, sites::SiteLinks,
 };
 
@@ -23,7 +23,7 @@ pub struct Instruments {
     /// Who gives devices their certificates, if anybody does.
     pub enrolment: Option<Arc<dyn Enrolment>>,
     /// Who sends notifications, if anybody does.
-    pub channels: Option<Arc<dyn Channels>>,
+    pub alert_service: Option<Arc<dyn AlertService>>,
     /// Who links sites, if anybody does.
     pub site_links: Option<Arc<dyn SiteLinks>>,
     /// What operators may ask.

@@ -152,6 +152,20 @@ const MORE: &[Route] = &[
             ("delete", Right(Devices, Delete)),
         ],
     ),
+    (
+        "/api/v1/clients/{id}/subscriptions",
+        &[("get", Device(Clients, Read))],
+    ),
+    ("/api/v1/cluster/usage", &[("get", Right(Cluster, Read))]),
+    ("/api/v1/csv-preview", &[("post", Right(Devices, Write))]),
+    (
+        "/api/v1/alert-rule-preview",
+        &[("post", Right(Area::Catalog(Kind::AlertRule), Write))],
+    ),
+    (
+        "/api/v1/built-in-policies",
+        &[("get", Right(Area::Catalog(Kind::Policy), Read))],
+    ),
     ("/api/v1/retained", &[("get", Right(Clients, Write))]),
     ("/api/v1/slow-consumers", &[("get", Right(Clients, Read))]),
     ("/api/v1/devices/count", &[("get", Right(Devices, Read))]),
@@ -231,7 +245,10 @@ const MORE: &[Route] = &[
     ),
     (
         "/api/v1/devices/{id}/certificates",
-        &[("get", Device(Certificates, Read))],
+        &[
+            ("get", Device(Certificates, Read)),
+            ("post", Device(Devices, Write)),
+        ],
     ),
     (
         "/api/v1/devices/{id}/certificates/revoke",

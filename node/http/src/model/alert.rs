@@ -223,7 +223,7 @@ pub(crate) struct Deliveries {
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct AlertRuleSpec {
-    /// What the rule monitors. The first four types count devices.
+    /// What the rule monitors. `offline`, `query`, `metric` and `absent` count devices.
     #[schema(
         pattern = "^(offline|query|metric|absent|stream|rollout|certificate|node|sink|site)$",
         example = "offline"
@@ -293,8 +293,8 @@ pub(crate) struct AlertRuleSpec {
     /// For `certificate`: matches certificates that expire within this time.
     #[schema(required = false, default = "14d")]
     within: String,
-    /// For `sink` and `site`: the maximum lag.
-    #[schema(required = false, default = "10m")]
+    /// For `sink` and `site`: the maximum lag. Default: 10 minutes for `sink`, 1 hour for `site`.
+    #[schema(required = false, example = "10m")]
     max_lag: String,
 }
 
@@ -338,7 +338,7 @@ pub(crate) struct ChannelSpec {
     /// Whether to send a notification when an alert resolves.
     #[schema(required = false, default = true)]
     send_resolved: bool,
-    /// Whether the rule is disabled.
+    /// Whether the channel is disabled.
     #[schema(required = false, default = false)]
     disabled: bool,
     /// For `webhook`: the URL that receives the JSON POST requests.

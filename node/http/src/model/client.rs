@@ -6,7 +6,7 @@ use umbel_core::{
     device::{self, DeviceRecord, Kind, Link, Presence, Reason},
     ids::ClientId,
 };
-use umbel_mqtt::broker::{ClientView, ConnectionView};
+use umbel_mqtt::broker::{ClientView, ConnectionView, SubscriptionView};
 use utoipa::ToSchema;
 
 use crate::time::Moment;
@@ -186,4 +186,35 @@ pub struct Clients {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub missing_shards: Vec<u16>,
+}
+
+/// The subscriptions of an MQTT session.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Subscriptions {
+    /// Sorted by filter.
+    pub(crate) items: Vec<Subscription>,
+}
+
+/// An MQTT subscription.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Subscription {
+    /// The topic filter.
+    filter: String,
+    /// The maximum QoS.
+    qos: u8,
+    /// Whether the client's own messages are excluded.
+    no_local: bool,
+    /// Whether messages keep the publisher's retain flag.
+    retain_as_published: bool,
+}
+
+impl From<SubscriptionView> for Subscription {
+    fn from(view: SubscriptionView) -> Self {
+        Self {
+            filter: view.filter,
+            qos: view.qos as u8,
+            no_local: view.no_local,
+            retain_as_published: view.retain_as_published,
+        }
+    }
 }

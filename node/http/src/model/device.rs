@@ -273,7 +273,7 @@ impl From<&ConfigurationProgress> for Following {
 /// A page of devices.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Devices {
-    /// The devices, sorted by ID.
+    /// The devices, in the requested order.
     pub items: Vec<Device>,
     /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
     #[serde(skip_serializing_if = "Option::is_none")]

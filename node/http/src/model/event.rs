@@ -62,6 +62,7 @@ impl From<&FleetEvent> for Event {
                 is_rollout,
                 status,
                 reason,
+                ..
             } => Change::Execution {
                 rollout: is_rollout.then(|| name.clone()),
                 command: (!is_rollout).then(|| name.clone()),

@@ -117,6 +117,9 @@ pub(crate) struct Series {
 pub(crate) struct Metric {
     /// The metric name.
     pub(crate) name: String,
+    /// The unit, from `units` of a stream. Omitted if no stream sets it, or if streams disagree.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) unit: Option<String>,
     #[serde(flatten)]
     pub(crate) aggregate: Aggregate,
 }

@@ -35,6 +35,7 @@ pub use certificate::{
     Certificate, CertificateEnds, Certificates, CertificatesChanged, DeviceRevocation,
     NewCertificate,
 };
+pub(crate) use client::Subscriptions;
 pub use client::{Client, Clients, Session};
 pub use count::{DeviceCount, DeviceCounts, ValueCount};
 pub(crate) use device::presence;

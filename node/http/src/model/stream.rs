@@ -57,6 +57,9 @@ pub(crate) struct StreamSpec {
     /// The values to extract as metrics. Default: every number in a JSON payload.
     #[schema(required = false, max_items = 128)]
     metrics: Vec<StreamMetric>,
+    /// The units that charts show, by metric name. A unit has at most 16 bytes.
+    #[schema(required = false, example = json!({"temperature": "°C"}))]
+    units: BTreeMap<String, String>,
     /// Creates events from JSON payloads.
     #[schema(required = false)]
     event: StreamEvent,

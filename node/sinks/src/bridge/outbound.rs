@@ -50,14 +50,16 @@ pub(crate) struct Outbound {
 }
 
 impl Outbound {
+    /// `role` is a part of the client ID.
     pub(crate) async fn connect(
         sink: &Name,
+        role: &str,
         target: Bridge,
         tls: Option<ClientConfig>,
         cluster: String,
         host: Arc<dyn Host>,
     ) -> Result<Self, String> {
-        let role = format!("out-{}", host.node().0);
+        let role = format!("{role}-{}", host.node().0);
         let mut options = options((sink, &target), tls, &cluster, &role);
         options.set_outgoing_inflight_upper_limit(WINDOW_MAX);
         let (client, mut events) = AsyncClient::new(options, REQUESTS_MAX);

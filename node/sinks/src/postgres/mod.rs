@@ -51,6 +51,22 @@ pub(crate) struct Database {
     upkeep_at: Instant,
 }
 
+/// Opens a connection within the timeout. It ends when the handle is dropped.
+pub(crate) async fn log_in(
+    target: &Postgres,
+    tls: Option<ClientConfig>,
+) -> Result<(Client, AbortOnDropHandle<()>), String> {
+    let address = &target.address;
+    let opened = timeout(CONNECT_WITHIN, Box::pin(open(target, tls))).await;
+    let opened = opened.map_err(|_late| format!("Postgres at {address} does not answer"))?;
+    opened.map_err(|error| {
+        format!(
+            "no connection to Postgres at {address}: {}",
+            explain(&error)
+        )
+    })
+}
+
 impl Database {
     /// Connects, and brings the tables up to date.
     pub(crate) async fn connect(
@@ -58,15 +74,7 @@ impl Database {
         tls: Option<ClientConfig>,
         queue: Arc<Queue>,
     ) -> Result<Self, String> {
-        let address = target.address.clone();
-        let opened = timeout(CONNECT_WITHIN, Box::pin(open(&target, tls))).await;
-        let opened = opened.map_err(|_late| format!("Postgres at {address} does not answer"))?;
-        let (client, socket) = opened.map_err(|error| {
-            format!(
-                "no connection to Postgres at {address}: {}",
-                explain(&error)
-            )
-        })?;
+        let (client, socket) = log_in(&target, tls).await?;
         let mut database = Self {
             tables: Tables::of(&target),
             target,

@@ -55,6 +55,11 @@ pub(super) async fn play(devices: usize, api: SocketAddr, brokers: Vec<SocketAdd
     });
     let thermostats = json!({ "type": "thermostat", "active": "v1.0", "versions": versions });
     define(&client, "configurations", "thermostats", thermostats).await;
+    let units = json!({
+        "temperature": "°C", "humidity": "%", "rssi": "dBm", "power": "W",
+        "voltage": "V", "cpu": "%", "battery": "%", "speed": "km/h",
+    });
+    define(&client, "streams", "telemetry", json!({ "units": units })).await;
 
     let interval = Duration::from_secs((devices / REPORTS_PER_SECOND) as u64);
     let interval = interval.max(simulate::REPORT_EVERY);

@@ -412,3 +412,25 @@ fn questions_about_media_keep_their_bytes() {
     keeps(&Answer::Media(MediaAnswer::Gone), "0d01");
     keeps(&Answer::Media(MediaAnswer::Collected), "0d02");
 }
+
+#[test]
+fn usage_messages_keep_their_bytes() {
+    let usage = Usage {
+        cpu_cores_used: Some(2.0),
+        cpu_cores: Some(1),
+        memory_bytes: Some(2),
+        memory_total_bytes: Some(3),
+        disk_free_bytes: Some(4),
+        disk_total_bytes: Some(5),
+        connections: Some(6),
+        received_per_second: Some(0.0),
+        sent_per_second: None,
+        dropped_per_second: Some(2.0),
+    };
+    keeps(&Ask::Usage { limit: 7 }, "1107");
+    let (zero, two) = ("010000000000000000", "010000000000000040");
+    keeps(
+        &Answer::Usage(vec![(NOW, usage)]),
+        &format!("0e0106{two}010101020103010401050106{zero}00{two}"),
+    );
+}

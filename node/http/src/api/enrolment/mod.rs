@@ -6,6 +6,7 @@ mod again;
 pub(super) mod assign;
 pub(super) mod claim;
 pub(super) mod est;
+pub(super) mod issue;
 pub(super) mod log;
 pub(super) mod register;
 pub(super) mod trial;

@@ -166,7 +166,7 @@ pub(super) async fn metrics_of_device(
     parameters.only(&["from", "to", "time_zone"], &[])?;
     let backend = context.backend.as_ref();
     let range = input::range(&parameters, backend.shared_now(), 7 * DAY)?;
-    let metrics = metrics(Inquiry::new(backend), vec![subject.target.clone()], range).await?;
+    let metrics = metrics(&context, vec![subject.target.clone()], range).await?;
     let has_history = !metrics.items.is_empty();
     subject
         .is_known(backend, has_history, &metrics.gaps)
@@ -195,19 +195,22 @@ pub(super) async fn metrics_of_fleet(
     let range = input::range(&parameters, backend.shared_now(), DAY)?;
     let devices = Fleet::new(filter, None).next(backend, &scope).await?;
     let devices = targets(&devices.unwrap_or_default(), &scope);
-    Ok(Json(metrics(Inquiry::new(backend), devices, range).await?).into_response())
+    Ok(Json(metrics(&context, devices, range).await?).into_response())
 }
 
 async fn metrics(
-    mut inquiry: Inquiry<'_>,
+    context: &Context,
     devices: Vec<Target>,
     range: TimeRange,
 ) -> Result<Metrics, Problem> {
+    let mut inquiry = Inquiry::new(context.backend.as_ref());
+    let mut units = crate::api::catalog::read(context, umbel_core::catalog::Catalog::units);
     let range = input::aligned(range, HOUR);
     let query = together(devices, Vec::new(), range, input::length(range));
     let buckets = inquiry.ask(query).await?.buckets.into_iter();
     let items = buckets.map(|bucket| Metric {
         name: bucket.metric.as_ref().to_owned(),
+        unit: units.remove(bucket.metric.as_ref()).flatten(),
         aggregate: bucket.summary.into(),
     });
     Ok(Metrics {

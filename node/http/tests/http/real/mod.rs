@@ -136,7 +136,7 @@ impl World {
             catalog: Arc::new(Shelf::default()),
             certificates: Arc::new(Drawer::default()),
             enrolment: None,
-            channels: None,
+            alert_service: None,
             site_links: None,
             operator: Arc::new(Paper::default()),
             elsewhere: Arc::new(Nowhere),

@@ -1,0 +1,173 @@
+//! `POST /api/v1/alert-rule-preview`: what an unsaved alert rule would find now.
+
+use axum::{Extension, Json, extract::State};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use umbel_actors::Refused;
+use umbel_core::{
+    access::{self, Area, Reach},
+    alert::{Finding, Level, Rule},
+    catalog::{Change, Conditions, Decision, Kind, Name, Verb, decide},
+};
+use utoipa::ToSchema;
+
+use super::{
+    Context,
+    body::Shape,
+    catalog::{problem, read},
+    docs::OnChange,
+};
+use crate::{
+    audit,
+    guard::Principal,
+    model::alert::AlertRuleSpec,
+    problem::{Kind as ProblemKind, Problem},
+};
+
+const GROUPS_MAX: usize = 20;
+
+/// An alert rule to evaluate.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AlertPreviewRequest {
+    /// The rule name, which selects the maintenance windows that apply. Default: `preview`.
+    #[schema(value_type = Option<String>, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
+    name: Option<Name>,
+    /// The rule.
+    #[schema(value_type = AlertRuleSpec)]
+    spec: Map<String, Value>,
+}
+
+/// The result of one evaluation.
+#[derive(Serialize, ToSchema)]
+pub(super) struct AlertPreview {
+    /// Number of groups that meet the condition.
+    firing: usize,
+    /// Number of groups.
+    total: usize,
+    /// Up to 20 groups. Those that meet the condition come first.
+    groups: Vec<AlertPreviewGroup>,
+    /// For `metric` and `absent` rules: the number of selected devices that have a value of the metric. Omitted if it is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metric_devices: Option<u64>,
+    /// Why data is missing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    incomplete: Option<String>,
+}
+
+/// The result for one group.
+#[derive(Serialize, ToSchema)]
+struct AlertPreviewGroup {
+    /// The group name. Omitted if the rule has no groups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<String>,
+    /// Whether the group meets the condition.
+    fires: bool,
+    /// A one-line summary.
+    summary: String,
+    /// The number affected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    count: Option<u64>,
+    /// The total that `count` is a part of.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    population: Option<u64>,
+    /// Up to 10 affected devices.
+    examples: Vec<String>,
+    /// A device query that finds the affected devices.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    query: Option<String>,
+}
+
+impl From<Finding> for AlertPreviewGroup {
+    fn from(finding: Finding) -> Self {
+        let evidence = finding.evidence;
+        Self {
+            group: Some(finding.group).filter(|group| !group.is_empty()),
+            fires: finding.level == Level::Breached,
+            summary: evidence.summary,
+            count: evidence.count,
+            population: evidence.population,
+            examples: evidence.examples,
+            query: evidence.query,
+        }
+    }
+}
+
+/// Preview an alert rule.
+///
+/// Evaluates the condition once, and ignores `for` and `disabled`. Nothing is stored or sent.
+#[utoipa::path(
+    post,
+    path = "/api/v1/alert-rule-preview",
+    operation_id = "previewAlertRule",
+    tag = "alerts",
+    request_body = AlertPreviewRequest,
+    responses((status = 200, description = "The result", body = AlertPreview), OnChange)
+)]
+pub(super) async fn preview(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    Shape(request): Shape<AlertPreviewRequest>,
+) -> Result<(Extension<audit::Change>, Json<AlertPreview>), Problem> {
+    if principal.rights.reach(Area::Alerts, access::Verb::Read) != Reach::Everything {
+        let detail = "a preview covers the whole fleet: you need permission to read all alerts";
+        return Err(Problem::new(ProblemKind::Forbidden).with_detail(detail));
+    }
+    let rule = validate(&context, &principal, request).await?;
+    let service = context
+        .backend
+        .alert_service()
+        .ok_or(Refused::Unavailable)?;
+    let preview = service.preview(rule).await?;
+    let mut findings = preview.evaluation.findings;
+    findings.sort_by_key(|one| one.level != Level::Breached);
+    let preview = AlertPreview {
+        firing: findings.partition_point(|one| one.level == Level::Breached),
+        total: findings.len(),
+        groups: findings
+            .into_iter()
+            .take(GROUPS_MAX)
+            .map(Into::into)
+            .collect(),
+        metric_devices: preview.metric_devices,
+        incomplete: preview.evaluation.incomplete,
+    };
+    Ok((Extension(audit::Change::Nothing), Json(preview)))
+}
+
+/// Runs the checks that saving the rule would run.
+async fn validate(
+    context: &Context,
+    principal: &Principal,
+    request: AlertPreviewRequest,
+) -> Result<Rule, Problem> {
+    let change = Change {
+        kind: Kind::AlertRule,
+        name: request
+            .name
+            .unwrap_or_else(|| Name::parse("preview").expect("a valid name")),
+        verb: Verb::Replace(Value::Object(request.spec).to_string()),
+        conditions: Conditions::default(),
+        by: principal.name.to_string(),
+    };
+    let backend = context.backend.as_ref();
+    crate::grants::Grantor::new(backend, &principal.rights)
+        .check(access::Grant::Change(&change))?;
+    let refused = |why| problem(why, &Conditions::default());
+    let change = backend
+        .catalog()
+        .prepare(change)
+        .await
+        .map_err(refused)?
+        .change;
+    let rule = read(context, |catalog| {
+        decide(catalog, &change, 0, backend.now()).map(|decision| match decision {
+            Decision::Put(resource) => Rule::of(&change.name, &resource),
+            Decision::Keep(_) | Decision::Delete => {
+                Rule::of(&change.name, catalog.get(change.kind, &change.name)?)
+            },
+        })
+    });
+    rule.map_err(|why| refused(why.into()))?
+        .ok_or_else(|| Problem::new(ProblemKind::Internal))
+}

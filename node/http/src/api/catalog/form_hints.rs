@@ -1,0 +1,44 @@
+//! Annotations of the resource schemas, from which the console derives its forms. A kind without hints still gets a form.
+//!
+//! `docs/catalog.md` defines the keywords. `tests/http/form_hints.rs` compares the hints with the validation in core.
+
+use serde_json::{Value, json};
+use umbel_core::{
+    access::{Area, Verb},
+    catalog::Kind,
+};
+
+use super::described::specialize;
+
+/// Adds the hints to the `schemas` of the OpenAPI document.
+pub(in crate::api) fn add(schemas: &mut Value) {
+    let hints = serde_json::from_str(include_str!("form_hints.json"));
+    merge(schemas, hints.expect("form_hints.json is JSON"));
+    for kind in Kind::ALL.into_iter().filter(|kind| kind.is_written()) {
+        for field in kind.secrets() {
+            let hint = json!({"AnySpec": {"properties": {*field: {"x-secret": true}}}});
+            merge(schemas, specialize(&hint, kind));
+        }
+    }
+    for (field, mut values) in [
+        ("kinds", Area::all().map(Area::word).collect()),
+        ("verbs", Verb::ALL.map(Verb::word).to_vec()),
+    ] {
+        values.insert(0, "*");
+        merge(
+            schemas,
+            json!({"Right": {"properties": {field: {"items": {"x-values": values}}}}}),
+        );
+    }
+}
+
+fn merge(target: &mut Value, hints: Value) {
+    match (target, hints) {
+        (Value::Object(target), Value::Object(hints)) => {
+            for (key, hint) in hints {
+                merge(target.entry(key).or_insert(Value::Null), hint);
+            }
+        },
+        (target, hint) => *target = hint,
+    }
+}

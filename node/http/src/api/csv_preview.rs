@@ -1,0 +1,67 @@
+//! `POST /api/v1/csv-preview`: gives the console the CSV reader that the CLI uses.
+
+use axum::{Extension, Json};
+use bytes::Bytes;
+use serde::Serialize;
+use tokio::task::spawn_blocking;
+use umbel_core::{
+    spreadsheet::{Record, Sheet, unguarded},
+    text,
+};
+use utoipa::ToSchema;
+
+use super::docs::Always;
+use crate::{
+    audit::Change,
+    problem::{Kind, Problem},
+};
+
+/// The content of a CSV file.
+#[derive(Serialize, ToSchema)]
+pub(super) struct CsvPreview {
+    /// The rows that are not empty, including the header.
+    rows: Vec<CsvRow>,
+}
+
+/// A row of a CSV file.
+#[derive(Serialize, ToSchema)]
+struct CsvRow {
+    /// The line on which the row starts, from 1.
+    line: usize,
+    /// The fields, without quotes and surrounding spaces.
+    fields: Vec<String>,
+}
+
+/// Split a CSV file into rows.
+///
+/// Detects the delimiter and the encoding: UTF-8, UTF-16 or Windows-1252. The limit is 256 KiB. Nothing is stored.
+#[utoipa::path(
+    post,
+    path = "/api/v1/csv-preview",
+    operation_id = "previewCsv",
+    tag = "devices",
+    request_body(description = "The file. Its content type is ignored", content = String, content_type = "text/plain", example = "id,site\ndoor-7,hq"),
+    responses((status = 200, description = "The rows", body = CsvPreview), Always)
+)]
+pub(super) async fn preview(body: Bytes) -> Result<(Extension<Change>, Json<CsvPreview>), Problem> {
+    let rows = spawn_blocking(move || rows(&body)).await;
+    let rows = rows.map_err(|_panic| Problem::new(Kind::Internal))?;
+    let rows = rows.map_err(|why| Problem::invalid("#", "syntax", why))?;
+    Ok((Extension(Change::Nothing), Json(CsvPreview { rows })))
+}
+
+fn rows(file: &[u8]) -> Result<Vec<CsvRow>, String> {
+    let text =
+        text::decode(file).or_else(|why| text::windows_1252(file).map(Into::into).ok_or(why));
+    let sheet = Sheet::new(&text.map_err(|why| why.to_string())?)?;
+    let row = |record: Record| CsvRow {
+        line: record.line,
+        fields: record
+            .fields()
+            .into_iter()
+            .map(str::trim)
+            .map(unguarded)
+            .collect(),
+    };
+    sheet.records().map(|record| record.map(row)).collect()
+}

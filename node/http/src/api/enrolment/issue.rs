@@ -1,0 +1,177 @@
+//! `POST /api/v1/devices/{id}/certificates`: an operator gets everything that a device needs to connect.
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    http::{HeaderMap, StatusCode, Uri, header},
+    response::{IntoResponse as _, Response},
+};
+use rustls::{
+    client::verify_server_name,
+    pki_types::{CertificateDer, ServerName},
+    server::ParsedCertificate,
+};
+use serde::{Deserialize, Serialize};
+use umbel_core::provisioning::Said;
+use umbel_pki::{SigningRequest, certificate_id, has_signed, pem, server_names};
+use utoipa::ToSchema;
+
+use super::{Paper, Proof, Wish, enrol, signers, wrong_request};
+use crate::{
+    api::{
+        Context,
+        body::Shape,
+        docs::OnChange,
+        input::{DevicePath, Segments},
+    },
+    edge::without_port,
+    enrolment::{Door, Unsigned},
+    guard::Principal,
+    problem::Problem,
+    time::Moment,
+};
+
+/// A request for a device certificate.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(in crate::api) struct CertificateRequest {
+    /// A CSR (PKCS #10, PEM). Without a CSR, Umbel generates the key.
+    csr: Option<String>,
+}
+
+/// The files and the endpoint that a device needs to connect.
+#[derive(Serialize, ToSchema)]
+struct IssuedCertificate {
+    /// The certificate ID.
+    id: String,
+    /// The device certificate, as PEM.
+    certificate: String,
+    /// The generated private key, as PEM. Umbel does not store it. Omitted if the request had a CSR.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    private_key: Option<String>,
+    /// The CA certificates that the device should trust, as PEM.
+    ca: String,
+    /// When the device certificate expires.
+    expires_at: Moment,
+    /// The MQTT endpoint of the responding node. Null if it has no TLS listener for device certificates.
+    #[schema(required)]
+    mqtt: Option<MqttEndpoint>,
+    /// The port of the responding node's HTTPS API. Null if that API is disabled.
+    #[schema(required)]
+    api_port: Option<u16>,
+}
+
+/// An MQTT listener with TLS.
+#[derive(Serialize, ToSchema)]
+struct MqttEndpoint {
+    /// The host name of the request if the server certificate covers it, otherwise the first name in that certificate.
+    host: String,
+    /// The port that the node listens on.
+    port: u16,
+    /// All host names and IP addresses in the server certificate.
+    names: Vec<String>,
+    /// Whether `ca` verifies the server certificate. If not, the device needs the CA that signed the server certificate.
+    verified_by_ca: bool,
+}
+
+impl MqttEndpoint {
+    fn new(
+        (host, port): (&str, u16),
+        chain: &[CertificateDer<'_>],
+        cas: &[CertificateDer<'_>],
+    ) -> Option<Self> {
+        let leaf = chain.first()?;
+        let (names, parsed) = (server_names(leaf), ParsedCertificate::try_from(leaf).ok());
+        let is_covered = |name: &&str| {
+            let both = parsed.as_ref().zip(ServerName::try_from(*name).ok());
+            both.is_some_and(|(leaf, name)| verify_server_name(leaf, &name).is_ok())
+        };
+        let covered = [host]
+            .into_iter()
+            .chain(names.iter().map(String::as_str))
+            .find(is_covered);
+        Some(Self {
+            host: covered.unwrap_or(host).to_owned(),
+            port,
+            names,
+            verified_by_ca: chain
+                .iter()
+                .any(|one| cas.iter().any(|ca| has_signed(ca, one))),
+        })
+    }
+}
+
+/// Issue a certificate for an existing device.
+///
+/// The certificate is valid for one year. Earlier certificates of the device stay valid. The catalog must have a CA with its key.
+#[utoipa::path(
+    post,
+    path = "/api/v1/devices/{id}/certificates",
+    operation_id = "issueDeviceCertificate",
+    tag = "certificates",
+    params(DevicePath),
+    request_body = CertificateRequest,
+    responses((status = 201, description = "The certificate was issued", body = IssuedCertificate), OnChange)
+)]
+pub(in crate::api) async fn issue(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    uri: Uri,
+    headers: HeaderMap,
+    Shape(CertificateRequest { csr }): Shape<CertificateRequest>,
+) -> Result<Response, Problem> {
+    let signers = signers(context.backend.as_ref())?;
+    let device = context.backend.device(&id).await?;
+    let device = device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
+    let (request, private_key) = if let Some(csr) = csr {
+        let request = SigningRequest::read(csr.as_bytes());
+        (request.map_err(|error| wrong_request(&error))?, None)
+    } else {
+        let key = signers
+            .new_key(device.record.attributes.site.as_deref())
+            .await?;
+        let request = key
+            .request()
+            .map_err(|error| Unsigned::Failed(error.to_string()))?;
+        (request, Some(key.pem()))
+    };
+    // Before signing: a later failure would lose the key of a valid certificate.
+    let (chain, cas) = (signers.server_chain().await?, signers.authorities());
+    let wish = Wish {
+        device: id,
+        paper: Paper::New {
+            request,
+            authority: None,
+        },
+        said: Said::default(),
+        door: Door::Register.word(),
+    };
+    let proof = Proof::Person(principal.rights);
+    let certificate = enrol(&context.backend, &proof, wish).await?.certificate;
+    let endpoint = |port| MqttEndpoint::new((host(&uri, &headers), port), &chain, &cas);
+    let issued = IssuedCertificate {
+        id: certificate_id(&certificate.der).to_string(),
+        certificate: certificate.pem,
+        private_key,
+        ca: cas.iter().map(pem).collect(),
+        expires_at: certificate.ends_at.into(),
+        mqtt: signers.mqtt_port().and_then(endpoint),
+        api_port: signers.api_port(),
+    };
+    Ok((
+        StatusCode::CREATED,
+        [(header::CACHE_CONTROL, "no-store")],
+        Json(issued),
+    )
+        .into_response())
+}
+
+/// The host that the client connected to. HTTP/2 has it in the URI.
+fn host<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> &'a str {
+    let header = headers
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok());
+    let host = header.map(without_port).or_else(|| uri.host());
+    host.unwrap_or("localhost").trim_matches(['[', ']'])
+}

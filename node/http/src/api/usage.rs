@@ -1,0 +1,30 @@
+//! `GET /api/v1/cluster/usage`.
+
+use axum::{Json, extract::State};
+
+use super::{Context, docs::Always, input::Parameters};
+use crate::{guard::Scope, problem::Problem, usage::ClusterUsage};
+
+/// Get the CPU, memory, disk and message rates of each node.
+///
+/// Each node takes a sample every 5 seconds and keeps one hour in memory. A restart clears its samples.
+#[utoipa::path(
+    get,
+    path = "/api/v1/cluster/usage",
+    operation_id = "getClusterUsage",
+    tag = "cluster",
+    params(("limit" = Option<usize>, Query, minimum = 1, maximum = 1000, description = "Only this many of the newest samples per node. Default: all")),
+    responses((status = 200, description = "The samples", body = ClusterUsage), Always)
+)]
+pub(super) async fn get(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Json<ClusterUsage>, Problem> {
+    scope.require_whole("message rates")?;
+    parameters.only(&["limit"], &[])?;
+    let limit = parameters
+        .one("limit")
+        .map_or(Ok(usize::MAX), |_| parameters.limit())?;
+    Ok(Json(context.backend.operator().usage(limit).await))
+}

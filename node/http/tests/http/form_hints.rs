@@ -1,0 +1,188 @@
+//! The form hints of the OpenAPI document agree with the validation in core.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value, json};
+use umbel_core::catalog::{Catalog, Change, Conditions, Fault, Kind, Name, Rejected, Verb, decide};
+
+use crate::{memory::NOW, support::Api};
+
+async fn schemas() -> Value {
+    Api::new().get("/api/openapi.json").await.json()["components"]["schemas"].take()
+}
+
+fn words(list: &Value) -> BTreeSet<&str> {
+    list.as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+        .collect()
+}
+
+fn fields(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    schema["properties"]
+        .as_object()
+        .into_iter()
+        .flat_map(Map::iter)
+}
+
+fn fault(kind: Kind, spec: &Value) -> Option<Fault> {
+    let change = Change {
+        kind,
+        name: Name::parse("test").expect("a name"),
+        verb: Verb::Create(spec.to_string()),
+        conditions: Conditions::default(),
+        by: "test".to_owned(),
+    };
+    match decide(&Catalog::default(), &change, 1, NOW) {
+        Ok(_) => None,
+        Err(Rejected::Invalid(fault)) => Some(fault),
+        Err(other) => unreachable!("{spec}: {other}"),
+    }
+}
+
+/// The smallest valid spec of every type.
+fn examples() -> [(Kind, &'static str, Value); 3] {
+    let url = "https://example.com";
+    let rules = json!([
+        {"type": "offline"}, {"type": "rollout"}, {"type": "certificate"}, {"type": "node"}, {"type": "sink"}, {"type": "site"},
+        {"type": "query", "match": "site:hq"},
+        {"type": "metric", "metric": "m", "value_above": 1},
+        {"type": "absent", "metric": "m", "silent_for": "1m"},
+        {"type": "stream", "stream": "telemetry", "silent_for": "1m"},
+    ]);
+    let channels = json!([
+        {"type": "webhook", "url": url},
+        {"type": "slack", "webhook_url": url},
+        {"type": "telegram", "token": "1:a", "chat_id": 1},
+        {"type": "email", "host": "example.com", "from": "a@example.com", "to": "b@example.com"},
+        {"type": "mqtt", "topic": "alerts"},
+    ]);
+    let sinks = json!([
+        {"type": "kafka", "brokers": ["example.com"], "topic": "t"},
+        {"type": "postgres", "url": "postgres://me@example.com/db"},
+        {"type": "webhook", "url": url},
+        {"type": "mqtt", "url": "mqtts://example.com", "out": [{"filter": "a"}]},
+    ]);
+    [
+        (Kind::AlertRule, "AlertRuleSpec", rules),
+        (Kind::Channel, "ChannelSpec", channels),
+        (Kind::Sink, "SinkSpec", sinks),
+    ]
+}
+
+/// Fields of the examples that another field can replace.
+const ALTERNATIVES: [(Kind, &str); 3] = [
+    (Kind::AlertRule, "value_above"),
+    (Kind::Channel, "url"),
+    (Kind::Sink, "out"),
+];
+
+fn check_field(kind: Kind, example: &Value, field: &str, hints: &Value) {
+    let of_type = example["type"].as_str().expect("a type");
+    let place = format!("{kind} {of_type} {field}");
+    let with = |value: &Value| {
+        let mut spec = example.clone();
+        spec[field] = value.clone();
+        fault(kind, &spec)
+            .map(|fault| fault.detail)
+            .unwrap_or_default()
+    };
+    let error = with(&json!("?"));
+    let applies = hints
+        .get("x-types")
+        .is_none_or(|types| words(types).contains(of_type));
+    assert_eq!(
+        applies,
+        !error.contains("does not apply"),
+        "{place}: {error}"
+    );
+    if field != "type" {
+        let mut without = example.clone();
+        without.as_object_mut().expect("an object").remove(field);
+        let is_required = fault(kind, &without).is_some() && !ALTERNATIVES.contains(&(kind, field));
+        assert_eq!(
+            words(&hints["x-required-for"]).contains(of_type),
+            is_required,
+            "{place}"
+        );
+    }
+    if let Some(default) = hints.get("default").filter(|_| applies) {
+        assert_eq!(with(default), "", "{place}");
+    }
+    // Postgres has only some of the formats.
+    if error.starts_with("must be one of ") && (of_type, field) != ("postgres", "format") {
+        assert_eq!(words(&hints["x-values"]), choices(&error), "{place}");
+    }
+}
+
+fn choices(error: &str) -> BTreeSet<&str> {
+    let list = error.trim_start_matches("must be one of ").split(", ");
+    list.filter_map(|choice| choice.split(' ').next()).collect()
+}
+
+#[tokio::test]
+async fn each_type_has_the_fields_that_its_hints_name() {
+    let schemas = schemas().await;
+    for (kind, name, examples) in examples() {
+        let (schema, examples) = (&schemas[name], examples.as_array().expect("a list"));
+        let types: Value = examples.iter().map(|one| one["type"].clone()).collect();
+        assert_eq!(
+            words(&types),
+            words(&schema["properties"]["type"]["x-values"])
+        );
+        for example in examples {
+            assert_eq!(fault(kind, example), None, "{example}");
+            for (field, hints) in fields(schema) {
+                check_field(kind, example, field, hints);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn nested_choices_are_those_that_core_accepts() {
+    let schemas = schemas().await;
+    let sink =
+        json!({"type": "webhook", "url": "https://example.com", "spool": {"when_full": "?"}});
+    let stream = json!({"topics": ["a"], "format": "bytes", "metrics": [{"name": "m", "offset": 0, "type": "?"}]});
+    let profile = json!({"device": {"case": "?"}});
+    for (kind, spec, schema, field) in [
+        (Kind::Sink, sink, "SinkSpool", "when_full"),
+        (Kind::Stream, stream, "StreamMetric", "type"),
+        (Kind::Profile, profile, "ProfileNaming", "case"),
+    ] {
+        let error = fault(kind, &spec).expect("an invalid choice").detail;
+        assert_eq!(
+            words(&schemas[schema]["properties"][field]["x-values"]),
+            choices(&error),
+            "{error}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn hints_name_only_fields_and_kinds_that_exist() {
+    let schemas = schemas().await;
+    for (name, schema) in schemas.as_object().expect("schemas") {
+        for field in words(&schema["x-order"]) {
+            assert!(schema["properties"].get(field).is_some(), "{name} {field}");
+        }
+        for (field, hints) in fields(schema) {
+            let is_declared = ["type", "description", "$ref", "oneOf"]
+                .iter()
+                .any(|key| hints.get(key).is_some());
+            assert!(is_declared || *hints == json!({}), "{name} {field}");
+            if let Some(source) = hints["x-suggest"].as_str() {
+                assert!(
+                    ["metrics", "fields"].contains(&source) || Kind::parse(source).is_some(),
+                    "{name} {field}"
+                );
+            }
+        }
+    }
+    assert_eq!(
+        schemas["ChannelSpec"]["properties"]["token"]["x-secret"],
+        true
+    );
+}

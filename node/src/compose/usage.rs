@@ -1,0 +1,99 @@
+//! Samples the CPU, memory, disk and message rates of this node, for `GET /api/v1/cluster/usage`.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread::available_parallelism,
+    time::{Duration, Instant},
+};
+
+use metrics_exporter_prometheus::PrometheusHandle;
+use rustix::{
+    fs::statvfs,
+    time::{ClockId, clock_gettime},
+};
+use tokio::{task::spawn_blocking, time::sleep};
+use umbel_core::time::Timestamp;
+use umbel_http::usage::Usage;
+use umbel_mqtt::broker::metrics::{DELIVERED, DROPPED, PUBLISHED};
+
+use super::{process, sys_topics::sums};
+use crate::operator::{Operations, UsageLog};
+
+/// Samples until the node ends. All nodes sample at the same times, so that their rates can be added.
+pub(super) fn start(operations: &Operations, metrics: PrometheusHandle, data_dir: &Path) {
+    const STEP: u64 = UsageLog::INTERVAL_MILLIS;
+    let (node, clock) = (
+        Arc::downgrade(&operations.0),
+        Arc::clone(&operations.0.clock),
+    );
+    let mut sampler = Sampler {
+        metrics,
+        data_dir: data_dir.to_owned(),
+        previous: (Instant::now(), [None; 4]),
+    };
+    tokio::spawn(async move {
+        while let Ok((mut usage, returned)) =
+            spawn_blocking(move || (sampler.sample(), sampler)).await
+        {
+            sampler = returned;
+            let Some(node) = node.upgrade() else { return };
+            let now = clock.shared().millis();
+            let at = (now + STEP / 2) / STEP * STEP;
+            usage.connections = Some(node.broker.connected() as u64);
+            node.usage.push(Timestamp::from_millis(at), usage);
+            drop(node);
+            sleep(Duration::from_millis(at + STEP - now)).await;
+        }
+    });
+}
+
+struct Sampler {
+    metrics: PrometheusHandle,
+    data_dir: PathBuf,
+    /// The last result of [`Self::counters`], and its time.
+    previous: (Instant, [Option<f64>; 4]),
+}
+
+impl Sampler {
+    /// CPU seconds, and the messages received, sent and dropped.
+    fn counters(&self) -> [Option<f64>; 4] {
+        let sums = sums(&self.metrics.render());
+        let sum = |name: &str| sums.get(name).copied();
+        let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).ok();
+        [
+            cpu.map(|time| time.as_secs_f64()),
+            sum(PUBLISHED),
+            sum(DELIVERED),
+            sum(DROPPED),
+        ]
+    }
+
+    /// Blocks. The first sample has no rates.
+    fn sample(&mut self) -> Usage {
+        let (now, counters) = (Instant::now(), self.counters());
+        let (then, before) = std::mem::replace(&mut self.previous, (now, counters));
+        let seconds = now.duration_since(then).as_secs_f64();
+        let [cpu, received, sent, dropped] = std::array::from_fn(|at| {
+            let rate = ((*counters.get(at)?)? - (*before.get(at)?)?) / seconds;
+            Some((rate * 1000.0).round() / 1000.0)
+        });
+        let disk = statvfs(&self.data_dir).ok();
+        Usage {
+            cpu_cores_used: cpu,
+            cpu_cores: available_parallelism().ok().map(|cores| cores.get() as u64),
+            memory_bytes: process::resident_bytes(),
+            memory_total_bytes: process::memory_limit_bytes(),
+            disk_free_bytes: disk
+                .as_ref()
+                .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
+            disk_total_bytes: disk
+                .as_ref()
+                .map(|disk| disk.f_blocks.saturating_mul(disk.f_frsize)),
+            connections: None,
+            received_per_second: received,
+            sent_per_second: sent,
+            dropped_per_second: dropped,
+        }
+    }
+}

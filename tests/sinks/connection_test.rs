@@ -1,0 +1,44 @@
+//! `POST /api/v1/sinks/{name}/test`. The tests of Kafka and Postgres cover their types.
+
+use serde_json::{Value, json};
+use umbel_tests::{Node, Receiver};
+
+use super::support::Api;
+
+#[test]
+fn a_paused_webhook_gets_one_signed_test_event() {
+    let node = Node::start();
+    let receiver = Receiver::start(|_, before| Some((if before == 0 { 200 } else { 401 }, "")));
+    let api = Api(node.at.http);
+    assert_eq!(
+        api.send("POST", "sinks/hook/test", &Value::Null).status,
+        404
+    );
+    let spec = json!({"type": "webhook", "url": receiver.url("/hook"), "secret": "whsec_dGhlIGtleSBvZiB0aGUgdGVzdA==", "paused": true});
+    api.put("sinks/hook", &spec);
+    api.test("hook", true, "200");
+    api.test("hook", false, "401");
+    let received = receiver.received("/hook");
+    assert_eq!(received.len(), 2);
+    assert_eq!(received[0].json()["type"], "umbel.test.v1");
+    assert!(received[0].headers.contains_key("webhook-signature"));
+}
+
+#[test]
+fn testing_a_bridge_does_not_disconnect_it() {
+    let (node, remote) = (Node::start(), Node::start());
+    let api = Api(node.at.http);
+    let spec = json!({"type": "mqtt", "url": format!("mqtt://{}", remote.at.mqtt), "client_id": "hub", "out": [{"filter": "a"}]});
+    api.put("sinks/hub", &spec);
+    api.delivered("hub", 0);
+    let bridge = || remote.get("/api/v1/clients?prefix=hub-out")["items"][0].take();
+    let before = bridge();
+    assert_eq!(before["connected"], true);
+    api.test("hub", true, "accepted the connection");
+    assert_eq!(bridge(), before);
+    api.patch(
+        "hub",
+        &json!({"url": format!("mqtts://{}", remote.at.mqtts)}),
+    );
+    api.test("hub", false, "no connection");
+}
