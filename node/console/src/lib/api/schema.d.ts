@@ -189,6 +189,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/alert-rule-preview": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Preview an alert rule.
+         * @description Evaluates the condition once, and ignores `for` and `disabled`. Nothing is stored or sent.
+         */
+        post: operations["previewAlertRule"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/alert-rules": {
         parameters: {
             query?: never;
@@ -431,6 +451,23 @@ export interface paths {
         };
         /** List the stored revisions of a resource. */
         get: operations["listAuthorityRevisions"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/built-in-policies": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List the built-in MQTT policies. */
+        get: operations["listBuiltInPolicies"];
         put?: never;
         post?: never;
         delete?: never;
@@ -709,6 +746,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/clients/{id}/subscriptions": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List the subscriptions of an MQTT client. */
+        get: operations["listClientSubscriptions"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/cluster": {
         parameters: {
             query?: never;
@@ -943,6 +997,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/cluster/usage": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Get the CPU, memory, disk and message rates of each node.
+         * @description Each node takes a sample every 5 seconds and keeps one hour in memory. A restart clears its samples.
+         */
+        get: operations["getClusterUsage"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/commands": {
         parameters: {
             query?: never;
@@ -1144,6 +1218,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/csv-preview": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Split a CSV file into rows.
+         * @description Detects the delimiter and the encoding: UTF-8, UTF-16 or Windows-1252. The limit is 256 KiB. Nothing is stored.
+         */
+        post: operations["previewCsv"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/deliveries": {
         parameters: {
             query?: never;
@@ -1193,7 +1287,7 @@ export interface paths {
         };
         /**
          * List devices.
-         * @description Sorted by ID. A page can have fewer than `limit` items and still have a `next` cursor.
+         * @description Sorted by ID, unless `sort` is set. A page can have fewer than `limit` items and still have a `next` cursor.
          */
         get: operations["listDevices"];
         put?: never;
@@ -1303,7 +1397,11 @@ export interface paths {
         /** List the registered certificates of a device. */
         get: operations["listDeviceCertificates"];
         put?: never;
-        post?: never;
+        /**
+         * Issue a certificate for an existing device.
+         * @description The certificate is valid for one year. Earlier certificates of the device stay valid. The catalog must have a CA with its key.
+         */
+        post: operations["issueDeviceCertificate"];
         delete?: never;
         options?: never;
         head?: never;
@@ -3163,6 +3261,27 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/sinks/{name}/test": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Test the connection of a sink.
+         * @description The responding node connects and logs in, even if the sink is paused. A webhook receives one event of the type `umbel.test.v1`.
+         *     Other destinations receive no data.
+         */
+        post: operations["testSink"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/site-links": {
         parameters: {
             query?: never;
@@ -3991,6 +4110,52 @@ export interface components {
             /** @description The history of the alert, oldest first. */
             timeline: components["schemas"]["AlertStep"][];
         };
+        /** @description The result of one evaluation. */
+        AlertPreview: {
+            /** @description Number of groups that meet the condition. */
+            firing: number;
+            /** @description Up to 20 groups. Those that meet the condition come first. */
+            groups: components["schemas"]["AlertPreviewGroup"][];
+            /** @description Why data is missing. */
+            incomplete?: string | null;
+            /**
+             * Format: int64
+             * @description For `metric` and `absent` rules: the number of selected devices that have a value of the metric. Omitted if it is unknown.
+             */
+            metric_devices?: number | null;
+            /** @description Number of groups. */
+            total: number;
+        };
+        /** @description The result for one group. */
+        AlertPreviewGroup: {
+            /**
+             * Format: int64
+             * @description The number affected.
+             */
+            count?: number | null;
+            /** @description Up to 10 affected devices. */
+            examples: string[];
+            /** @description Whether the group meets the condition. */
+            fires: boolean;
+            /** @description The group name. Omitted if the rule has no groups. */
+            group?: string | null;
+            /**
+             * Format: int64
+             * @description The total that `count` is a part of.
+             */
+            population?: number | null;
+            /** @description A device query that finds the affected devices. */
+            query?: string | null;
+            /** @description A one-line summary. */
+            summary: string;
+        };
+        /** @description An alert rule to evaluate. */
+        AlertPreviewRequest: {
+            /** @description The rule name, which selects the maintenance windows that apply. Default: `preview`. */
+            name?: string | null;
+            /** @description The rule. */
+            spec: components["schemas"]["AlertRuleSpec"];
+        };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         AlertRuleDefinition: {
             /** @description The resource kind. If given, it must match the path. */
@@ -4045,16 +4210,23 @@ export interface components {
         };
         /** @description A condition that fires alerts. Fields that do not apply to the `type` are rejected. */
         AlertRuleSpec: {
-            /** @description Number or percentage of affected devices above which the alert fires. Default: 0. */
+            /**
+             * Affected devices above
+             * @description Number or percentage of affected devices above which the alert fires. Default: 0.
+             */
             above?: unknown;
             /**
+             * Group by
              * @description The field to group by. Each value has its own alert.
              * @example region
              */
             by?: string;
             /** @description The channels to notify. Default: all channels except those with `only_named`. */
             channels?: string[];
-            /** @description Number or percentage of affected devices at or below which the alert resolves. Default: the value of `above`. */
+            /**
+             * Affected devices to resolve
+             * @description Number or percentage of affected devices at or below which the alert resolves. Default: the value of `above`.
+             */
             clear?: unknown;
             /** @description Text for the recipients: what the alert means and what to do. */
             description?: string;
@@ -4069,11 +4241,13 @@ export interface components {
              */
             disabled?: boolean;
             /**
+             * Evaluation interval
              * @description The evaluation interval. Default: 2 s for `offline`, `query` and `rollout`, 1 h for `certificate`, otherwise 15 s.
              * @example 15s
              */
             every?: string;
             /**
+             * Duration
              * @description How long the condition must be true before an alert fires.
              * @default 0s
              * @example 1m
@@ -4090,8 +4264,8 @@ export interface components {
              */
             max_age?: string;
             /**
-             * @description For `sink` and `site`: the maximum lag.
-             * @default 10m
+             * @description For `sink` and `site`: the maximum lag. Default: 10 minutes for `sink`, 1 hour for `site`.
+             * @example 10m
              */
             max_lag?: string;
             /**
@@ -4121,7 +4295,7 @@ export interface components {
              */
             stream?: string;
             /**
-             * @description What the rule monitors. The first four types count devices.
+             * @description What the rule monitors. `offline`, `query`, `metric` and `absent` count devices.
              * @example offline
              */
             type: string;
@@ -4136,11 +4310,13 @@ export interface components {
              */
             value_below?: number;
             /**
+             * Value to resolve
              * Format: double
              * @description For `metric`: the value at which a device is no longer affected.
              */
             value_clear?: number;
             /**
+             * Expires within
              * @description For `certificate`: matches certificates that expire within this time.
              * @default 14d
              */
@@ -4335,6 +4511,7 @@ export interface components {
             /** @description The CA's private key, as PEM. With the key, every node can sign certificates. Shown as `set`. */
             key?: string;
             /**
+             * Unregistered certificates
              * @description How to handle unregistered certificates: `admit`, `register` or `refuse`.
              * @default admit
              * @example register
@@ -4373,6 +4550,24 @@ export interface components {
              *     Without a template, an operator must activate each certificate.
              */
             template?: Record<string, unknown>;
+        };
+        /** @description All built-in policies. */
+        BuiltInPolicies: {
+            /** @description The policies. */
+            items: components["schemas"]["BuiltInPolicy"][];
+        };
+        /** @description A built-in MQTT policy. */
+        BuiltInPolicy: {
+            /** @description The clients that the policy applies to. */
+            description: string;
+            /** @description The name. */
+            name: string;
+            /** @description Whether a policy with the same name replaces this one. */
+            overridable: boolean;
+            /** @description What replaces the policy: `catalog`, or the path of a file on the responding node. */
+            overridden_by?: string | null;
+            /** @description The policy document. */
+            spec: Record<string, unknown>;
         };
         /** @description A camera. */
         Camera: {
@@ -4498,6 +4693,11 @@ export interface components {
             months: {
                 [key: string]: number;
             };
+        };
+        /** @description A request for a device certificate. */
+        CertificateRequest: {
+            /** @description A CSR (PKCS #10, PEM). Without a CSR, Umbel generates the key. */
+            csr?: string | null;
         };
         /** @description A page of certificates. */
         Certificates: {
@@ -4671,7 +4871,7 @@ export interface components {
             /** @description A free-text description. */
             description?: string;
             /**
-             * @description Whether the rule is disabled.
+             * @description Whether the channel is disabled.
              * @default false
              */
             disabled?: boolean;
@@ -4895,6 +5095,18 @@ export interface components {
              */
             shards_served: number;
         };
+        /** @description The recent usage of all nodes. */
+        ClusterUsage: {
+            /**
+             * Format: int64
+             * @description The time between two samples.
+             */
+            interval_seconds: number;
+            /** @description The nodes that responded, sorted by ID. */
+            items: components["schemas"]["NodeUsage"][];
+            /** @description The other nodes. Until every node runs release 0.3, only the responding node has samples. */
+            missing_nodes: number[];
+        };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         CommandDefinition: {
             /** @description The resource kind. If given, it must match the path. */
@@ -5116,6 +5328,18 @@ export interface components {
              * @description The password.
              */
             password: string;
+        };
+        /** @description The content of a CSV file. */
+        CsvPreview: {
+            /** @description The rows that are not empty, including the header. */
+            rows: components["schemas"]["CsvRow"][];
+        };
+        /** @description A row of a CSV file. */
+        CsvRow: {
+            /** @description The fields, without quotes and surrounding spaces. */
+            fields: string[];
+            /** @description The line on which the row starts, from 1. */
+            line: number;
         };
         /** @description A record that the destination of a sink rejected. */
         DeadLetter: {
@@ -5430,7 +5654,7 @@ export interface components {
         };
         /** @description A page of devices. */
         Devices: {
-            /** @description The devices, sorted by ID. */
+            /** @description The devices, in the requested order. */
             items: components["schemas"]["Device"][];
             /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
             next?: string | null;
@@ -5888,6 +6112,8 @@ export interface components {
         HistoryMetric: components["schemas"]["MetricAggregate"] & {
             /** @description The metric name. */
             name: string;
+            /** @description The unit, from `units` of a stream. Omitted if no stream sets it, or if streams disagree. */
+            unit?: string | null;
         };
         /** @description The metrics that have samples in a time range. */
         HistoryMetrics: components["schemas"]["HistoryGaps"] & {
@@ -5919,6 +6145,25 @@ export interface components {
             network?: {
                 [key: string]: string;
             };
+        };
+        /** @description The files and the endpoint that a device needs to connect. */
+        IssuedCertificate: {
+            /**
+             * Format: int32
+             * @description The port of the responding node's HTTPS API. Null if that API is disabled.
+             */
+            api_port: number | null;
+            /** @description The CA certificates that the device should trust, as PEM. */
+            ca: string;
+            /** @description The device certificate, as PEM. */
+            certificate: string;
+            /** @description When the device certificate expires. */
+            expires_at: components["schemas"]["Moment"];
+            /** @description The certificate ID. */
+            id: string;
+            mqtt: null | components["schemas"]["MqttEndpoint"];
+            /** @description The generated private key, as PEM. Umbel does not store it. Omitted if the request had a CSR. */
+            private_key?: string | null;
         };
         /** @description An error. */
         LastError: {
@@ -6101,6 +6346,20 @@ export interface components {
          * @example 2026-11-20T17:14:33.042Z
          */
         Moment: string;
+        /** @description An MQTT listener with TLS. */
+        MqttEndpoint: {
+            /** @description The host name of the request if the server certificate covers it, otherwise the first name in that certificate. */
+            host: string;
+            /** @description All host names and IP addresses in the server certificate. */
+            names: string[];
+            /**
+             * Format: int32
+             * @description The port that the node listens on.
+             */
+            port: number;
+            /** @description Whether `ca` verifies the server certificate. If not, the device needs the CA that signed the server certificate. */
+            verified_by_ca: boolean;
+        };
         /** @description An MQTT message. */
         MqttMessage: {
             /** @description When the message was received. In the list of retained messages: when it was published. */
@@ -6295,6 +6554,16 @@ export interface components {
          * @enum {string}
          */
         NodeState: "down" | "unreachable" | "degraded" | "draining" | "drained" | "up";
+        /** @description The recent usage of one node. */
+        NodeUsage: {
+            /**
+             * Format: int64
+             * @description The node ID.
+             */
+            node: number;
+            /** @description Oldest first. */
+            samples: components["schemas"]["UsageSample"][];
+        };
         /** @description All nodes. */
         Nodes: {
             /** @description The nodes: unhealthy ones first, then sorted by ID. */
@@ -7003,13 +7272,17 @@ export interface components {
             /** @description A free-text description. */
             description?: string;
             /**
+             * Device scope
              * @description The device scope, as a query in the AWS fleet indexing syntax. Default: all devices.
              * @example site:hq
              */
             devices?: string;
             /** @description The policy for the MQTT clients of users with this role. */
             policy?: string;
-            /** @description The permissions. Everything else is denied. */
+            /**
+             * Permissions
+             * @description The permissions. Everything else is denied.
+             */
             rights?: components["schemas"]["Right"][];
         };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
@@ -7596,14 +7869,20 @@ export interface components {
             format?: string;
             /** @description For the format `f2-processed`: the numeric IDs of devices and data points. */
             ids?: components["schemas"]["SinkIds"];
-            /** @description For `mqtt`: the topics to receive from the remote broker. */
+            /**
+             * Inbound topics
+             * @description For `mqtt`: the topics to receive from the remote broker.
+             */
             in?: components["schemas"]["TopicMapping"][];
             /**
              * Format: password
              * @description The private key of the client certificate, as PEM. Stored encrypted and shown as `set`.
              */
             key?: string;
-            /** @description For `mqtt`: the topics to forward to the remote broker. */
+            /**
+             * Outbound topics
+             * @description For `mqtt`: the topics to forward to the remote broker.
+             */
             out?: components["schemas"]["TopicMapping"][];
             /**
              * Format: int32
@@ -7740,6 +8019,18 @@ export interface components {
              * @description The size of those records in bytes.
              */
             waiting_bytes: number;
+        };
+        /** @description The result of a connection test. */
+        SinkTest: {
+            /** @description What the test verified, or why it failed. */
+            detail: string;
+            /**
+             * Format: int64
+             * @description The node that ran the test.
+             */
+            node: number;
+            /** @description Whether the test succeeded. */
+            ok: boolean;
         };
         /** @description A sync conflict: an acknowledged write that was discarded, and the write that won. */
         SiteConflict: {
@@ -8200,6 +8491,15 @@ export interface components {
              *     ]
              */
             topics?: string[];
+            /**
+             * @description The units that charts show, by metric name. A unit has at most 16 bytes.
+             * @example {
+             *       "temperature": "°C"
+             *     }
+             */
+            units?: {
+                [key: string]: string;
+            };
         };
         /** @description The statistics of a stream. Each node counts from its own start. */
         StreamStatus: {
@@ -8276,6 +8576,25 @@ export interface components {
             id: string;
             /** @description The reason. */
             reason?: string | null;
+        };
+        /** @description An MQTT subscription. */
+        Subscription: {
+            /** @description The topic filter. */
+            filter: string;
+            /** @description Whether the client's own messages are excluded. */
+            no_local: boolean;
+            /**
+             * Format: int32
+             * @description The maximum QoS.
+             */
+            qos: number;
+            /** @description Whether messages keep the publisher's retain flag. */
+            retain_as_published: boolean;
+        };
+        /** @description The subscriptions of an MQTT session. */
+        Subscriptions: {
+            /** @description Sorted by filter. */
+            items: components["schemas"]["Subscription"][];
         };
         /** @description The sync status of a device. */
         SyncState: {
@@ -8537,6 +8856,7 @@ export interface components {
             /** @description A free-text description. */
             description?: string;
             /**
+             * Device scope
              * @description If set, limits the token to the devices that match this query, in the AWS fleet indexing syntax.
              * @example site:hq
              */
@@ -8693,6 +9013,64 @@ export interface components {
             tags?: {
                 [key: string]: string;
             };
+        };
+        /** @description Measurements of a node. Null means unknown. Rates are averages since the previous sample. */
+        Usage: {
+            /**
+             * Format: int64
+             * @description Number of connected MQTT clients.
+             */
+            connections: number | null;
+            /**
+             * Format: int64
+             * @description Number of cores that the process can use.
+             */
+            cpu_cores: number | null;
+            /**
+             * Format: double
+             * @description The CPU load of the process. 1 is one fully used core.
+             */
+            cpu_cores_used: number | null;
+            /**
+             * Format: int64
+             * @description The available space on the file system of the data folder.
+             */
+            disk_free_bytes: number | null;
+            /**
+             * Format: int64
+             * @description The size of that file system.
+             */
+            disk_total_bytes: number | null;
+            /**
+             * Format: double
+             * @description The rate of dropped messages.
+             */
+            dropped_per_second: number | null;
+            /**
+             * Format: int64
+             * @description The resident memory of the process.
+             */
+            memory_bytes: number | null;
+            /**
+             * Format: int64
+             * @description The machine's memory, or the cgroup v2 limit if that is lower.
+             */
+            memory_total_bytes: number | null;
+            /**
+             * Format: double
+             * @description The rate of messages received from MQTT clients.
+             */
+            received_per_second: number | null;
+            /**
+             * Format: double
+             * @description The rate of messages sent to MQTT clients.
+             */
+            sent_per_second: number | null;
+        };
+        /** @description The usage of a node at one time. */
+        UsageSample: components["schemas"]["Usage"] & {
+            /** @description The time, rounded to a multiple of the interval. */
+            at: components["schemas"]["Moment"];
         };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         UserDefinition: {
@@ -9256,6 +9634,30 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content?: never;
+            };
+        };
+    };
+    previewAlertRule: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["AlertPreviewRequest"];
+            };
+        };
+        responses: {
+            /** @description The result */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["AlertPreview"];
+                };
             };
         };
     };
@@ -9985,6 +10387,26 @@ export interface operations {
             };
         };
     };
+    listBuiltInPolicies: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The policies */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BuiltInPolicies"];
+                };
+            };
+        };
+    };
     listCertificates: {
         parameters: {
             query?: {
@@ -10543,6 +10965,8 @@ export interface operations {
     listClients: {
         parameters: {
             query?: {
+                /** @description Only clients whose ID starts with this text */
+                prefix?: string;
                 /** @description Maximum number of items to return. */
                 limit?: number;
                 /** @description The `next` value of the previous page, unchanged. */
@@ -10619,6 +11043,32 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content?: never;
+            };
+        };
+    };
+    listClientSubscriptions: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The client ID.
+                 * @example app-1
+                 */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The subscriptions */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Subscriptions"];
+                };
             };
         };
     };
@@ -10919,6 +11369,29 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Token"];
+                };
+            };
+        };
+    };
+    getClusterUsage: {
+        parameters: {
+            query?: {
+                /** @description Only this many of the newest samples per node. Default: all */
+                limit?: number;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The samples */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ClusterUsage"];
                 };
             };
         };
@@ -11644,6 +12117,35 @@ export interface operations {
             };
         };
     };
+    previewCsv: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** @description The file. Its content type is ignored */
+        requestBody: {
+            content: {
+                /**
+                 * @example id,site
+                 *     door-7,hq
+                 */
+                "text/plain": string;
+            };
+        };
+        responses: {
+            /** @description The rows */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["CsvPreview"];
+                };
+            };
+        };
+    };
     listDeliveries: {
         parameters: {
             query?: {
@@ -11746,10 +12248,23 @@ export interface operations {
                  */
                 bbox?: string;
                 /**
+                 * @description Only devices that contain each of these words in their ID, type, site, region, zone, static groups or tag values.
+                 *     Case-insensitive plain text of up to 8 words.
+                 * @example berlin
+                 */
+                search?: string;
+                /**
                  * @description A device query in the AWS fleet indexing syntax.
                  * @example state:offline AND group:floor-3
                  */
                 q?: string;
+                /** @description Only devices with one of these IDs. IDs are case-sensitive. */
+                id?: string[];
+                /**
+                 * @description The field to sort by: `id`, `since`, `last_seen`, `site`, `type` or `state`. A leading `-` sorts in descending order.
+                 *     Devices that lack the field come last. Ties are sorted by ID.
+                 */
+                sort?: string;
                 /** @description Maximum number of items to return. */
                 limit?: number;
                 /** @description The `next` value of the previous page, unchanged. */
@@ -11801,6 +12316,12 @@ export interface operations {
                  * @example 13.0,52.3,13.8,52.7
                  */
                 bbox?: string;
+                /**
+                 * @description Only devices that contain each of these words in their ID, type, site, region, zone, static groups or tag values.
+                 *     Case-insensitive plain text of up to 8 words.
+                 * @example berlin
+                 */
+                search?: string;
             };
             header?: never;
             path?: never;
@@ -11854,6 +12375,12 @@ export interface operations {
                  * @example 13.0,52.3,13.8,52.7
                  */
                 bbox?: string;
+                /**
+                 * @description Only devices that contain each of these words in their ID, type, site, region, zone, static groups or tag values.
+                 *     Case-insensitive plain text of up to 8 words.
+                 * @example berlin
+                 */
+                search?: string;
             };
             header?: never;
             path?: never;
@@ -12104,6 +12631,36 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Certificates"];
+                };
+            };
+        };
+    };
+    issueDeviceCertificate: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The device ID.
+                 * @example camera-1
+                 */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["CertificateRequest"];
+            };
+        };
+        responses: {
+            /** @description The certificate was issued */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["IssuedCertificate"];
                 };
             };
         };
@@ -13851,6 +14408,12 @@ export interface operations {
                  */
                 bbox?: string;
                 /**
+                 * @description Only devices that contain each of these words in their ID, type, site, region, zone, static groups or tag values.
+                 *     Case-insensitive plain text of up to 8 words.
+                 * @example berlin
+                 */
+                search?: string;
+                /**
                  * @description A device query in the AWS fleet indexing syntax.
                  * @example state:offline AND group:floor-3
                  */
@@ -13922,6 +14485,12 @@ export interface operations {
                  */
                 bbox?: string;
                 /**
+                 * @description Only devices that contain each of these words in their ID, type, site, region, zone, static groups or tag values.
+                 *     Case-insensitive plain text of up to 8 words.
+                 * @example berlin
+                 */
+                search?: string;
+                /**
                  * @description A device query in the AWS fleet indexing syntax.
                  * @example state:offline AND group:floor-3
                  */
@@ -13988,6 +14557,12 @@ export interface operations {
                  */
                 bbox?: string;
                 /**
+                 * @description Only devices that contain each of these words in their ID, type, site, region, zone, static groups or tag values.
+                 *     Case-insensitive plain text of up to 8 words.
+                 * @example berlin
+                 */
+                search?: string;
+                /**
                  * @description A device query in the AWS fleet indexing syntax.
                  * @example state:offline AND group:floor-3
                  */
@@ -14047,6 +14622,12 @@ export interface operations {
                  * @example 13.0,52.3,13.8,52.7
                  */
                 bbox?: string;
+                /**
+                 * @description Only devices that contain each of these words in their ID, type, site, region, zone, static groups or tag values.
+                 *     Case-insensitive plain text of up to 8 words.
+                 * @example berlin
+                 */
+                search?: string;
                 /**
                  * @description A device query in the AWS fleet indexing syntax.
                  * @example state:offline AND group:floor-3
@@ -14119,6 +14700,12 @@ export interface operations {
                  * @example 13.0,52.3,13.8,52.7
                  */
                 bbox?: string;
+                /**
+                 * @description Only devices that contain each of these words in their ID, type, site, region, zone, static groups or tag values.
+                 *     Case-insensitive plain text of up to 8 words.
+                 * @example berlin
+                 */
+                search?: string;
                 /**
                  * @description A device query in the AWS fleet indexing syntax.
                  * @example state:offline AND group:floor-3
@@ -14334,6 +14921,12 @@ export interface operations {
                  * @example 13.0,52.3,13.8,52.7
                  */
                 bbox?: string;
+                /**
+                 * @description Only devices that contain each of these words in their ID, type, site, region, zone, static groups or tag values.
+                 *     Case-insensitive plain text of up to 8 words.
+                 * @example berlin
+                 */
+                search?: string;
             };
             header?: never;
             path?: never;
@@ -16831,6 +17424,32 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["SinkRevisions"];
+                };
+            };
+        };
+    };
+    testSink: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The result */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SinkTest"];
                 };
             };
         };
