@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use umbel_ctl::{
     ca::CaArgs,
     commands::{
@@ -10,6 +10,7 @@ use umbel_ctl::{
         people::{self, TokenArgs},
     },
     device::DeviceArgs,
+    help::{self, Shell},
 };
 
 /// IoT platform in one binary: MQTT broker, device shadows, presence and device registry.
@@ -21,6 +22,19 @@ pub struct Cli {
     pub command: Command,
 }
 
+impl Cli {
+    /// The command tree with its complete help.
+    pub(crate) fn documented() -> clap::Command {
+        help::document(Self::command())
+    }
+
+    /// Parses the arguments of the process, and exits on a usage error.
+    pub(crate) fn from_arguments() -> Self {
+        Self::from_arg_matches(&Self::documented().get_matches())
+            .unwrap_or_else(|error| error.exit())
+    }
+}
+
 /// Subcommands of `umbel`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -28,7 +42,9 @@ pub enum Command {
     Dev(DevArgs),
     /// Start a node from a configuration file.
     Node(NodeArgs),
-    /// Inspect and manage a running node through its API.
+    /// Manage devices, resources and a running cluster.
+    ///
+    /// Exit codes: 0 success; 1 failure; 2 usage error; 3 not found, or not in the expected state.
     Ctl(CtlArgs),
     /// Create or join a cluster, before the node's first start.
     Cluster(ClusterArgs),
@@ -38,14 +54,19 @@ pub enum Command {
     Restore(RestoreArgs),
     /// Manage CAs and issue certificates.
     Ca(CaArgs),
-    /// Provision a device or renew its certificate. Run this on the device, or on an installer's laptop.
+    /// On a device: provision it or renew its certificate. To manage the registry, use `umbel ctl device`.
     Device(DeviceArgs),
-    /// Validate a configuration file, or show the effective configuration.
+    /// Validate or show a node's configuration file. For device configurations, use `umbel ctl configuration`.
     Config(ConfigArgs),
     /// Manage API users, and hash passwords for apps.
     User(UserArgs),
     /// Manage API tokens.
     Token(TokenArgs),
+    /// Print a shell completion script.
+    Completion {
+        /// Name of the shell.
+        shell: Shell,
+    },
 }
 
 /// `umbel dev`
@@ -116,7 +137,7 @@ pub enum ClusterCommand {
         /// Cluster address of any existing node. Can be repeated. Default: `cluster.seeds` from the configuration.
         #[arg(long, value_name = "HOST:PORT")]
         seed: Vec<String>,
-        /// Join token from `umbel ctl token create`. It is valid for one node and expires.
+        /// Join token from `umbel ctl cluster join-token`. It is valid for one node and expires.
         #[arg(long, env = "UMBEL_JOIN_TOKEN", hide_env_values = true)]
         token: String,
     },
@@ -212,4 +233,54 @@ pub enum UserCommand {
     /// Subcommands that call a node's API.
     #[command(flatten)]
     People(people::UserCommand),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Splits like a shell, for single quotes and redirections.
+    fn words(line: &str) -> Vec<String> {
+        let mut is_quoted = false;
+        let words = line.trim().split(|character| {
+            is_quoted ^= character == '\'';
+            character == ' ' && !is_quoted
+        });
+        words
+            .take_while(|word| !["<", ">"].contains(word))
+            .map(|word| word.replace('\'', ""))
+            .collect()
+    }
+
+    #[test]
+    fn every_command_is_listed_and_has_examples_that_parse() {
+        let (tree, mut parser) = (Cli::documented(), Cli::documented());
+        tree.clone().debug_assert();
+        let mut pending = vec![&tree];
+        while let Some(command) = pending.pop() {
+            let help = command.get_after_help().unwrap().to_string();
+            assert!(
+                help.starts_with("Examples:\n  umbel "),
+                "`{command}` has no example"
+            );
+            for example in help.lines().skip(1) {
+                let parsed = parser.try_get_matches_from_mut(words(example));
+                if let Err(error) = parsed.and_then(|matches| Cli::from_arg_matches(&matches)) {
+                    panic!("{example}: {error}");
+                }
+            }
+            if let Some(list) = command.get_before_help() {
+                for child in command
+                    .get_subcommands()
+                    .filter(|child| !child.is_hide_set())
+                {
+                    assert!(
+                        list.to_string().contains(&format!("\n  {child} ")),
+                        "`{child}` has no topic"
+                    );
+                }
+            }
+            pending.extend(command.get_subcommands());
+        }
+    }
 }

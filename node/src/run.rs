@@ -11,11 +11,10 @@ use std::{
 };
 
 use anyhow::Result;
-use clap::Parser as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use umbel_actors::ports::Clock as _;
 use umbel_ctl::{
-    ca, commands, device,
+    ca, commands, device, help,
     output::{complain, complain_in_json, error_chain, say},
     password,
 };
@@ -52,7 +51,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Synchronous on purpose: the binary would otherwise compile every future again.
 #[inline(never)]
 pub fn main() -> io::Result<ExitCode> {
-    let cli = Cli::parse();
+    let cli = Cli::from_arguments();
     let runtime = threads::builder().build()?;
     let code = runtime.block_on(run(cli));
     if WAS_INTERRUPTED.load(Ordering::Acquire) {
@@ -78,6 +77,7 @@ async fn run(cli: Cli) -> ExitCode {
         Command::Backup(args) => backup::save(&args).await.and_then(say),
         Command::Restore(args) => return Box::pin(restore(&args)).await,
         Command::Config(args) => return config_command(&args.command).await,
+        Command::Completion { shell } => say(help::completion(shell, Cli::documented())),
         Command::Ca(args) => return ca::run(args).await,
         Command::Device(args) => return device::run(args).await,
         Command::Token(args) => return commands::people::token(args).await,

@@ -91,7 +91,7 @@ fn a_device_registers_polls_and_follows_what_people_define() {
     let (status, older) = has("v2.10");
     assert_eq!((status, &older["config_version"]), (200, &json!("v2.2")));
     let counted = done(&node, "umbel ctl config");
-    assert!(counted.contains("do not yet"), "{counted}");
+    assert!(counted.contains("pending"), "{counted}");
 
     for (wrong, cause) in [
         (next.replace("0.8", "0.7"), "a version cannot be changed"),

@@ -19,9 +19,44 @@ pub(crate) fn parse(text: &str) -> Option<Timestamp> {
         .or_else(|| Timestamp::parse_saturating(&format!("{text}T00:00:00Z")))
 }
 
+/// A time to the second, with its distance from `now`. Text that is not a time is not changed.
+pub(crate) fn with_age(text: &str, now: Timestamp) -> String {
+    const UNITS: [(u64, char); 4] = [(365 * 86_400, 'y'), (86_400, 'd'), (3_600, 'h'), (60, 'm')];
+    let Some(time) = Timestamp::parse(text) else {
+        return text.to_owned();
+    };
+    let seconds = time.seconds().abs_diff(now.seconds());
+    let (length, unit) = UNITS
+        .into_iter()
+        .find(|(length, _)| seconds >= 2 * length)
+        .unwrap_or((1, 's'));
+    let (shown, count) = (
+        Timestamp::from_millis(time.seconds() * 1000).rfc3339(),
+        seconds / length,
+    );
+    if time.seconds() > now.seconds() {
+        format!("{shown} (in {count}{unit})")
+    } else {
+        format!("{shown} ({count}{unit} ago)")
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_time_is_shown_with_its_age() {
+        let now = parse("2026-11-20T12:00:00Z").unwrap();
+        for (time, shown) in [
+            ("2026-11-20T11:58:30.042Z", "2026-11-20T11:58:30Z (90s ago)"),
+            ("2026-11-20T09:00:00Z", "2026-11-20T09:00:00Z (3h ago)"),
+            ("2026-12-20T12:00:00Z", "2026-12-20T12:00:00Z (in 30d)"),
+            ("", ""),
+        ] {
+            assert_eq!(with_age(time, now), shown);
+        }
+    }
 
     #[test]
     fn a_typed_time_is_a_date_or_rfc_3339() {

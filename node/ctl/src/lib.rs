@@ -11,9 +11,11 @@ pub mod ca;
 mod clock;
 pub mod commands;
 pub mod device;
+pub mod help;
 pub mod output;
 pub mod ownership;
 pub mod password;
+pub mod progress;
 pub mod terminal;
 pub mod text_file;
 

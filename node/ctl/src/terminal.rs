@@ -15,7 +15,7 @@ const COLORS: [&str; 5] = ["\x1b[0m", "\x1b[2m", "\x1b[31m", "\x1b[32m", "\x1b[3
 
 /// Whether a terminal shows a character in its place and does nothing else: no control character, none that turns the
 /// direction of the line, ends it or is not seen. The joiners that scripts of people need stay.
-fn is_plain(character: char) -> bool {
+pub(crate) fn is_plain(character: char) -> bool {
     !character.is_control()
         && !matches!(
             character,

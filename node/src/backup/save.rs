@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use http_body_util::BodyExt as _;
 use serde_json::json;
-use umbel_ctl::commands::client::Client;
+use umbel_ctl::{commands::client::Client, progress::Progress};
 
 use super::{
     format::{End, FormatError, Frame, Reader},
@@ -63,11 +63,13 @@ async fn download(args: &BackupArgs, draft: &Path) -> Result<u64> {
         .open(draft)
         .with_context(shown)?;
     let (mut file, mut bytes) = (BufWriter::new(file), 0);
+    let mut progress = Progress::start();
     while let Some(frame) = body.frame().await {
         let frame = frame.context("the connection was lost: start the backup again")?;
         if let Some(data) = frame.data_ref() {
             file.write_all(data).with_context(shown)?;
             bytes += data.len() as u64;
+            progress.update(format_args!("downloaded {} KiB", bytes / 1024));
         }
     }
     file.flush().with_context(shown)?;

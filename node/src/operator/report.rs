@@ -41,7 +41,7 @@ impl Report {
 pub(super) fn ailments(disk: Health) -> Vec<String> {
     let sync_ms = disk.pace.usual.as_millis();
     let slow = format!(
-        "its disk is slow (a sync takes {sync_ms} ms): it owns no shards while others are faster"
+        "its disk is slow (a sync takes {sync_ms} ms): its shards move to faster nodes, if there are any"
     );
     let found = [(disk.full, FULL.to_owned()), (disk.pace.is_slow, slow)];
     let found = found.into_iter().filter(|(is_so, _)| *is_so);

@@ -27,6 +27,7 @@ use crate::{
     },
     output::say,
     ownership::{Reader, create_folder, leave_to},
+    progress::Progress,
 };
 
 /// Requests that are under way at once: a node signs hundreds in a second, and every other client of it is served, too.
@@ -76,7 +77,7 @@ pub(super) async fn issue(
     if !is_dry {
         create_folder(&keys.out).with_context(|| keys.out.display().to_string())?;
     }
-    let client = &client;
+    let (client, total, mut progress) = (&client, rows.len(), Progress::start());
     let issuing = rows.into_iter().map(|(line, row)| async move {
         match row {
             Ok(wanted) => {
@@ -91,7 +92,9 @@ pub(super) async fn issue(
     while let Some(outcome) = issued.next().await {
         all += 1;
         refused += usize::from(outcome.error.is_some());
+        progress.clear();
         say(serde_json::to_string(&outcome)?)?;
+        progress.update(format_args!("processed {all} of {total} devices"));
     }
     if refused > 0 {
         bail!("{refused} of {all} rows are refused: see their output lines for the reasons");

@@ -1,18 +1,20 @@
-//! `umbel ctl alerts`, and the channels that tell of them. Rules, channels and silences are defined with `apply`.
+//! `umbel ctl alert` and `umbel ctl channel`.
 
 use std::fmt::Write as _;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use umbel_core::catalog::Kind;
 
 use super::{
-    Printed, args,
+    Printed, catalog,
     client::{Client, Method},
     failure::Failure,
-    list, noted, print,
+    noted,
+    page::Page,
+    print,
     show::{Style, cell, items, members, text},
     table::{Cell, Color, columns, pairs},
-    wanted,
 };
 
 const STATES: [&str; 7] = [
@@ -25,22 +27,17 @@ const STATES: [&str; 7] = [
     "resolved",
 ];
 
-/// Subcommands for alerts and notification channels.
-#[derive(Clone, Debug, Subcommand)]
-pub enum AlertCommand {
-    /// List open alerts, or show, acknowledge or silence one.
-    #[command(alias = "alert")]
-    Alerts(AlertsArgs),
-    /// Test a notification channel, or list sent notifications.
+/// Arguments of `umbel ctl alert`. Without a verb, it lists alerts.
+#[derive(Clone, Debug, Args)]
+pub struct AlertArgs {
     #[command(subcommand)]
-    Channel(ChannelCommand),
+    command: Option<AlertCommand>,
+    #[command(flatten)]
+    filter: AlertFilter,
 }
 
-/// Arguments of `umbel ctl alerts`.
 #[derive(Clone, Debug, Args)]
-pub struct AlertsArgs {
-    #[command(subcommand)]
-    command: Option<OneAlert>,
+struct AlertFilter {
     /// Filter by state.
     #[arg(long, default_value = "open", value_parser = STATES)]
     state: String,
@@ -51,21 +48,13 @@ pub struct AlertsArgs {
     page: Page,
 }
 
-/// Pagination options.
-#[derive(Clone, Copy, Debug, Args)]
-pub struct Page {
-    /// Maximum number of entries to list.
-    #[arg(long, default_value_t = 100, value_parser = args::limit)]
-    limit: usize,
-    /// List all results.
-    #[arg(long)]
-    all: bool,
-}
-
 #[derive(Clone, Debug, Subcommand)]
-enum OneAlert {
+enum AlertCommand {
+    /// List alerts.
+    List(AlertFilter),
     /// Show an alert with its cause and timeline.
-    Show {
+    #[command(alias = "show")]
+    Get {
         /// Alert ID.
         id: u64,
     },
@@ -99,6 +88,8 @@ enum OneAlert {
 /// Subcommands of `umbel ctl channel`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ChannelCommand {
+    #[command(flatten)]
+    Resource(catalog::Verb),
     /// Send a test notification. Exits with code 3 if the delivery fails.
     Test {
         /// Channel name.
@@ -116,35 +107,31 @@ pub enum ChannelCommand {
     },
 }
 
-pub(super) async fn run(
+pub(super) async fn channel(
     client: &Client,
-    command: AlertCommand,
+    command: ChannelCommand,
     style: Style,
 ) -> Result<Printed, Failure> {
     match command {
-        AlertCommand::Alerts(AlertsArgs {
-            command: Some(command),
-            ..
-        }) => one(client, command, style).await,
-        AlertCommand::Alerts(args) => all(client, args, style).await,
-        AlertCommand::Channel(ChannelCommand::Test { name }) => test(client, &name, style).await,
-        AlertCommand::Channel(ChannelCommand::Deliveries { name, alert, page }) => {
+        ChannelCommand::Resource(verb) => catalog::run(client, Kind::Channel, verb, style).await,
+        ChannelCommand::Test { name } => test(client, &name, style).await,
+        ChannelCommand::Deliveries { name, alert, page } => {
             let query = [("channel", name), ("alert", alert.map(|id| id.to_string()))];
             let query = query
                 .into_iter()
                 .filter_map(|(name, text)| Some((name, text?)));
             let path = ["api", "v1", "deliveries"];
-            let page = list(client, &path, query.collect(), wanted(page.limit, page.all)).await?;
+            let page = page.list(client, &path, query.collect()).await?;
             Ok(page.print(style, show_deliveries))
         },
     }
 }
 
-async fn all(client: &Client, args: AlertsArgs, style: Style) -> Result<Printed, Failure> {
+async fn all(client: &Client, args: AlertFilter, style: Style) -> Result<Printed, Failure> {
     let path = ["api", "v1", "alerts"];
     let mut query = vec![("state", args.state)];
     query.extend(args.rule.map(|rule| ("rule", rule)));
-    let page = list(client, &path, query, wanted(args.page.limit, args.page.all)).await?;
+    let page = args.page.list(client, &path, query).await?;
     let mut printed = page.print(style, show_all);
     let first = client.get(&path, &[("limit", "1".to_owned())]).await?;
     for problem in items(&first, "problems") {
@@ -158,16 +145,23 @@ async fn all(client: &Client, args: AlertsArgs, style: Style) -> Result<Printed,
     Ok(printed)
 }
 
-async fn one(client: &Client, command: OneAlert, style: Style) -> Result<Printed, Failure> {
-    let (id, order) = match command {
-        OneAlert::Show { id } => (id, None),
-        OneAlert::Unsilence { id } => {
+pub(super) async fn run(
+    client: &Client,
+    args: AlertArgs,
+    style: Style,
+) -> Result<Printed, Failure> {
+    let (id, order) = match args.command.unwrap_or(AlertCommand::List(args.filter)) {
+        AlertCommand::List(filter) => return all(client, filter, style).await,
+        AlertCommand::Get { id } => (id, None),
+        AlertCommand::Unsilence { id } => {
             let path = ["api", "v1", "alerts", &id.to_string(), "silence"];
             client.send(Method::DELETE, &path, &[], None, None).await?;
             return Ok(noted(format!("the silence of alert {id} has ended\n")));
         },
-        OneAlert::Ack { id, comment } => (id, Some(("acknowledge", json!({ "comment": comment })))),
-        OneAlert::Silence {
+        AlertCommand::Ack { id, comment } => {
+            (id, Some(("acknowledge", json!({ "comment": comment }))))
+        },
+        AlertCommand::Silence {
             id,
             duration,
             comment,
@@ -247,7 +241,7 @@ fn show_one(alert: &Value, style: Style) -> String {
         .filter(|(_, member)| alert.get(member).is_some());
     rows.extend(known.map(|(label, member)| (label, cell(alert, member))));
     let examples: Vec<_> = items(alert, "examples").map(text).collect();
-    rows.extend((!examples.is_empty()).then(|| ("among them", Cell::new(&examples.join(", ")))));
+    rows.extend((!examples.is_empty()).then(|| ("examples", Cell::new(&examples.join(", ")))));
     let steps = items(alert, "timeline").map(|step| {
         vec![
             cell(step, "at"),

@@ -1,22 +1,31 @@
-//! What can be asked.
+//! The nouns and global options of `umbel ctl`.
 
 use std::{convert::Infallible, ffi::OsString, path::PathBuf, str::FromStr, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::{
-    alerts::AlertCommand,
+    alerts::{AlertArgs, ChannelCommand},
     audit::AuditFilter,
-    certificates::{CertificateCommand, CertificateFilter},
-    config::ConfigArgs,
+    catalog::{ResourceCommand, Verb},
+    certificates::CertificateCommand,
+    cluster::{ClusterCommand, NodeCommand, ShardCommand},
+    config::ConfigurationCommand,
     controllers::ControllerCommand,
+    devices::args::DeviceArgs,
+    events::EventArgs,
     history::HistoryCommand,
+    legacy::Legacy,
     list_sync::EnrollmentArgs,
+    mqtt_clients::ClientCommand,
     profiles::ProfileCommand,
     provisioning::ProvisioningCommand,
-    rollouts::FleetCommand,
+    rollouts::{CommandArgs, RolloutCommand},
+    sinks::SinkCommand,
+    sites::SiteArgs,
     streams::StreamCommand,
-    target::Connection,
+    target::{Connection, GLOBAL_OPTIONS},
+    trace::TraceArgs,
 };
 
 /// Inspect and manage a running node through its API.
@@ -30,7 +39,7 @@ pub struct CtlArgs {
     /// Disable colored output.
     #[arg(
         long,
-        global = true,
+        global = true, help_heading = GLOBAL_OPTIONS, display_order = 100,
         env = "NO_COLOR",
         hide_env_values = true,
         num_args = 0..=1,
@@ -38,6 +47,9 @@ pub struct CtlArgs {
         hide_possible_values = true
     )]
     pub no_color: Option<OsString>,
+    /// Do not ask before a bulk action. Without a terminal, commands never ask.
+    #[arg(short, long, global = true, help_heading = GLOBAL_OPTIONS, display_order = 100)]
+    pub yes: bool,
     /// Subcommand to run.
     #[command(subcommand)]
     pub command: Command,
@@ -50,7 +62,7 @@ pub struct Asker {
     #[command(flatten)]
     pub connection: Connection,
     /// Output format.
-    #[arg(short, long, global = true, value_enum, default_value_t = Output::Table)]
+    #[arg(short, long, global = true, help_heading = GLOBAL_OPTIONS, display_order = 100, value_enum, default_value_t = Output::Table)]
     pub output: Output,
 }
 
@@ -74,243 +86,134 @@ pub enum Output {
     Table,
     /// JSON as returned by the API.
     Json,
+    /// The same data as YAML.
+    Yaml,
 }
 
 /// Subcommands of `umbel ctl`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
-    /// Show whether the node is ready and, if not, why.
+    /// Show the health of the node and its cluster. Exits with code 1 only if this node is not ready.
     Status,
-    /// Log in with a password or an API token, and save the login for later commands.
+    /// Log in with a password or an API token. Later commands use the saved login.
     Login(Login),
-    /// End the current login session and remove it from this machine.
+    /// End the current login session.
     Logout,
     /// List the saved contexts (servers), or switch to one.
     Context {
         /// Context to switch to. `local` is the node on this machine.
         name: Option<String>,
     },
-    /// List devices.
-    Devices(DeviceFilter),
-    /// Show one device.
-    Device {
-        /// Device ID.
-        id: String,
-    },
-    /// Delete a device, or a catalog resource by kind and name. A device's shadows are kept unless you add `--shadows`.
-    Delete {
-        /// Device ID, or a resource kind as in `umbel ctl get`.
-        #[arg(value_name = "DEVICE|KIND")]
-        id: String,
-        /// Resource name.
-        #[arg(conflicts_with = "shadows")]
-        name: Option<String>,
-        /// Also delete the device's shadows. Works even if the device is already deleted.
-        #[arg(long)]
-        shadows: bool,
-        /// Also delete the device's retained messages.
-        #[arg(long, conflicts_with = "name")]
-        retained: bool,
-        /// Delete the resource even if resources, devices or certificates depend on it.
-        #[arg(long, requires = "name")]
-        force: bool,
-    },
-    /// Show catalog resources: sites, groups, types, configurations, rollouts, commands, profiles, streams, sinks, alert-rules,
-    /// channels, silences, policies, roles, users, tokens, authorities and templates.
-    Get(Selection),
-    /// Create or update catalog resources from files. Other resources are not changed. Idempotent.
+    /// List, create, edit and delete devices.
+    Device(Box<DeviceArgs>),
+    /// Read and write shadows.
+    #[command(subcommand)]
+    Shadow(ShadowCommand),
+    /// Inspect and disconnect MQTT clients.
+    #[command(subcommand)]
+    Client(ClientCommand),
+    /// Trace a device's MQTT activity live. Shows connections, subscriptions, messages and rejections.
+    Trace(TraceArgs),
+    /// Manage sites, the places that have devices.
+    #[command(subcommand)]
+    Site(SiteCommand),
+    /// Manage device groups.
+    #[command(subcommand)]
+    Group(Verb),
+    /// Send commands to devices.
+    #[command(name = "command")]
+    Send(CommandArgs),
+    /// Manage versioned device configurations.
+    #[command(subcommand)]
+    Configuration(ConfigurationCommand),
+    /// Create, monitor and control staged rollouts.
+    #[command(subcommand)]
+    Rollout(RolloutCommand),
+    /// Manage streams, which decode telemetry.
+    #[command(subcommand)]
+    Stream(StreamCommand),
+    /// Manage sinks, which forward data to other systems.
+    #[command(subcommand)]
+    Sink(SinkCommand),
+    /// List, download and delete device events.
+    #[command(alias = "events")]
+    Event(EventArgs),
+    /// Manage profiles, the adapters for third-party devices.
+    #[command(subcommand)]
+    Profile(ProfileCommand),
+    /// Manage F2 controller metadata. It names the sensor on each pin, and how to decode its frames.
+    #[command(subcommand, alias = "controllers")]
+    Controller(ControllerCommand),
+    /// Manage enrollment lists, such as faces or badges.
+    #[command(aliases = ["enrollments", "enrolments"])]
+    Enrollment(EnrollmentArgs),
+    /// Metric history, timelines and presence history.
+    #[command(flatten)]
+    History(HistoryCommand),
+    /// List, acknowledge and silence alerts.
+    #[command(alias = "alerts")]
+    Alert(AlertArgs),
+    /// Manage alert rules.
+    #[command(subcommand)]
+    AlertRule(Verb),
+    /// Manage and test notification channels.
+    #[command(subcommand)]
+    Channel(ChannelCommand),
+    /// Issue, inspect and revoke device certificates.
+    #[command(subcommand)]
+    Certificate(CertificateCommand),
+    /// Manage MQTT access policies.
+    #[command(subcommand)]
+    Policy(Verb),
+    /// Show the provisioning log, or test a template.
+    #[command(subcommand)]
+    Provisioning(ProvisioningCommand),
+    /// Show the audit log. It lists changes and denied requests, newest first.
+    Audit(AuditFilter),
+    /// Manage resources of any kind, such as types and roles.
+    #[command(subcommand)]
+    Resource(ResourceCommand),
+    /// Create or update resources from files. Other resources are not changed. Idempotent.
     Apply(Files),
     /// Show what `apply` would change. Exits with code 3 if there are differences.
     Diff(Files),
-    /// Read and write shadows.
-    Shadow {
-        /// Subcommand to run.
-        #[command(subcommand)]
-        command: ShadowCommand,
-    },
-    /// Test a stream with a payload, or show stream status. Use `apply` to define streams.
-    Stream {
-        /// Subcommand to run.
-        #[command(subcommand)]
-        command: StreamCommand,
-    },
-    /// Test, apply and monitor profiles, the adapters for third-party devices.
-    Profile {
-        /// Subcommand to run.
-        #[command(subcommand)]
-        command: ProfileCommand,
-    },
-    /// List MQTT clients.
-    Clients {
-        /// Maximum number of clients to list.
-        #[arg(long, default_value_t = 100, value_parser = limit)]
-        limit: usize,
-        /// List all results.
-        #[arg(long)]
-        all: bool,
-    },
-    /// List the cluster's nodes with their status and problems.
-    Nodes {
-        /// Refresh the output every few seconds.
-        #[arg(long)]
-        watch: bool,
-    },
-    /// List the shards with their owners and replicas. Unavailable shards come first.
-    Shards {
-        /// Refresh the output every few seconds.
-        #[arg(long)]
-        watch: bool,
-        /// List only unhealthy shards.
-        #[arg(long)]
-        trouble: bool,
-    },
-    /// Move shard ownership and clients off a node before a long stop or removal. The node keeps its replicas. A restart needs no
-    /// drain: SIGTERM hands everything over within seconds.
-    Drain {
-        /// Node ID.
-        node: u64,
-        /// Wait until the node owns no shards and has no clients.
-        #[arg(long)]
-        wait: bool,
-    },
-    /// Let a drained node own shards and accept clients again.
-    Undrain {
-        /// Node ID.
-        node: u64,
-    },
-    /// Permanently remove a drained node from the cluster. Its replicas move to other nodes first. The node cannot rejoin with
-    /// the same ID.
-    Remove {
-        /// Node ID.
-        node: u64,
-        /// Remove a lost node immediately. Its shards rely on their remaining replicas.
-        #[arg(long)]
-        force: bool,
-        /// Wait until the node is removed.
-        #[arg(long)]
-        wait: bool,
-    },
-    /// Transfer the ownership of a shard to another of its replicas.
-    Transfer {
-        /// Shard number.
-        shard: u16,
-        /// ID of the new owner node.
-        node: u64,
-    },
-    /// Manage join tokens for new nodes.
-    Token {
-        /// Subcommand to run.
-        #[command(subcommand)]
-        command: TokenCommand,
-    },
-    /// Rotate the gossip encryption key, periodically or after a possible leak. No node restarts or loses access. An offline node
-    /// gets the new key when it returns.
-    RotateGossipKey {
-        /// Wait until the nodes reject the old key (about 20 seconds).
-        #[arg(long)]
-        wait: bool,
-        /// Only show when the key was created and whether a rotation is in progress.
-        #[arg(long, conflicts_with = "wait")]
-        dry_run: bool,
-    },
-    /// Set how long a node can be down before its replicas move to other nodes. Without a time, show the current setting.
-    ReplaceAfter {
-        /// A duration such as 10m, 6h or 2d. With `never`, the initial setting, you replace a node manually with `remove
-        /// --force`.
-        #[arg(value_name = "TIME", value_parser = replace_after)]
-        after: Option<ReplaceAfter>,
-    },
-    /// Show a device's configuration and its sources, or how many devices are in sync. Use `apply` to define configurations.
-    Config(ConfigArgs),
-    /// Manage the enrollment lists that a site's devices hold, such as faces, badges or license plates.
-    #[command(alias = "enrolments")]
-    Enrollments(EnrollmentArgs),
-    /// List device events, newest first. Also download or delete events, or delete all data about a person.
-    Events(super::events::EventArgs),
-    /// Manage F2 controller metadata: the sensor on each pin, and how to decode its frames.
-    #[command(alias = "controller")]
-    Controllers {
-        /// Subcommand to run.
-        #[command(subcommand)]
-        command: ControllerCommand,
-    },
-    /// Manage edge sites that run their own cluster: link status, tokens, joining and conflicts.
-    Sites(super::sites::SiteArgs),
+    /// List, drain and remove nodes.
+    #[command(subcommand)]
+    Node(NodeCommand),
+    /// List shards and transfer their ownership.
+    #[command(subcommand)]
+    Shard(ShardCommand),
+    /// Create join tokens and change cluster settings.
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
+    /// Link edge sites that run their own cluster.
+    #[command(alias = "sites")]
+    SiteLink(SiteArgs),
+    /// Spellings of earlier releases.
+    #[command(flatten)]
+    Legacy(Legacy),
+}
+
+impl Command {
+    /// Whether `--watch` is set.
+    pub(super) const fn is_watched(&self) -> bool {
+        if let Self::Node(NodeCommand::List(nodes)) | Self::Legacy(Legacy::Nodes(nodes)) = self {
+            return nodes.watch;
+        }
+        matches!(self, Self::Shard(ShardCommand::List(shards)) | Self::Legacy(Legacy::Shards(shards)) if shards.watch)
+    }
+}
+
+/// Subcommands of `umbel ctl site`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum SiteCommand {
+    #[command(flatten)]
+    Resource(Verb),
     /// List the zones of a site with their device counts.
     Zones {
         /// Site name.
         site: String,
     },
-    /// Trace a device's MQTT activity live: connections, subscriptions, messages and rejections.
-    Trace(super::trace::TraceArgs),
-    /// Rollouts, commands and bulk edits.
-    #[command(flatten)]
-    Fleet(FleetCommand),
-    /// Manage a sink's dead letters, the records that its destination rejected. For sink status, use `get sinks`.
-    Sink {
-        /// Subcommand to run.
-        #[command(subcommand)]
-        command: super::sinks::SinkCommand,
-    },
-    /// Alerts and channels.
-    #[command(flatten)]
-    Alerting(AlertCommand),
-    /// Metric history, timelines and presence history.
-    #[command(flatten)]
-    History(HistoryCommand),
-    /// Show the audit log of changes and denied requests, newest first.
-    Audit(AuditFilter),
-    /// List registered device certificates, or count them by expiry month.
-    Certificates(CertificateFilter),
-    /// Inspect, register, revoke or activate a certificate.
-    Certificate {
-        /// Subcommand to run.
-        #[command(subcommand)]
-        command: CertificateCommand,
-    },
-    /// Show why provisioning requests failed, or test a provisioning template.
-    Provisioning {
-        /// Subcommand to run.
-        #[command(subcommand)]
-        command: ProvisioningCommand,
-    },
-    /// Disconnect an MQTT client.
-    Kick {
-        /// Client ID.
-        id: String,
-        /// Also delete the client's session.
-        #[arg(long)]
-        clean_session: bool,
-        /// Do not publish the client's will message.
-        #[arg(long)]
-        prevent_will: bool,
-    },
-}
-
-impl Command {
-    /// Whether it is to be shown again and again.
-    pub(super) const fn is_watched(&self) -> bool {
-        matches!(
-            self,
-            Self::Nodes { watch: true } | Self::Shards { watch: true, .. }
-        )
-    }
-}
-
-/// Selection of catalog resources.
-#[derive(Clone, Debug, Args)]
-pub struct Selection {
-    /// Resource kind, such as sites, groups, types, configurations, policies, roles, users, tokens, sessions, authorities or
-    /// templates.
-    pub kind: String,
-    /// Resource name. Prints that resource as a document that `apply` accepts.
-    pub name: Option<String>,
-    /// Maximum number of resources to list.
-    #[arg(long, default_value_t = 100, value_parser = limit)]
-    pub limit: usize,
-    /// List all results.
-    #[arg(long)]
-    pub all: bool,
 }
 
 /// Files that contain resources.
@@ -321,44 +224,6 @@ pub struct Files {
     pub files: Vec<PathBuf>,
 }
 
-/// Device filter.
-#[derive(Clone, Debug, Args)]
-pub struct DeviceFilter {
-    /// Filter by query, such as `state:offline AND site:hq AND NOT tags.floor:3`.
-    #[arg(value_name = "QUERY", conflicts_with = "query")]
-    pub wanted: Option<String>,
-    /// Same as the QUERY argument.
-    #[arg(short, long, value_name = "QUERY")]
-    pub query: Option<String>,
-    /// Print only the number of devices.
-    #[arg(long)]
-    pub count: bool,
-    /// Count devices by the values of a field, such as site, type, state or tags.NAME.
-    #[arg(long, value_name = "FIELD", conflicts_with = "count")]
-    pub by: Option<String>,
-    /// Filter by state: never, online, stale or offline. Can be repeated.
-    #[arg(long)]
-    pub state: Vec<String>,
-    /// Filter by device type.
-    #[arg(long = "type", value_name = "TYPE")]
-    pub kind: Option<String>,
-    /// Filter by site.
-    #[arg(long)]
-    pub site: Option<String>,
-    /// Filter by region.
-    #[arg(long)]
-    pub region: Option<String>,
-    /// Filter by tag. Can be repeated.
-    #[arg(long, value_name = "NAME=VALUE")]
-    pub tag: Vec<String>,
-    /// Maximum number of devices to list, or of values to count.
-    #[arg(long, default_value_t = 100, value_parser = limit)]
-    pub limit: usize,
-    /// List all results.
-    #[arg(long)]
-    pub all: bool,
-}
-
 /// When a node that is away is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplaceAfter {
@@ -366,17 +231,6 @@ pub enum ReplaceAfter {
     Never,
     /// After so long.
     Span(Duration),
-}
-
-/// Subcommands of `umbel ctl token`.
-#[derive(Clone, Debug, Subcommand)]
-pub enum TokenCommand {
-    /// Create a join token for one node. The token is shown only once.
-    Create {
-        /// Lifetime of the token, such as 10m, 1h or 1d.
-        #[arg(long, default_value = "1h", value_parser = span)]
-        ttl: Duration,
-    },
 }
 
 /// Subcommands of `umbel ctl shadow`.
@@ -404,7 +258,7 @@ pub enum ShadowCommand {
         name: String,
     },
     /// Merge an update into a shadow.
-    #[command(group = clap::ArgGroup::new("sections").required(true).multiple(true))]
+    #[command(alias = "edit", group = clap::ArgGroup::new("sections").required(true).multiple(true))]
     Set {
         /// Device ID.
         device: String,
@@ -455,7 +309,7 @@ pub(super) fn span(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "write 10m, 1h or 1d".to_owned())
 }
 
-fn replace_after(text: &str) -> Result<ReplaceAfter, String> {
+pub(super) fn replace_after(text: &str) -> Result<ReplaceAfter, String> {
     if text == "never" {
         return Ok(ReplaceAfter::Never);
     }
@@ -468,4 +322,9 @@ pub(super) fn limit(text: &str) -> Result<usize, String> {
         .ok()
         .filter(|limit| *limit > 0)
         .ok_or_else(|| "must be 1 or more".to_owned())
+}
+
+pub(super) fn assignment(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
 }

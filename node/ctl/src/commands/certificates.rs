@@ -7,15 +7,17 @@ use serde_json::{Value, json};
 use umbel_core::{certificate::CertificateId, time::Timestamp};
 
 use super::{
-    Printed, args,
+    Printed,
     client::{Client, Method},
     cluster::post,
+    credentials::{CredentialArgs, Request},
     failure::Failure,
-    list, noted, print,
+    noted,
+    page::Page,
+    print,
     show::{Style, cell, items, text},
     table::{Cell, Color, columns, pairs},
     target::Connection,
-    wanted,
 };
 use crate::clock;
 
@@ -38,21 +40,27 @@ pub struct CertificateFilter {
     #[arg(long, value_name = "NAME")]
     policy: Option<String>,
     /// Count certificates by expiry month.
-    #[arg(long, conflicts_with_all = ["limit", "all"])]
+    #[arg(long, conflicts_with_all = ["limit", "all", "sort"])]
     by_month: bool,
-    /// Maximum number of certificates to list.
-    #[arg(long, default_value_t = 100, value_parser = args::limit)]
-    limit: usize,
-    /// List all results.
-    #[arg(long)]
-    all: bool,
+    #[command(flatten)]
+    page: Page,
 }
 
 /// Subcommands of `umbel ctl certificate`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum CertificateCommand {
+    /// List registered certificates, or count them by expiry month.
+    List(CertificateFilter),
+    /// Issue a new key and certificate for a device. Its earlier certificates stay valid.
+    Create {
+        /// Device ID.
+        device: String,
+        #[command(flatten)]
+        credentials: CredentialArgs,
+    },
     /// Show the details of a certificate.
-    Show {
+    #[command(alias = "show")]
+    Get {
         /// Certificate ID, or a certificate file (PEM).
         #[arg(value_name = "ID|FILE")]
         id: String,
@@ -129,7 +137,7 @@ pub struct Which {
 
 const CERTIFICATES: [&str; 3] = ["api", "v1", "certificates"];
 
-pub(super) async fn list_all(
+async fn list_all(
     client: &Client,
     filter: CertificateFilter,
     style: Style,
@@ -149,8 +157,7 @@ pub(super) async fn list_all(
         let counted = client.get(&["api", "v1", "certificates", "expiry"], &query);
         return Ok(print(style.value(&counted.await?, months)));
     }
-    let limit = wanted(filter.limit, filter.all);
-    let page = list(client, &CERTIFICATES, query, limit).await?;
+    let page = filter.page.list(client, &CERTIFICATES, query).await?;
     Ok(page.print(style, certificates))
 }
 
@@ -160,7 +167,16 @@ pub(super) async fn run(
     style: Style,
 ) -> Result<Printed, Failure> {
     match command {
-        CertificateCommand::Show { id } => {
+        CertificateCommand::List(filter) => list_all(client, filter, style).await,
+        CertificateCommand::Create {
+            device,
+            credentials,
+        } => {
+            Request::prepare(&device, credentials)?
+                .issue(client, style)
+                .await
+        },
+        CertificateCommand::Get { id } => {
             let path = ["api", "v1", "certificates", &named(&id)?];
             Ok(print(
                 style.value(&client.get(&path, &[]).await?, certificate),
@@ -308,7 +324,7 @@ fn certificates(body: &Value, style: Style) -> String {
         "ID",
         "STATUS",
         "DEVICE",
-        "ENDS",
+        "EXPIRES",
         "LAST USED",
         "ORIGIN",
         "KNOWN SINCE",
@@ -338,8 +354,8 @@ fn certificate(one: &Value, style: Style) -> String {
         ("common name", cell(one, "common_name")),
         ("serial", cell(one, "serial")),
         ("issuer", cell(one, "issuer")),
-        ("good from", cell(one, "not_before")),
-        ("ends", cell(one, "not_after")),
+        ("valid from", cell(one, "not_before")),
+        ("expires", cell(one, "not_after")),
         ("origin", cell(one, "origin")),
         ("known since", cell(one, "made_at")),
         ("last change", cell(one, "changed_at")),
@@ -360,11 +376,7 @@ fn status(one: &Value) -> Cell {
 fn months(body: &Value, style: Style) -> String {
     let months = body["months"].as_object().into_iter().flatten();
     let rows = months.map(|(month, count)| vec![Cell::new(month), Cell::new(&text(count))]);
-    columns(
-        &["MONTH", "CERTIFICATES THAT END"],
-        rows.collect(),
-        style.is_colored,
-    )
+    columns(&["MONTH", "EXPIRING"], rows.collect(), style.is_colored)
 }
 
 fn revocation(until: Option<Timestamp>, block: bool) -> Value {
@@ -378,7 +390,7 @@ fn revoked(done: &Value, (until, block): (Option<Timestamp>, bool), style: Style
     let mut printed = thrown_out(done, style);
     let end = until.map(|until| format!("until {}", until.rfc3339()));
     let end = end.or_else(|| block.then(|| "as long as its certificates are valid".to_owned()));
-    if let Some(end) = end.filter(|_| !style.is_json) {
+    if let Some(end) = end.filter(|_| !style.is_structured()) {
         printed.out = format!("the device is blocked {end}\n");
     }
     printed
@@ -405,7 +417,7 @@ fn thrown_out(done: &Value, style: Style) -> Printed {
         ));
     }
     let note = lines.into_iter().map(|line| line + "\n").collect();
-    let out = if style.is_json {
+    let out = if style.is_structured() {
         style.value(done, |_, _| String::new())
     } else {
         String::new()

@@ -68,7 +68,8 @@ struct Ask {
     method: Method,
     uri: String,
     content_type: Option<&'static str>,
-    if_version: Option<u64>,
+    /// The name and value of a precondition header.
+    condition: Option<(&'static str, String)>,
     body: Bytes,
 }
 
@@ -180,14 +181,35 @@ impl Client {
             method,
             uri: self.uri(path, query),
             content_type: body.is_some().then_some(content_type),
-            if_version,
+            condition: if_version.map(|version| ("if-match", format!("\"{version}\""))),
             body: body.map_or_else(Bytes::new, Bytes::from),
         };
+        self.exchange(&ask).await
+    }
+
+    /// Sends a PUT that gets 412 if the object exists.
+    pub(super) async fn put_new(&self, path: &[&str], body: String) -> Result<Reply, Failure> {
+        let ask = Ask {
+            method: Method::PUT,
+            uri: self.uri(path, &[]),
+            content_type: Some("application/json"),
+            condition: Some(("if-none-match", "*".to_owned())),
+            body: body.into(),
+        };
+        self.exchange(&ask).await
+    }
+
+    /// Whether the server has a loopback address.
+    pub(super) fn is_local(&self) -> bool {
+        self.server.parse::<Uri>().is_ok_and(|uri| is_near(&uri))
+    }
+
+    async fn exchange(&self, ask: &Ask) -> Result<Reply, Failure> {
         let whole = async {
-            let response = self.respond(&ask).await?;
+            let response = self.respond(ask).await?;
             self.read(response).await
         };
-        match timeout(PATIENCE, whole).await {
+        match timeout(PATIENCE, Box::pin(whole)).await {
             Ok(reply) => reply,
             Err(_elapsed) => Err(self.no_answer("no answer in time")),
         }
@@ -248,7 +270,7 @@ impl Client {
             method: Method::GET,
             uri: self.uri(path, &[]),
             content_type: None,
-            if_version: None,
+            condition: None,
             body: Bytes::new(),
         }
     }
@@ -274,8 +296,8 @@ impl Client {
         if let Some(content_type) = ask.content_type {
             request = request.header(header::CONTENT_TYPE, content_type);
         }
-        if let Some(version) = ask.if_version {
-            request = request.header(header::IF_MATCH, format!("\"{version}\""));
+        if let Some((name, value)) = &ask.condition {
+            request = request.header(*name, value);
         }
         let proof = self.proof.lock().clone();
         match &proof {
@@ -314,8 +336,7 @@ impl Client {
 
     /// Whoever may read the data folder of a node is its user, and the node says where the key to prove it lies.
     async fn finds_key(&self) -> bool {
-        let is_near = self.server.parse::<Uri>().is_ok_and(|uri| is_near(&uri));
-        if !is_near || *self.proof.lock() != Proof::Nothing {
+        if !self.is_local() || *self.proof.lock() != Proof::Nothing {
             return false;
         }
         let me = match self.once(&self.look(&["api", "v1", "me"])).await {
@@ -424,8 +445,9 @@ fn trust(ca: Option<&Path>, is_secure: bool) -> Result<ClientConfig, Failure> {
 /// JSON of people or of a server, with every digit of its numbers.
 pub(super) fn read_json(text: &[u8]) -> Result<Json, JsonError> {
     let limits = JsonLimits {
-        bytes: ANSWER_BYTES_MAX,
-        nodes: ANSWER_BYTES_MAX,
+        // `-o yaml` converts a list that spans many responses.
+        bytes: ANSWER_BYTES_MAX.max(text.len()),
+        nodes: ANSWER_BYTES_MAX.max(text.len()),
         key_bytes: ANSWER_BYTES_MAX,
         depth: json::DEPTH_MAX,
         wide_numbers: true,

@@ -1,7 +1,8 @@
-//! `umbel ctl config`: what devices should run, who says so, and how far they are.
+//! `umbel ctl configuration`: versions of device configurations, and their delivery.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use serde_json::{Map, Value, json};
+use umbel_core::catalog::Kind;
 
 use super::{
     Printed, catalog,
@@ -15,20 +16,23 @@ use super::{
 /// What the API adds to what a device should run.
 const ADDED: [&str; 4] = ["config_version", "updated_at", "origin", "reported"];
 
-/// Arguments of `umbel ctl config`.
-#[derive(Clone, Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
-pub struct ConfigArgs {
-    /// Device whose configuration to show. Without a device, show how many devices are in sync.
-    pub device: Option<String>,
-    /// Subcommand to run.
-    #[command(subcommand)]
-    pub command: Option<ConfigCommand>,
+/// Subcommands of `umbel ctl configuration`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum ConfigurationCommand {
+    #[command(flatten)]
+    Resource(catalog::Verb),
+    /// Show how many devices are in sync, or one device's values and their sources.
+    Status {
+        /// Device ID.
+        device: Option<String>,
+    },
+    #[command(flatten)]
+    Version(VersionCommand),
 }
 
-/// Subcommands of `umbel ctl config`.
+/// Subcommands for the versions of a configuration.
 #[derive(Clone, Debug, Subcommand)]
-pub enum ConfigCommand {
+pub enum VersionCommand {
     /// Show the differences between two versions of a configuration.
     Diff {
         /// Configuration name.
@@ -49,11 +53,15 @@ pub enum ConfigCommand {
 
 pub(super) async fn run(
     client: &Client,
-    args: ConfigArgs,
+    command: ConfigurationCommand,
     style: Style,
 ) -> Result<Printed, Failure> {
-    match (args.device, args.command) {
-        (_, Some(ConfigCommand::Diff { name, old, new })) => {
+    match command {
+        ConfigurationCommand::Resource(verb) => {
+            catalog::run(client, Kind::Configuration, verb, style).await
+        },
+
+        ConfigurationCommand::Version(VersionCommand::Diff { name, old, new }) => {
             let path = ["api", "v1", "configurations", &name];
             let found = client.get(&path, &[]).await?;
             let of = |version: &str| {
@@ -69,21 +77,26 @@ pub(super) async fn run(
             };
             Ok(print(catalog::compared(&of(&old)?, &of(&new)?)?))
         },
-        (_, Some(ConfigCommand::Activate { name, version })) => {
-            let path = ["api", "v1", "configurations", &name];
-            let body = json!({ "spec": { "active": version } }).to_string();
-            client
-                .send(Method::PATCH, &path, &[], Some(body), None)
-                .await?;
+        ConfigurationCommand::Version(VersionCommand::Activate { name, version }) => {
+            let write = catalog::Write {
+                method: Method::PATCH,
+                kind: Kind::Configuration,
+                name: &name,
+                spec: json!({ "active": version }).to_string(),
+                revision: None,
+            };
+            write.send(client, style).await?;
             Ok(noted(format!("devices of {name} get {version}\n")))
         },
-        (Some(device), None) => {
+        ConfigurationCommand::Status {
+            device: Some(device),
+        } => {
             let path = ["api", "v1", "devices", &device, "config"];
             let query = [("origin", "true".to_owned())];
             let found = client.get(&path, &query).await?;
             Ok(print(style.value(&found, of_device)))
         },
-        (None, None) => {
+        ConfigurationCommand::Status { device: None } => {
             let path = ["api", "v1", "cluster", "configurations"];
             let found = client.get(&path, &[]).await?;
             Ok(print(style.value(&found, progress)))
@@ -103,9 +116,9 @@ fn of_device(found: &Value, style: Style) -> String {
     };
     let mut out = pairs(
         vec![
-            ("should run", wanted),
+            ("desired", wanted),
             ("since", cell(found, "updated_at")),
-            ("runs", runs.colored(color)),
+            ("reported", runs.colored(color)),
         ],
         style.is_colored,
     );
@@ -136,7 +149,7 @@ fn of_device(found: &Value, style: Style) -> String {
         ]
     });
     out.push('\n');
-    let head = ["MEMBER", "SHOULD BE", "REPORTED", "FROM"];
+    let head = ["FIELD", "DESIRED", "REPORTED", "FROM"];
     out.push_str(&columns(&head, rows.collect(), style.is_colored));
     out
 }
@@ -147,10 +160,10 @@ fn escaped(name: &str) -> String {
 
 fn progress(found: &Value, style: Style) -> String {
     let mut rows = vec![
-        ("follow", cell(found, "following")),
-        ("do not yet", cell(found, "waiting")),
-        ("left alone", cell(found, "left_alone")),
-        ("cannot", cell(found, "misfits")),
+        ("in sync", cell(found, "following")),
+        ("pending", cell(found, "waiting")),
+        ("skipped", cell(found, "left_alone")),
+        ("failed", cell(found, "misfits")),
     ];
     if found["complete"] == json!(false) {
         let more = Cell::new("not all devices were checked since the last change");
@@ -162,11 +175,7 @@ fn progress(found: &Value, style: Style) -> String {
         .collect();
     if !stuck.is_empty() {
         out.push('\n');
-        out.push_str(&columns(
-            &["DEVICE", "WHY IT GETS NONE"],
-            stuck,
-            style.is_colored,
-        ));
+        out.push_str(&columns(&["DEVICE", "REASON"], stuck, style.is_colored));
     }
     out
 }
@@ -187,7 +196,7 @@ mod tests {
             .lines()
             .map(|line| line.split_whitespace().collect())
             .collect();
-        assert!(lines.contains(&vec!["runs", "v2.2"]), "{shown}");
+        assert!(lines.contains(&vec!["reported", "v2.2"]), "{shown}");
         let of_camera = vec!["/a/b~1c", "1", "2", "cameras", "v2.3"];
         assert!(lines.contains(&of_camera), "{shown}");
         assert!(lines.contains(&vec!["/d", "x", "device"]), "{shown}");

@@ -1,4 +1,4 @@
-//! `umbel ctl controllers`: the metadata of F2 controllers.
+//! `umbel ctl controller`: the metadata of F2 controllers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use umbel_core::controller::{Import, Mac, Table};
 
 use super::{
-    Printed,
+    Output, Printed,
     catalog::files,
     client::{Client, Method},
     download::copy_out,
@@ -18,8 +18,9 @@ use super::{
     list, noted, print,
     show::{Style, cell, items, text},
     table::{Cell, columns},
+    yaml,
 };
-use crate::output;
+use crate::{output, progress::Progress};
 
 const METADATA: [&str; 3] = ["api", "v1", "controller-metadata"];
 /// Of one request: a node that has much else to do is through with them in seconds.
@@ -28,7 +29,7 @@ const BATCH_ROWS: usize = 2_000;
 const WARNINGS_ENOUGH: usize = 100;
 const COUNTS: [&str; 3] = ["created", "updated", "unchanged"];
 
-/// Subcommands of `umbel ctl controllers`.
+/// Subcommands of `umbel ctl controller`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ControllerCommand {
     /// Show the sensors on a controller's pins, with their latest values.
@@ -53,14 +54,21 @@ pub enum ControllerCommand {
         csv: Option<Table>,
     },
     /// List the rows of a table.
+    List {
+        /// Table name: devicetypes, devicetemplates, datapoints, devices, connectors or pins.
+        #[arg(value_parser = table)]
+        table: Table,
+    },
+    /// Show a row of a table.
     Get {
         /// Table name: devicetypes, devicetemplates, datapoints, devices, connectors or pins.
         #[arg(value_parser = table)]
         table: Table,
-        /// Show only the row with this ID.
+        /// Row ID. Default: all rows.
         id: Option<u32>,
     },
     /// Update columns of a row, or create the row.
+    #[command(alias = "edit")]
     Set {
         /// Table name.
         #[arg(value_parser = table)]
@@ -108,13 +116,16 @@ pub(super) async fn run(
         ControllerCommand::Import { files, dry_run } => {
             import(client, &files, dry_run, style).await
         },
+        ControllerCommand::Export { csv: None } if style.output == Output::Yaml => Ok(print(
+            yaml::document(&client.document(&METADATA, &[]).await?),
+        )),
         ControllerCommand::Export { csv } => {
             let query = Vec::from_iter(csv.map(|table| ("csv", table.to_string())));
             let body = client.download(&METADATA, &query).await?.into_body();
             copy_out(body, "export", csv.is_none()).await?;
             Ok(Printed::default())
         },
-        ControllerCommand::Get { table, id: None } => {
+        ControllerCommand::List { table } | ControllerCommand::Get { table, id: None } => {
             let all = list(client, &path(&[table.name()]), Vec::new(), usize::MAX).await?;
             Ok(all.print(style, |all, style| rows(table, items(all, "items"), style)))
         },
@@ -261,7 +272,10 @@ async fn send(
         .map_err(|fault| nothing_imported([fault.to_string()].into_iter()))?;
     let query = [("dry_run", is_dry_run.to_string())];
     let mut sums = BTreeMap::<Table, [u64; 3]>::new();
-    for batch in batches {
+    let mut progress = Progress::start();
+    let step = if is_dry_run { "validated" } else { "imported" };
+    for (done, batch) in batches.enumerate() {
+        progress.update(format_args!("{step} about {} rows", done * BATCH_ROWS));
         let reply = client
             .ask(
                 Method::POST,

@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::{
     Printed,
-    args::DeviceFilter,
     client::Client,
+    devices::args::DeviceFilter,
     failure::Failure,
     missing, show,
     show::Style,

@@ -6,7 +6,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 
 use super::failure::Failure;
-use crate::terminal::Escaper;
+use crate::{progress::Progress, terminal::Escaper};
 
 /// Writes a response body as it arrives. Control characters are escaped on a terminal. In JSON they are always escaped, because
 /// that changes no value. Any other file or pipe gets the exact bytes.
@@ -22,11 +22,17 @@ pub(super) async fn copy_out(body: Incoming, what: &str, is_json: bool) -> Resul
 }
 
 async fn copy(mut body: Incoming, mut escaper: Option<Escaper>) -> io::Result<()> {
+    // On a terminal, the data itself shows the progress.
+    let (mut progress, mut received) = ((!stdout().is_terminal()).then(Progress::start), 0);
     while let Some(frame) = body.frame().await {
         let bytes = frame
             .map_err(io::Error::other)?
             .into_data()
             .unwrap_or_default();
+        received += bytes.len();
+        if let Some(progress) = &mut progress {
+            progress.update(format_args!("downloaded {} KiB", received / 1024));
+        }
         match &mut escaper {
             Some(escaper) => stdout().write_all(escaper.push(&bytes).as_bytes())?,
             None => stdout().write_all(&bytes)?,

@@ -1,4 +1,4 @@
-//! `umbel ctl events`: what devices saw and heard.
+//! `umbel ctl event`: what devices saw and heard.
 
 use clap::{Args, Subcommand};
 use serde_json::Value;
@@ -6,6 +6,7 @@ use serde_json::Value;
 use super::{
     Printed, args,
     client::{Client, Method},
+    confirm::confirm,
     download::copy_out,
     failure::Failure,
     list, print,
@@ -14,10 +15,18 @@ use super::{
     wanted,
 };
 
-/// Arguments of `umbel ctl events`.
+/// Arguments of `umbel ctl event`.
 #[derive(Clone, Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct EventArgs {
+    #[command(subcommand)]
+    command: Option<EventCommand>,
+    #[command(flatten)]
+    filter: EventFilter,
+}
+
+#[derive(Clone, Debug, Args)]
+struct EventFilter {
     /// Filter by device.
     #[arg(long)]
     device: Option<String>,
@@ -45,12 +54,12 @@ pub struct EventArgs {
     /// List all results.
     #[arg(long)]
     all: bool,
-    #[command(subcommand)]
-    command: Option<EventCommand>,
 }
 
 #[derive(Clone, Debug, Subcommand)]
 enum EventCommand {
+    /// List events, newest first.
+    List(EventFilter),
     /// Show one event with its data, as JSON.
     Get {
         /// Device ID.
@@ -88,14 +97,7 @@ enum EventCommand {
     },
 }
 
-pub(super) async fn run(
-    client: &Client,
-    args: EventArgs,
-    style: Style,
-) -> Result<Printed, Failure> {
-    if let Some(command) = args.command {
-        return act(client, command, style).await;
-    }
+async fn list_events(client: &Client, args: EventFilter, style: Style) -> Result<Printed, Failure> {
     let texts = [
         ("device", args.device),
         ("person", args.person),
@@ -113,8 +115,13 @@ pub(super) async fn run(
     Ok(page.print(style, table))
 }
 
-async fn act(client: &Client, command: EventCommand, style: Style) -> Result<Printed, Failure> {
-    let (deleted, is_dry_run) = match command {
+pub(super) async fn run(
+    client: &Client,
+    args: EventArgs,
+    style: Style,
+) -> Result<Printed, Failure> {
+    let (deleted, is_dry_run) = match args.command.unwrap_or(EventCommand::List(args.filter)) {
+        EventCommand::List(filter) => return list_events(client, filter, style).await,
         EventCommand::Get { device, event } => {
             let path = ["api", "v1", "devices", &device, "events", &event];
             return Ok(print(format!("{:#}\n", client.get(&path, &[]).await?)));
@@ -150,6 +157,16 @@ async fn act(client: &Client, command: EventCommand, style: Style) -> Result<Pri
         } => {
             let mut path = vec!["api", "v1", "persons", &person];
             path.extend(keep_enrollments.then_some("events"));
+            if style.confirms && !dry_run {
+                let trial = [("dry_run", "true".to_owned())];
+                let found = client
+                    .send(Method::DELETE, &path, &trial, None, None)
+                    .await?;
+                confirm(
+                    style,
+                    counted(&found, true, Style::default()).out.trim_end(),
+                )?;
+            }
             let query = [("dry_run", dry_run.to_string())];
             (
                 client
@@ -163,7 +180,7 @@ async fn act(client: &Client, command: EventCommand, style: Style) -> Result<Pri
 }
 
 fn counted(deleted: &Value, is_dry_run: bool, style: Style) -> Printed {
-    if style.is_json {
+    if style.is_structured() {
         return print(format!("{deleted:#}\n"));
     }
     let count = |name| {

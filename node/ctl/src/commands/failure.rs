@@ -17,6 +17,9 @@ pub enum Failure {
     /// It was asked wrongly.
     #[error("{0}")]
     Usage(String),
+    /// The user declined a confirmation.
+    #[error("canceled: nothing was changed")]
+    Canceled,
     /// Only a part of what was asked for could be written.
     #[error("{0}")]
     Incomplete(String),
@@ -92,16 +95,32 @@ impl Failure {
             | Self::NotReady { shown }
             | Self::Different { shown }
             | Self::Partly { shown, .. } => shown,
-            Self::Usage(_) | Self::Incomplete(_) | Self::NoAnswer { .. } | Self::Refused { .. } => {
-                ""
-            },
+            Self::Usage(_)
+            | Self::Canceled
+            | Self::Incomplete(_)
+            | Self::NoAnswer { .. }
+            | Self::Refused { .. } => "",
+        }
+    }
+
+    /// The HTTP status that stands for this failure in [`Self::Partly`].
+    pub(super) const fn status(&self) -> u16 {
+        if let Self::Refused { status, .. } = self {
+            *status
+        } else if matches!(self, Self::Usage(_)) {
+            400
+        } else {
+            503
         }
     }
 
     pub(super) const fn exit_code(&self) -> u8 {
         match self {
             Self::Usage(_) => 2,
-            Self::Incomplete(_) | Self::NoAnswer { .. } | Self::NotReady { .. } => 1,
+            Self::Canceled
+            | Self::Incomplete(_)
+            | Self::NoAnswer { .. }
+            | Self::NotReady { .. } => 1,
             Self::Different { .. } | Self::Unsuccessful { .. } => 3,
             Self::Refused { status, .. } | Self::Partly { status, .. } => match status {
                 404 | 409 | 412 => 3,

@@ -20,7 +20,7 @@ type Query = Vec<(&'static str, String)>;
 /// Metric history, timelines and presence history.
 #[derive(Clone, Debug, Subcommand)]
 pub enum HistoryCommand {
-    /// Show the history of a metric for a device, a site or a query. Without a metric, list the available metrics.
+    /// Show or export the history of a metric. Select a device, a site or a query. Without a metric, list the available metrics.
     History(HistoryArgs),
     /// Show the timeline of a device, newest first.
     Timeline {
@@ -36,7 +36,7 @@ pub enum HistoryCommand {
         #[command(flatten)]
         most: Most,
     },
-    /// Show which devices were online at a given time, and why the others were offline.
+    /// Show which devices were online at a given time. Also shows why the others were offline.
     Presence {
         /// Device ID, to select a single device.
         #[arg(conflicts_with_all = ["site", "query", "was"])]
@@ -366,8 +366,13 @@ fn broken(why: &dyn std::fmt::Display) -> Failure {
     Failure::Incomplete(format!("the export is not complete: {why}"))
 }
 
-/// A table whose heads are the names of the members that it shows.
-fn table<'a>(rows: impl Iterator<Item = &'a Value>, members: &[&str], style: Style) -> String {
+/// A table whose heads are the names of the members that it shows. Time series use exact cells, to keep their milliseconds.
+fn table<'a>(
+    rows: impl Iterator<Item = &'a Value>,
+    members: &[&str],
+    cell: fn(&Value, &str) -> Cell,
+    style: Style,
+) -> String {
     let heads: Vec<_> = members.iter().map(|name| name.to_uppercase()).collect();
     let heads: Vec<_> = heads.iter().map(String::as_str).collect();
     let rows = rows.map(|row| members.iter().map(|name| cell(row, name)).collect());
@@ -380,27 +385,32 @@ fn points(body: &Value, style: Style) -> String {
     } else {
         &["at", "avg", "min", "max", "count"]
     };
-    table(items(body, "points"), members, style)
+    table(items(body, "points"), members, show::exact_cell, style)
 }
 
 fn names(body: &Value, style: Style) -> String {
     let members = ["name", "avg", "min", "max", "count"];
-    table(items(body, "items"), &members, style)
+    table(items(body, "items"), &members, cell, style)
 }
 
 fn timeline(body: &Value, style: Style) -> String {
-    table(items(body, "items"), &["at", "kind", "summary"], style)
+    table(
+        items(body, "items"),
+        &["at", "kind", "summary"],
+        cell,
+        style,
+    )
 }
 
 fn presence(body: &Value, style: Style) -> String {
     let one = Some(body).filter(|body| body.get("id").is_some());
     let members = ["id", "state", "reason", "since"];
-    table(items(body, "items").chain(one), &members, style)
+    table(items(body, "items").chain(one), &members, cell, style)
 }
 
 fn outages(body: &Value, style: Style) -> String {
     let members = ["at", "offline", "went_offline", "came_back"];
-    table(items(body, "points"), &members, style)
+    table(items(body, "points"), &members, show::exact_cell, style)
 }
 
 fn heartbeats(body: &Value, style: Style) -> String {

@@ -1,4 +1,4 @@
-//! `umbel ctl enrollments`: the lists that the devices of a site hold.
+//! `umbel ctl enrollment`: the lists that the devices of a site hold.
 
 use std::path::{Path, PathBuf};
 
@@ -14,13 +14,14 @@ use super::{
     list, noted,
     show::{self, Style},
 };
+use crate::progress::Progress;
 
 /// What one request carries, well within what the API takes: bytes, JSON values, and entries.
 const BATCH_BYTES: usize = 192 << 10;
 const BATCH_VALUES: usize = 12_000;
 const BATCH_ENTRIES: usize = 500;
 
-/// Arguments of `umbel ctl enrollments`.
+/// Arguments of `umbel ctl enrollment`.
 #[derive(Clone, Debug, Args)]
 pub struct EnrollmentArgs {
     /// Name of the site's enrollment list.
@@ -44,8 +45,9 @@ enum EnrollmentCommand {
         /// File with a JSON array of entries, or one JSON entry per line. `-` is standard input.
         file: PathBuf,
     },
-    /// Remove an entry.
-    Remove {
+    /// Delete an entry.
+    #[command(alias = "remove")]
+    Delete {
         /// Site name.
         site: String,
         /// User ID of the entry.
@@ -68,7 +70,7 @@ pub(super) async fn run(
         EnrollmentCommand::Import { site, file } => {
             return import(client, &site, &query, &file).await;
         },
-        EnrollmentCommand::Remove { site, user_id } => {
+        EnrollmentCommand::Delete { site, user_id } => {
             let path = ["api", "v1", "sites", &site, "enrollments", &user_id];
             client
                 .send(Method::DELETE, &path, &query, None, None)
@@ -118,13 +120,20 @@ async fn import(
     let entries = entries(&bytes).map_err(|why| Failure::Usage(format!("{file}: {why}")))?;
     let path = ["api", "v1", "sites", site, "enrollments"];
     let (mut rest, mut added, mut replaced) = (entries.as_slice(), 0, 0);
+    let mut progress = Progress::start();
     while !rest.is_empty() {
+        progress.update(format_args!(
+            "imported {} of {} entries",
+            entries.len() - rest.len(),
+            entries.len()
+        ));
         let (batch, later) = rest.split_at(batch_length(rest));
         let body = format!(r#"{{"additions":[{}]}}"#, batch.join(","));
         let changed = client
             .send(Method::POST, &path, query, Some(body), None)
             .await;
         let changed = changed.inspect_err(|_| {
+            progress.clear();
             let done = entries.len() - rest.len();
             crate::output::complain(format!(
                 "{file}: the first {done} of {} entries are imported",

@@ -19,14 +19,20 @@ mod certificates;
 pub mod client;
 mod cluster;
 mod config;
+mod confirm;
 mod controllers;
 mod counts;
+mod credentials;
+mod devices;
 mod download;
 mod events;
 pub mod failure;
 mod history;
+mod legacy;
 mod list_sync;
 mod login;
+mod mqtt_clients;
+mod page;
 pub mod people;
 pub mod profiles;
 mod provisioning;
@@ -36,29 +42,33 @@ mod show;
 mod show_cluster;
 mod sinks;
 mod sites;
+mod status;
 mod streams;
 mod table;
 pub(crate) mod target;
 mod trace;
+mod yaml;
 
 pub(crate) use certificates::register;
 
-pub use args::{Asker, Command, CtlArgs, Files, Output, Selection, ShadowCommand, TokenCommand};
-pub use config::{ConfigArgs, ConfigCommand};
+pub use args::{Asker, Command, CtlArgs, Files, Output, ShadowCommand};
 pub use target::Connection;
 
-use args::{DeviceFilter, ShadowText};
-use client::{Client, Method, Reply, read_json};
+use args::{ShadowText, SiteCommand};
+use client::{Client, Method, read_json};
 use failure::Failure;
+use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use show::Style;
 use umbel_core::{
+    catalog::Kind,
     json::{Json, Members, write_value},
     text,
 };
 
 use crate::{
     Exit, output,
+    progress::Progress,
     terminal::{plain_lines, plain_output},
 };
 
@@ -81,7 +91,8 @@ struct Printed {
 pub fn run(args: CtlArgs) -> Exit<'static> {
     Box::pin(async move {
         let style = Style {
-            is_json: args.asker.output == Output::Json,
+            output: args.asker.output,
+            confirms: !args.yes && stdin().is_terminal() && stderr().is_terminal(),
             is_colored: args.no_color.as_deref().unwrap_or_default().is_empty()
                 && stdout().is_terminal(),
         };
@@ -93,39 +104,44 @@ pub fn run(args: CtlArgs) -> Exit<'static> {
             tokio::time::sleep(WATCH_EVERY).await;
             done = execute(&args, style).await;
         }
-        let (printed, code) = match done {
-            Ok(printed) => (printed, 0),
-            Err(failure) => {
-                let note = format!("umbel ctl: {failure}\n");
-                (
-                    Printed {
-                        out: failure.shown().to_owned(),
-                        note,
-                    },
-                    failure.exit_code(),
-                )
-            },
-        };
-        let written = output::print(&printed.out);
-        drop(stderr().write_all(plain_lines(&printed.note).as_bytes()));
-        if let Err(error) = written {
-            output::complain(format_args!("{error:#}"));
-            return ExitCode::FAILURE;
-        }
-        ExitCode::from(code)
+        conclude("ctl", done, style)
     })
+}
+
+/// Prints the result of `umbel PROGRAM`.
+fn conclude(program: &str, done: Result<Printed, Failure>, style: Style) -> ExitCode {
+    let (Printed { out, note }, code) = match done {
+        Ok(printed) => (printed, 0),
+        Err(failure) => {
+            let (out, note) = (
+                failure.shown().to_owned(),
+                format!("umbel {program}: {failure}\n"),
+            );
+            (Printed { out, note }, failure.exit_code())
+        },
+    };
+    let written = output::print(&style.convert(out));
+    drop(stderr().write_all(plain_lines(&note).as_bytes()));
+    if let Err(error) = written {
+        output::complain(format_args!("{error:#}"));
+        return ExitCode::FAILURE;
+    }
+    ExitCode::from(code)
 }
 
 /// Shows a result in place of the one before; false when nobody looks any more.
 fn redraw(done: &mut Result<Printed, Failure>, style: Style) -> bool {
     let Ok(printed) = done else { return false };
     // Home and clear below: no flicker, and nothing of a longer page is left.
-    let clear = if stdout().is_terminal() && !style.is_json {
+    let clear = if stdout().is_terminal() && !style.is_structured() {
         "\x1b[H\x1b[2J"
     } else {
         ""
     };
-    let page = plain_output(&std::mem::take(&mut printed.out), style.is_colored);
+    let page = plain_output(
+        &style.convert_next(std::mem::take(&mut printed.out)),
+        style.is_colored,
+    );
     let text = format!("{clear}{page}");
     let shown = stdout().write_all(text.as_bytes());
     shown.and_then(|()| stdout().flush()).is_ok()
@@ -136,156 +152,63 @@ async fn execute(args: &CtlArgs, style: Style) -> Result<Printed, Failure> {
     if let Some(done) = login::run(said, &args.command, style).await {
         return done;
     }
-    if let Command::Profile { command } = &args.command
+    if let Command::Profile(command) = &args.command
         && let Some(done) = profiles::run_here(command)
     {
         return done;
     }
-    ask(&Client::of(said)?, args.command.clone(), style).await
+    dispatch(&Client::of(said)?, args.command.clone(), style).await
 }
 
-#[expect(
-    clippy::cognitive_complexity,
-    reason = "a table: one arm for each command"
-)]
-async fn ask(client: &Client, command: Command, style: Style) -> Result<Printed, Failure> {
+fn dispatch(
+    client: &Client,
+    command: Command,
+    style: Style,
+) -> LocalBoxFuture<'_, Result<Printed, Failure>> {
+    let resource = |(kind, verb)| Box::pin(catalog::run(client, kind, verb, style));
     match command {
         // They need no server, or another one.
-        Command::Login(_) | Command::Logout | Command::Context { .. } => Ok(Printed::default()),
-        Command::Status => status(client, style).await,
-        Command::Devices(filter) => devices(client, &filter, style).await,
-        Command::Device { id } => {
-            let device = client.get(&["api", "v1", "devices", &id], &[]).await?;
-            Ok(print(style.value(&device, show::device)))
+        Command::Login(_) | Command::Logout | Command::Context { .. } => {
+            Box::pin(async { Ok(Printed::default()) })
         },
-        Command::Delete {
-            id: kind,
-            name: Some(name),
-            force,
-            ..
-        } => catalog::delete(client, &kind, &name, force).await,
-        Command::Get(selection) => catalog::get(client, &selection, style).await,
-        Command::Apply(files) => catalog::apply(client, &files, style).await,
-        Command::Diff(files) => catalog::diff(client, &files).await,
-        Command::Delete {
-            id,
-            name: None,
-            shadows,
-            retained,
-            ..
-        } => delete_device(client, &id, shadows, retained).await,
-        Command::Shadow { command } => shadow(client, command, style).await,
-        command @ (Command::Nodes { .. }
-        | Command::Shards { .. }
-        | Command::Drain { .. }
-        | Command::Undrain { .. }
-        | Command::Remove { .. }
-        | Command::Transfer { .. }
-        | Command::RotateGossipKey { .. }
-        | Command::ReplaceAfter { .. }
-        | Command::Token { .. }) => cluster::run(client, command, style).await,
-        Command::Sink { command } => sinks::run(client, command, style).await,
-        Command::Alerting(command) => alerts::run(client, command, style).await,
-        Command::Audit(filter) => audit::run(client, filter, style).await,
-        Command::History(command) => Box::pin(history::run(client, command, style)).await,
-        Command::Controllers { command } => {
-            Box::pin(controllers::run(client, command, style)).await
+        Command::Status => Box::pin(status::run(client, style)),
+        Command::Device(args) => Box::pin(devices::run(client, *args, style)),
+        Command::Send(args) => Box::pin(rollouts::command(client, args.verb(), style)),
+        Command::Site(SiteCommand::Zones { site }) => {
+            Box::pin(async move { counts::zones(client, &site, style).await })
         },
-        Command::Enrollments(args) => list_sync::run(client, args, style).await,
-        Command::Profile { command } => profiles::run(client, command, style).await,
-        Command::Events(args) => Box::pin(events::run(client, args, style)).await,
-        Command::Stream { command } => streams::run(client, command, style).await,
-        Command::Trace(args) => Box::pin(trace::run(client, args, style)).await,
-        Command::Sites(args) => Box::pin(sites::run(client, args, style)).await,
-        Command::Zones { site } => counts::zones(client, &site, style).await,
-        Command::Config(args) => config::run(client, args, style).await,
-        Command::Fleet(command) => Box::pin(rollouts::run(client, command, style)).await,
-        Command::Certificates(filter) => certificates::list_all(client, filter, style).await,
-        Command::Certificate { command } => certificates::run(client, command, style).await,
-        Command::Provisioning { command } => provisioning::run(client, command, style).await,
-        Command::Clients { limit, all } => {
-            let path = ["api", "v1", "clients"];
-            let page = list(client, &path, Vec::new(), wanted(limit, all)).await?;
-            Ok(page.print(style, show::clients))
+        Command::Site(SiteCommand::Resource(verb)) => resource((Kind::Site, verb)),
+        Command::Group(verb) => resource((Kind::Group, verb)),
+        Command::AlertRule(verb) => resource((Kind::AlertRule, verb)),
+        Command::Policy(verb) => resource((Kind::Policy, verb)),
+        Command::Resource(command) => resource(command.split()),
+        Command::Apply(files) => {
+            Box::pin(async move { catalog::apply(client, &files, style).await })
         },
-        Command::Kick {
-            id,
-            clean_session,
-            prevent_will,
-        } => kick(client, &id, clean_session, prevent_will).await,
+        Command::Diff(files) => Box::pin(async move { catalog::diff(client, &files).await }),
+        Command::Shadow(args) => Box::pin(shadow(client, args, style)),
+        Command::Client(args) => Box::pin(mqtt_clients::run(client, args, style)),
+        Command::Trace(args) => Box::pin(trace::run(client, args, style)),
+        Command::Configuration(args) => Box::pin(config::run(client, args, style)),
+        Command::Rollout(args) => Box::pin(rollouts::run(client, args, style)),
+        Command::Stream(args) => Box::pin(streams::run(client, args, style)),
+        Command::Sink(args) => Box::pin(sinks::run(client, args, style)),
+        Command::Event(args) => Box::pin(events::run(client, args, style)),
+        Command::Profile(args) => Box::pin(profiles::run(client, args, style)),
+        Command::Controller(args) => Box::pin(controllers::run(client, args, style)),
+        Command::Enrollment(args) => Box::pin(list_sync::run(client, args, style)),
+        Command::History(args) => Box::pin(history::run(client, args, style)),
+        Command::Alert(args) => Box::pin(alerts::run(client, args, style)),
+        Command::Channel(args) => Box::pin(alerts::channel(client, args, style)),
+        Command::Certificate(args) => Box::pin(certificates::run(client, args, style)),
+        Command::Provisioning(args) => Box::pin(provisioning::run(client, args, style)),
+        Command::Audit(args) => Box::pin(audit::run(client, args, style)),
+        Command::Node(args) => Box::pin(cluster::node(client, args, style)),
+        Command::Shard(args) => Box::pin(cluster::shard(client, args, style)),
+        Command::Cluster(args) => Box::pin(cluster::run(client, args, style)),
+        Command::SiteLink(args) => Box::pin(sites::run(client, args, style)),
+        Command::Legacy(args) => Box::pin(legacy::run(client, args, style)),
     }
-}
-
-async fn delete_device(
-    client: &Client,
-    id: &str,
-    shadows: bool,
-    retained: bool,
-) -> Result<Printed, Failure> {
-    let mut query = vec![("shadows", shadows.to_string())];
-    // Release 0.2 rejects this parameter.
-    query.extend(retained.then(|| ("retained", "true".to_owned())));
-    let path = ["api", "v1", "devices", id];
-    client
-        .send(Method::DELETE, &path, &query, None, None)
-        .await?;
-    Ok(noted(format!("{id} is deleted\n")))
-}
-
-async fn kick(
-    client: &Client,
-    id: &str,
-    clean_session: bool,
-    prevent_will: bool,
-) -> Result<Printed, Failure> {
-    let query = [
-        ("clean_session", clean_session.to_string()),
-        ("prevent_will", prevent_will.to_string()),
-    ];
-    let path = ["api", "v1", "clients", id];
-    client
-        .send(Method::DELETE, &path, &query, None, None)
-        .await?;
-    Ok(noted(format!("kicked {id}\n")))
-}
-
-async fn status(client: &Client, style: Style) -> Result<Printed, Failure> {
-    let query = [("verbose", "true".to_owned())];
-    let Reply { status, body, .. } = client
-        .ask(Method::GET, &["readyz"], &query, None, None)
-        .await?;
-    let is_report = body.get("checks").is_some();
-    if !is_report {
-        return Err(Failure::of_answer(status, &body));
-    }
-    let shown = style.value(&body, show::status);
-    if status == 200 {
-        Ok(print(shown))
-    } else {
-        Err(Failure::NotReady { shown })
-    }
-}
-
-async fn devices(client: &Client, filter: &DeviceFilter, style: Style) -> Result<Printed, Failure> {
-    let mut query = Vec::new();
-    query.extend(filter.state.iter().map(|state| ("state", state.clone())));
-    query.extend(filter.tag.iter().map(|tag| ("tag", tag.clone())));
-    let texts = [
-        ("q", &filter.query),
-        ("q", &filter.wanted),
-        ("type", &filter.kind),
-        ("site", &filter.site),
-        ("region", &filter.region),
-    ];
-    for (name, text) in texts {
-        query.extend(text.iter().map(|text| (name, text.clone())));
-    }
-    if filter.count || filter.by.is_some() {
-        return counts::run(client, filter, query, style).await;
-    }
-    let limit = wanted(filter.limit, filter.all);
-    let page = list(client, &["api", "v1", "devices"], query, limit).await?;
-    Ok(page.print(style, show::devices))
 }
 
 async fn shadow(client: &Client, command: ShadowCommand, style: Style) -> Result<Printed, Failure> {
@@ -427,7 +350,9 @@ async fn list(
     let mut missing = BTreeSet::new();
     let mut configured = Value::Null;
     let mut cursor = None;
+    let mut progress = Progress::start();
     loop {
+        progress.update(format_args!("read {} entries", items.len()));
         let mut query = filter.clone();
         query.push(("limit", PAGE.min(limit - items.len()).to_string()));
         query.extend(cursor.map(|cursor| ("cursor", cursor)));

@@ -1,10 +1,6 @@
 //! `umbel user` and `umbel token`: people and programs, one at a time.
 
-use std::{
-    io::{Write as _, stderr},
-    process::ExitCode,
-    time::Duration,
-};
+use std::{process::ExitCode, time::Duration};
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -13,18 +9,20 @@ use super::{
     Listed, Printed,
     args::{Asker, Output},
     client::{Client, Method},
+    conclude,
     failure::Failure,
     list, login, noted,
     show::{Style, cell, items, text},
     table::{Cell, columns},
 };
-use crate::{Exit, clock, output, terminal::plain_lines};
+use crate::{Exit, clock};
 
 /// Subcommands of `umbel user` that call the API.
 #[derive(Clone, Debug, Subcommand)]
 pub enum UserCommand {
     /// Create a user. The password is read from standard input.
-    Add {
+    #[command(alias = "add")]
+    Create {
         /// User name.
         name: String,
         /// Role: `viewer`, `operator`, `admin` or a custom role. Can be repeated.
@@ -101,6 +99,7 @@ pub enum TokenCommand {
     /// List API tokens without their secrets.
     List,
     /// Revoke an API token immediately.
+    #[command(alias = "delete")]
     Revoke {
         /// Token name.
         name: String,
@@ -116,7 +115,7 @@ pub fn user(asker: &Asker, command: UserCommand) -> Exit<'_> {
     Box::pin(async move {
         let style = style(asker.output);
         let done = async { about_user(&Client::of(&asker.connection)?, command, style).await };
-        conclude("user", done.await)
+        conclude("user", done.await, style)
     })
 }
 
@@ -126,7 +125,7 @@ pub fn token(args: TokenArgs) -> Exit<'static> {
         let style = style(args.asker.output);
         let done =
             async { about_token(&Client::of(&args.asker.connection)?, args.command, style).await };
-        conclude("token", done.await)
+        conclude("token", done.await, style)
     })
 }
 
@@ -146,31 +145,14 @@ pub(crate) async fn put_authority(asker: &Asker, name: &str, spec: &Value) -> Ex
         };
         Ok(noted(format!("every node trusts {name}{more}\n")))
     };
-    conclude("ca", done.await)
+    conclude("ca", done.await, style(asker.output))
 }
 
 fn style(output: Output) -> Style {
     Style {
-        is_json: output == Output::Json,
-        is_colored: false,
+        output,
+        ..Style::default()
     }
-}
-
-fn conclude(what: &str, done: Result<Printed, Failure>) -> ExitCode {
-    let (printed, code) = match done {
-        Ok(printed) => (printed, 0),
-        Err(failure) => (
-            noted(format!("umbel {what}: {failure}\n")),
-            failure.exit_code(),
-        ),
-    };
-    let written = output::print(&printed.out);
-    drop(stderr().write_all(plain_lines(&printed.note).as_bytes()));
-    if let Err(error) = written {
-        output::complain(format_args!("{error:#}"));
-        return ExitCode::FAILURE;
-    }
-    ExitCode::from(code)
 }
 
 const USERS: [&str; 3] = ["api", "v1", "users"];
@@ -190,7 +172,7 @@ async fn about_user(
             .await
     };
     match command {
-        UserCommand::Add {
+        UserCommand::Create {
             name,
             roles,
             full_name,
@@ -292,9 +274,9 @@ fn users(body: &Value, style: Style) -> String {
     let rows = items(body, "items").map(|one| {
         let spec = &one["spec"];
         let state = match (&spec["disabled"], &spec["password"]) {
-            (Value::Bool(true), _) => "kept out",
+            (Value::Bool(true), _) => "disabled",
             (_, Value::Null) => "no password",
-            _ => "may log in",
+            _ => "enabled",
         };
         vec![
             cell(one, "name"),

@@ -31,6 +31,9 @@ use crate::clock;
 /// Subcommands of `umbel ctl profile`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ProfileCommand {
+    /// The verbs of all resource kinds.
+    #[command(flatten)]
+    Resource(catalog::Verb),
     /// Decode a payload from standard input with a profile and print the result as JSON. Nothing is published or stored. Exits
     /// with code 3 if there is no result.
     Test {
@@ -78,7 +81,8 @@ pub(super) fn run_here(command: &ProfileCommand) -> Option<Result<Printed, Failu
             let (payload, now) = (streams::payload()?.into(), clock::now());
             outcome(&json!(profile.trial(topic, payload, client.clone(), now)))
         })),
-        ProfileCommand::Test { .. }
+        ProfileCommand::Resource(_)
+        | ProfileCommand::Test { .. }
         | ProfileCommand::Apply { .. }
         | ProfileCommand::Status { .. } => None,
     }
@@ -101,6 +105,7 @@ pub(super) async fn run(
             let path = ["api", "v1", "profiles", &name.unwrap_or_default(), "test"];
             outcome(&post(client, &path, trial).await?)
         },
+        ProfileCommand::Resource(verb) => catalog::run(client, Kind::Profile, verb, style).await,
         ProfileCommand::Apply { names } => {
             let mut found = Vec::new();
             for name in names {

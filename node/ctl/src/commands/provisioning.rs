@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::{
     Printed,
+    args::assignment,
     audit::{self, AuditFilter},
     client::Client,
     cluster::post,
@@ -26,7 +27,7 @@ pub enum ProvisioningCommand {
         /// Template name.
         template: String,
         /// A parameter that the device sends. Can be repeated.
-        #[arg(short, long = "parameter", value_name = "NAME=VALUE", value_parser = parameter)]
+        #[arg(short, long = "parameter", value_name = "NAME=VALUE", value_parser = assignment)]
         parameters: Vec<(String, String)>,
         /// Also check whether Umbel would accept this bootstrap or manufacturer certificate (PEM).
         #[arg(long, value_name = "FILE")]
@@ -70,7 +71,7 @@ fn show_log(log: &Value, style: Style) -> String {
         who.into_iter().chain(what).collect()
     });
     let head = [
-        "AT", "DOOR", "BY", "FROM", "DEVICE", "OUTCOME", "TIMES", "WHY",
+        "AT", "METHOD", "BY", "FROM", "DEVICE", "OUTCOME", "TIMES", "WHY",
     ];
     columns(&head, rows.collect(), style.is_colored)
 }
@@ -108,11 +109,6 @@ async fn attempt(
     })
 }
 
-fn parameter(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
-    Ok((name.to_owned(), value.to_owned()))
-}
-
 fn show(tried: &Value, style: Style) -> String {
     let device = &tried["device"];
     let mut rows = Vec::new();
@@ -123,7 +119,7 @@ fn show(tried: &Value, style: Style) -> String {
         };
         rows = vec![
             ("device", cell(device, "id")),
-            ("there already", cell(device, "exists")),
+            ("exists", cell(device, "exists")),
             ("type", cell(&device["changes"], "type")),
             (
                 "attributes",
@@ -136,11 +132,11 @@ fn show(tried: &Value, style: Style) -> String {
             ("groups", list("groups")),
             ("policies", list("policies")),
             ("certificate", cell(device, "certificate")),
-            ("told", entries(&device["configuration"])),
+            ("configuration", entries(&device["configuration"])),
         ];
     }
     if tried["hook"].is_string() {
-        rows.push(("asked first", cell(tried, "hook")));
+        rows.push(("hook", cell(tried, "hook")));
     }
     let mut shown = pairs(rows, style.is_colored);
     let refusals = items(tried, "refusals");
@@ -178,7 +174,7 @@ mod tests {
         ] {
             assert!(shown.contains(part), "{part}: {shown}");
         }
-        assert_eq!(parameter("a=b=c"), Ok(("a".to_owned(), "b=c".to_owned())));
-        assert!(parameter("a").is_err());
+        assert_eq!(assignment("a=b=c"), Ok(("a".to_owned(), "b=c".to_owned())));
+        assert!(assignment("a").is_err());
     }
 }

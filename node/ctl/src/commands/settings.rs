@@ -14,6 +14,7 @@ use super::{
     noted, print,
     show::{Style, text},
 };
+use crate::progress::Progress;
 use umbel_core::time::span_text;
 
 /// A rotation takes 20 seconds, and a little more when the leader changes.
@@ -59,11 +60,11 @@ pub(super) async fn rotate_gossip_key(client: &Client, wait: bool) -> Result<Pri
     if !wait {
         return Ok(noted(
             "every node has a new key, encrypts gossip with it in 10 seconds, and refuses the old \
-             one after 10 more; `umbel ctl rotate-gossip-key --dry-run` shows the progress\n"
+             one after 10 more; `umbel ctl cluster rotate-gossip-key --dry-run` shows the progress\n"
                 .to_owned(),
         ));
     }
-    let began = Instant::now();
+    let (began, mut progress) = (Instant::now(), Progress::start());
     loop {
         let key = gossip_key(client).await?;
         // A node that is a moment behind shows the old key still.
@@ -78,6 +79,7 @@ pub(super) async fn rotate_gossip_key(client: &Client, wait: bool) -> Result<Pri
                 detail: detail.to_owned(),
             });
         }
+        progress.update("waiting until all nodes reject the old key (about 20s)");
         sleep(LOOK_EVERY).await;
     }
 }

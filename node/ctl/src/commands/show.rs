@@ -3,48 +3,55 @@
 use serde_json::Value;
 use umbel_core::json::{Json, write_string, write_value};
 
-use super::table::{Cell, Color, columns, pairs};
-use crate::terminal::plain_json;
+use super::{
+    Output,
+    client::read_json,
+    table::{Cell, Color, columns, pairs},
+    yaml,
+};
+use crate::{clock, terminal::plain_json};
 
 /// How results are printed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Style {
-    pub(super) is_json: bool,
+    pub(super) output: Output,
+    /// Whether bulk actions ask for confirmation.
+    pub(super) confirms: bool,
     pub(super) is_colored: bool,
 }
 
 impl Style {
+    /// Whether the output is JSON or YAML. Commands produce JSON for both.
+    pub(super) fn is_structured(self) -> bool {
+        self.output != Output::Table
+    }
+
+    /// Converts JSON for `-o yaml`. Other output, such as a diff, is not changed.
+    pub(super) fn convert(self, out: String) -> String {
+        if self.output != Output::Yaml {
+            return out;
+        }
+        read_json(out.as_bytes()).map_or(out, |json| yaml::document(&json))
+    }
+
+    /// Converts one document of a series.
+    pub(super) fn convert_next(self, out: String) -> String {
+        let separator = if self.output == Output::Yaml {
+            "---\n"
+        } else {
+            ""
+        };
+        format!("{separator}{}", self.convert(out))
+    }
+
     /// The value itself as JSON, or what `show` makes of it.
     pub(super) fn value(self, value: &Value, show: impl Fn(&Value, Self) -> String) -> String {
-        if self.is_json {
+        if self.is_structured() {
             pretty(value)
         } else {
             show(value, self)
         }
     }
-}
-
-pub(super) fn status(body: &Value, style: Style) -> String {
-    let rows = items(body, "checks").map(|check| {
-        let is_ok = check.get("ok").and_then(Value::as_bool).unwrap_or_default();
-        let verdict = if is_ok {
-            Cell::new("ok").colored(Color::Good)
-        } else {
-            Cell::new("FAILS").colored(Color::Bad)
-        };
-        vec![cell(check, "name"), verdict, cell(check, "detail")]
-    });
-    let mut shown = columns(
-        &["CHECK", "STATE", "DETAIL"],
-        rows.collect(),
-        style.is_colored,
-    );
-    for warning in items(body, "warnings").filter_map(Value::as_str) {
-        shown.push_str("warning: ");
-        shown.push_str(warning);
-        shown.push('\n');
-    }
-    shown
 }
 
 pub(super) fn devices(body: &Value, style: Style) -> String {
@@ -94,8 +101,14 @@ pub(super) fn device(device: &Value, style: Style) -> String {
         ("known since", cell(device, "created_at")),
     ];
     let at = &device["location"];
+    let blocked = device["blocked_until"].as_str();
+    rows.extend(blocked.map(|until| {
+        (
+            "blocked until",
+            Cell::new(&clock::with_age(until, clock::now())),
+        )
+    }));
     let inventory = [
-        ("blocked until", &device["blocked_until"]),
         ("maintenance", &device["maintenance"]),
         ("zone", &at["zone"]),
         ("floor", &at["floor"]),
@@ -140,7 +153,7 @@ pub(super) fn shadow(shadow: &Json, style: Style) -> String {
             &Json::Null
         },
     };
-    if style.is_json {
+    if style.is_structured() {
         return pretty_document(shadow);
     }
     let rows = ["device", "name", "version"].map(|name| {
@@ -240,7 +253,24 @@ pub(super) fn items<'a>(body: &'a Value, name: &str) -> impl Iterator<Item = &'a
         .flatten()
 }
 
+/// A field as a cell. A time gets its age. The field's name decides, so that user data is never reformatted.
 pub(super) fn cell(value: &Value, name: &str) -> Cell {
+    const TIMES: [&str; 7] = [
+        "at",
+        "since",
+        "last_seen",
+        "last_used",
+        "not_before",
+        "not_after",
+        "deadline",
+    ];
+    if name.ends_with("_at") || TIMES.contains(&name) {
+        return Cell::new(&clock::with_age(&text(&value[name]), clock::now()));
+    }
+    exact_cell(value, name)
+}
+
+pub(super) fn exact_cell(value: &Value, name: &str) -> Cell {
     Cell::new(&value.get(name).map(text).unwrap_or_default())
 }
 

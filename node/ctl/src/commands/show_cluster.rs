@@ -12,7 +12,7 @@ const REASONS_MAX: usize = 3;
 
 pub(super) fn nodes(body: &Value, style: Style) -> String {
     let head = [
-        "NODE", "STATE", "META", "OWNS", "COPIES", "LAG", "CLIENTS", "ZONE", "ROLES", "ADDRESS",
+        "NODE", "STATE", "META", "OWNS", "REPLICAS", "LAG", "CLIENTS", "ZONE", "ROLES", "ADDRESS",
         "VERSION", "WHY",
     ];
     let rows = items(body, "items").map(|node| {
@@ -37,7 +37,7 @@ pub(super) fn nodes(body: &Value, style: Style) -> String {
 }
 
 pub(super) fn shards(body: &Value, style: Style) -> String {
-    let head = ["SHARD", "STATE", "OWNER", "TERM", "COPIES", "LAG", "WHY"];
+    let head = ["SHARD", "STATE", "OWNER", "TERM", "REPLICAS", "LAG", "WHY"];
     let rows = items(body, "items").map(|shard| {
         let owner = text(&shard["owner"]);
         let is_settled = shard["owner"] == shard["preferred"] || shard["preferred"].is_null();

@@ -2,11 +2,14 @@
 
 use clap::Subcommand;
 use serde_json::Value;
+use umbel_core::catalog::Kind;
 
 use super::{
-    Printed, args,
+    Printed, args, catalog,
     client::{Client, Method},
+    confirm::confirm,
     failure::Failure,
+    print,
     show::{Style, cell, items, text},
     table::{Cell, Color, columns},
 };
@@ -14,6 +17,13 @@ use super::{
 /// Subcommands of `umbel ctl sink`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum SinkCommand {
+    #[command(flatten)]
+    Resource(catalog::Verb),
+    /// Test the connection to the destination. Exits with code 3 if the test fails.
+    Test {
+        /// Sink name.
+        name: String,
+    },
     /// List the oldest dead letters with the reason for each. `-o json` includes the records.
     DeadLetters {
         /// Sink name.
@@ -40,6 +50,10 @@ pub(super) async fn run(
     style: Style,
 ) -> Result<Printed, Failure> {
     let (body, out) = match &command {
+        SinkCommand::Resource(verb) => {
+            return catalog::run(client, Kind::Sink, verb.clone(), style).await;
+        },
+        SinkCommand::Test { name } => return test(client, name, style).await,
         SinkCommand::DeadLetters { name, limit } => {
             let query = [("limit", limit.min(&1000).to_string())];
             let body = client.get(&path(name), &query).await?;
@@ -53,6 +67,10 @@ pub(super) async fn run(
             (body, out)
         },
         SinkCommand::Purge { name } => {
+            confirm(
+                style,
+                &format!("This deletes all dead letters of sink {name}."),
+            )?;
             let body = client
                 .send(Method::DELETE, &path(name), &[], None, None)
                 .await?;
@@ -62,6 +80,19 @@ pub(super) async fn run(
     };
     let note = missing(&body);
     Ok(Printed { out, note })
+}
+
+async fn test(client: &Client, name: &str, style: Style) -> Result<Printed, Failure> {
+    let path = ["api", "v1", "sinks", name, "test"];
+    let result = client.send(Method::POST, &path, &[], None, None).await?;
+    let shown = style.value(&result, |result, _| text(&result["detail"]) + "\n");
+    if result.get("ok") == Some(&Value::Bool(true)) {
+        return Ok(print(shown));
+    }
+    Err(Failure::Unsuccessful {
+        shown,
+        why: format!("the test of sink {name} failed"),
+    })
 }
 
 const fn path(name: &str) -> [&str; 5] {

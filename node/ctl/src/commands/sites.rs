@@ -1,4 +1,4 @@
-//! `umbel ctl sites`: the links between sites that run a cluster of their own and the cloud.
+//! `umbel ctl site-link`: the links between sites that run a cluster of their own and the cloud.
 
 use std::{path::Path, time::Duration};
 
@@ -21,15 +21,17 @@ const LINKS: [&str; 3] = ["api", "v1", "site-links"];
 /// Characters of a value in the table of conflicts.
 const VALUE_CHARS: usize = 40;
 
-/// Arguments of `umbel ctl sites`. Without a subcommand, it lists the site links.
+/// Arguments of `umbel ctl site-link`. Without a subcommand, it lists the site links.
 #[derive(Clone, Debug, Args)]
 pub struct SiteArgs {
     #[command(subcommand)]
-    command: Option<SiteCommand>,
+    command: Option<LinkCommand>,
 }
 
 #[derive(Clone, Debug, Subcommand)]
-enum SiteCommand {
+enum LinkCommand {
+    /// List the site links with their status.
+    List,
     /// In the cloud: create a token with which a cluster joins as this site.
     Token {
         /// Site name.
@@ -64,6 +66,7 @@ enum SiteCommand {
     /// At the site: sync with the cloud now and wait for the result.
     Sync,
     /// At the site: set how often it syncs.
+    #[command(alias = "edit")]
     Set(PaceArgs),
     /// List the values lost when both ends changed the same item, newest first. `-o json` shows the complete values.
     Conflicts {
@@ -80,7 +83,8 @@ enum SiteCommand {
         all: bool,
     },
     /// Remove a site link at this end. In the cloud, this revokes the site's access. Devices and shadows are kept.
-    Unlink {
+    #[command(alias = "unlink")]
+    Delete {
         /// Site name.
         name: String,
     },
@@ -104,8 +108,8 @@ impl PaceArgs {
 
 pub(super) async fn run(client: &Client, args: SiteArgs, style: Style) -> Result<Printed, Failure> {
     match args.command {
-        None => Ok(print(style.value(&client.get(&LINKS, &[]).await?, table))),
-        Some(SiteCommand::Token {
+        None | Some(LinkCommand::List) => links(client, style).await,
+        Some(LinkCommand::Token {
             name,
             urls,
             ttl,
@@ -118,22 +122,22 @@ pub(super) async fn run(client: &Client, args: SiteArgs, style: Style) -> Result
             let until = made.get("expires_at").map(text).unwrap_or_default();
             Ok(Printed {
                 out: style.value(&made, |made, _| text(&made["token"]) + "\n"),
-                note: format!("at the site, before {until}: umbel ctl sites join TOKEN\n"),
+                note: format!("at the site, before {until}: umbel ctl site-link join TOKEN\n"),
             })
         },
-        Some(SiteCommand::Join { token, urls, pace }) => {
+        Some(LinkCommand::Join { token, urls, pace }) => {
             let body = json!({"token": read(token)?, "urls": urls, "every_seconds": pace.seconds(), "live": pace.live});
             outcome(&send(client, Method::POST, &LINKS, &body).await?, style)
         },
-        Some(SiteCommand::Sync) => sync(client, style).await,
-        Some(SiteCommand::Set(pace)) => {
+        Some(LinkCommand::Sync) => sync(client, style).await,
+        Some(LinkCommand::Set(pace)) => {
             let site = only(client).await?;
             let body = json!({"every_seconds": pace.seconds(), "live": pace.live});
             let path = ["api", "v1", "sites", &site, "link"];
             let link = send(client, Method::PATCH, &path, &body).await?;
             Ok(print(style.value(&link, one)))
         },
-        Some(SiteCommand::Conflicts {
+        Some(LinkCommand::Conflicts {
             name,
             device,
             limit,
@@ -156,7 +160,7 @@ pub(super) async fn run(client: &Client, args: SiteArgs, style: Style) -> Result
             .await?;
             Ok(page.print(style, conflicts))
         },
-        Some(SiteCommand::Unlink { name }) => {
+        Some(LinkCommand::Delete { name }) => {
             let path = ["api", "v1", "sites", &name, "link"];
             client.send(Method::DELETE, &path, &[], None, None).await?;
             Ok(noted(format!(
@@ -164,6 +168,17 @@ pub(super) async fn run(client: &Client, args: SiteArgs, style: Style) -> Result
             )))
         },
     }
+}
+
+async fn links(client: &Client, style: Style) -> Result<Printed, Failure> {
+    let links = client.get(&LINKS, &[]).await?;
+    let mut printed = print(style.value(&links, table));
+    if !style.is_structured() && items(&links, "items").next().is_none() {
+        printed
+            .note
+            .push_str("no edge site is linked; `umbel ctl site list` lists all sites\n");
+    }
+    Ok(printed)
 }
 
 async fn send(
@@ -195,7 +210,7 @@ async fn only(client: &Client) -> Result<String, Failure> {
     match sites.as_slice() {
         [site] => Ok(site.clone()),
         [] => Err(Failure::Usage(
-            "this cluster has no link: `umbel ctl sites join TOKEN` makes it a site".to_owned(),
+            "this cluster has no link: `umbel ctl site-link join TOKEN` makes it a site".to_owned(),
         )),
         [..] => Err(Failure::Usage(
             "this cluster is the cloud of several sites: name one, or run this at the site"

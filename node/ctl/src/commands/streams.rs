@@ -5,10 +5,11 @@ use std::io::{IsTerminal, Read, stdin};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use clap::Subcommand;
 use serde_json::{Value, json};
+use umbel_core::catalog::Kind;
 use umbel_core::stream::F2_SENSORS;
 
 use super::{
-    Printed,
+    Printed, catalog,
     client::Client,
     cluster::post,
     failure::Failure,
@@ -23,6 +24,8 @@ const PAYLOAD_BYTES_MAX: usize = 128 << 10;
 /// Subcommands of `umbel ctl stream`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum StreamCommand {
+    #[command(flatten)]
+    Resource(catalog::Verb),
     /// Decode a payload from standard input with a stream and print the result as JSON. Nothing is published or stored. Exits
     /// with code 3 if there is no result.
     Test {
@@ -48,6 +51,7 @@ pub(super) async fn run(
     style: Style,
 ) -> Result<Printed, Failure> {
     match command {
+        StreamCommand::Resource(verb) => catalog::run(client, Kind::Stream, verb, style).await,
         StreamCommand::Test {
             name,
             topic,

@@ -16,20 +16,23 @@ use super::failure::Failure;
 /// Where a node of this machine is asked, if nobody says anything else.
 const LOCAL: &str = "http://127.0.0.1:8080";
 
+/// Help heading of the options that subcommands inherit.
+pub(super) const GLOBAL_OPTIONS: &str = "Global options";
+
 /// Server address and credentials.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Connection {
     /// API URL of a node, such as `https://HOST:8444`. Default: the current context, or else `http://127.0.0.1:8080`.
-    #[arg(long, visible_alias = "url", global = true, env = "UMBEL_SERVER")]
+    #[arg(long, visible_alias = "url", global = true, help_heading = GLOBAL_OPTIONS, display_order = 100, env = "UMBEL_SERVER")]
     pub server: Option<String>,
     /// API token for authentication.
-    #[arg(long, global = true, env = "UMBEL_TOKEN", hide_env_values = true)]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, display_order = 100, env = "UMBEL_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
     /// CA certificate (PEM) that verifies the server, if the system does not trust its CA.
-    #[arg(long, global = true, env = "UMBEL_CA", value_name = "FILE")]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, display_order = 100, env = "UMBEL_CA", value_name = "FILE")]
     pub ca: Option<PathBuf>,
     /// File that stores the contexts. Default: ~/.config/umbel/contexts.toml.
-    #[arg(long, global = true, env = "UMBEL_CONTEXTS", value_name = "FILE")]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, display_order = 100, env = "UMBEL_CONTEXTS", value_name = "FILE")]
     pub contexts: Option<PathBuf>,
 }
 

@@ -65,8 +65,8 @@ async fn ctl(server: &str, command: &[&str]) -> Result<Printed, Failure> {
         .chain(command.iter().copied());
     let args = Cli::try_parse_from(arguments).expect("valid arguments").ctl;
     let style = Style {
-        is_json: args.asker.output == Output::Json,
-        is_colored: false,
+        output: args.asker.output,
+        ..Style::default()
     };
     execute(&args, style).await
 }
@@ -83,7 +83,7 @@ async fn devices_are_listed_as_a_table_or_as_json() {
     let lines: Vec<_> = table.lines().collect();
     assert!(lines[0].starts_with("ID  STATE   SINCE"), "{table}");
     assert!(
-        lines[1].starts_with("a   online  2026-11-20T17:14:33.042Z"),
+        lines[1].starts_with("a   online  2026-11-20T17:14:33Z ("),
         "{table}"
     );
     let first = asked.lock().expect("not poisoned")[0].clone();
@@ -225,7 +225,7 @@ async fn a_kick_says_what_it_did_to_people_only() {
         .expect("kicked");
     assert_eq!(
         (printed.out.as_str(), printed.note.as_str()),
-        ("", "kicked a/b\n")
+        ("", "disconnected a/b\n")
     );
     let first = asked.lock().expect("not poisoned")[0].clone();
     let line = "DELETE /api/v1/clients/a%2Fb?clean_session=false&prevent_will=true HTTP/1.1";
@@ -236,9 +236,23 @@ async fn a_kick_says_what_it_did_to_people_only() {
 async fn a_node_that_is_not_ready_shows_its_checks_and_fails() {
     let ready = r#"{"ready":true,"checks":[{"name":"storage","ok":true,"detail":"fine"}],"warnings":["a certificate ended"]}"#;
     let not = r#"{"ready":false,"checks":[{"name":"storage","ok":false,"detail":"full"}]}"#;
-    let (url, _asked) = server(vec![(200, ready), (503, not), (503, "{}")]).await;
+    let denied = (403, "{}");
+    let (url, _asked) = server(vec![
+        (200, ready),
+        denied,
+        denied,
+        (503, not),
+        denied,
+        denied,
+        (503, "{}"),
+    ])
+    .await;
     let shown = ctl(&url, &["status"]).await.expect("ready").out;
-    for part in ["storage  ok", "warning: a certificate ended"] {
+    for part in [
+        "storage  ok",
+        "nodes    UNKNOWN",
+        "warning: a certificate ended",
+    ] {
         assert!(shown.contains(part), "{shown}");
     }
     let failure = ctl(&url, &["status"]).await.expect_err("not ready");

@@ -74,8 +74,8 @@ async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, Fa
             note("there is no trace of this device");
         }
         let lines = show::items(&trace, "items").map(|entry| {
-            if style.is_json {
-                format!("{}\n", plain_json(&entry.to_string()))
+            if style.is_structured() {
+                style.convert_next(format!("{}\n", plain_json(&entry.to_string())))
             } else {
                 line(entry)
             }

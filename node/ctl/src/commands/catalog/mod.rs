@@ -1,8 +1,12 @@
 //! What people define: looking at it, and bringing it to what stands in files.
 
+mod editor;
+pub(super) mod fields;
 pub(super) mod files;
+mod impact;
 mod plan;
 mod show;
+mod verbs;
 
 use std::{
     pin::pin,
@@ -17,17 +21,27 @@ use umbel_core::{
     json::{Json, Members, write_value},
 };
 
-use self::plan::{Plan, Step};
-pub(super) use self::show::compared;
+pub(super) use self::verbs::{ResourceCommand, Verb};
+use self::{
+    impact::Change,
+    plan::{Plan, Step},
+};
+pub(super) use self::{
+    impact::rollout_targets,
+    show::compared,
+    verbs::{Write, run},
+};
 use super::{
-    Listed, Printed,
-    args::{Files, Selection},
+    Printed,
+    args::Files,
     client::{Client, Method, Reply},
     failure::{Failure, with_place},
-    list, noted, print,
+    noted,
+    page::Page,
+    print,
     show::Style,
-    wanted,
 };
+use crate::progress::Progress;
 
 /// How often a resource is sent again that too few nodes could decide about: as long as an election takes, and longer.
 const ATTEMPTS: u32 = 10;
@@ -41,7 +55,7 @@ const AT_ONCE: usize = 32;
 const SESSIONS: [&str; 3] = ["api", "v1", "user-sessions"];
 
 /// The kind of a word that somebody typed.
-fn kind(word: &str) -> Result<Kind, Failure> {
+pub(super) fn kind(word: &str) -> Result<Kind, Failure> {
     Kind::parse(word).ok_or_else(|| {
         let known = Kind::ALL.map(Kind::plural).join(", ");
         Failure::Usage(format!("there is no kind `{word}`; there are {known}"))
@@ -51,18 +65,18 @@ fn kind(word: &str) -> Result<Kind, Failure> {
 /// Shows one resource as a document that can be applied again, or all of a kind as a table.
 pub(super) async fn get(
     client: &Client,
-    selection: &Selection,
+    kind: Kind,
+    name: Option<&str>,
+    page: &Page,
     style: Style,
 ) -> Result<Printed, Failure> {
-    let kind = kind(&selection.kind)?;
     if kind == Kind::Session {
         // Of somebody, if a name is said: whom one looks for has no other.
-        let user = selection.name.iter().map(|user| ("user", user.clone()));
-        let limit = wanted(selection.limit, selection.all);
-        let page: Listed = list(client, &SESSIONS, user.collect(), limit).await?;
+        let user = name.into_iter().map(|user| ("user", user.to_owned()));
+        let page = page.list(client, &SESSIONS, user.collect()).await?;
         return Ok(page.print(style, show::sessions));
     }
-    if let Some(name) = &selection.name {
+    if let Some(name) = name {
         let path = ["api", "v1", kind.plural(), name];
         let found = client.document(&path, &[]).await?;
         return Ok(Printed {
@@ -71,8 +85,7 @@ pub(super) async fn get(
         });
     }
     let path = ["api", "v1", kind.plural()];
-    let limit = wanted(selection.limit, selection.all);
-    let page: Listed = list(client, &path, Vec::new(), limit).await?;
+    let page = page.list(client, &path, Vec::new()).await?;
     if kind == Kind::Sink {
         return Ok(page.print(style, super::sinks::table));
     }
@@ -82,17 +95,31 @@ pub(super) async fn get(
 /// Takes a resource away.
 pub(super) async fn delete(
     client: &Client,
-    word: &str,
+    kind: Kind,
     name: &str,
     is_forced: bool,
+    style: Style,
 ) -> Result<Printed, Failure> {
-    let kind = kind(word)?;
     let path = if kind == Kind::Session {
         let [api, version, sessions] = SESSIONS;
         [api, version, sessions, name]
     } else {
         ["api", "v1", kind.plural(), name]
     };
+    if style.confirms && impact::KINDS.contains(&kind) {
+        let before = client.get(&path, &[]).await?.get("spec").cloned();
+        impact::confirm(
+            client,
+            vec![Change {
+                kind,
+                name,
+                before,
+                after: None,
+            }],
+            style,
+        )
+        .await?;
+    }
     let query = Vec::from_iter(is_forced.then(|| ("force", "true".to_owned())));
     client
         .send(Method::DELETE, &path, &query, None, None)
@@ -137,6 +164,8 @@ pub(super) async fn apply_found(
     style: Style,
 ) -> Result<Printed, Failure> {
     let plan = Plan::of(client, found).await?;
+    impact::confirm(client, plan.changes(), style).await?;
+    let mut progress = Progress::start();
     let mut done = Vec::new();
     let mut refused = Vec::new();
     // Told this once; standard output may be a table, or JSON.
@@ -151,6 +180,11 @@ pub(super) async fn apply_found(
         });
         let mut answers = pin!(stream::iter(sent).buffered(AT_ONCE));
         while let Some((step, answer)) = answers.next().await {
+            progress.update(format_args!(
+                "applied {} of {} resources",
+                done.len(),
+                plan.steps.len()
+            ));
             match answer {
                 Ok((outcome, token)) => {
                     done.push((step, outcome));
@@ -200,14 +234,9 @@ fn stopped(
     failure: &Failure,
     style: Style,
 ) -> Failure {
-    let status = if let Failure::Refused { status, .. } = failure {
-        *status
-    } else {
-        503
-    };
     Failure::Partly {
         shown: show::applied(done, style),
-        status,
+        status: failure.status(),
         refused: format!(
             "{why}\n{} of {all} resources are up to date; run it again for the others",
             done.len()

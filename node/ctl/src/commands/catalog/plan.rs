@@ -17,7 +17,7 @@ use super::{
     super::{PAGE, client::Client, failure::Failure},
     compact,
     files::Found,
-    member, name,
+    impact, member, name, plain,
 };
 
 /// A resource of a file, and what becomes of it.
@@ -69,6 +69,22 @@ impl Plan {
         Ok(Self {
             steps: steps.collect(),
         })
+    }
+
+    /// The steps that can need a confirmation.
+    pub(super) fn changes(&self) -> Vec<impact::Change<'_>> {
+        let steps = self
+            .steps
+            .iter()
+            .filter(|step| impact::KINDS.contains(&step.kind()));
+        steps
+            .map(|step| impact::Change {
+                kind: step.kind(),
+                name: step.document.name.as_str(),
+                before: step.before.as_deref().map(plain),
+                after: Some(plain(&step.after)),
+            })
+            .collect()
     }
 
     /// How much was compared.
@@ -173,7 +189,7 @@ async fn fetch(client: &Client, kinds: &BTreeSet<Kind>) -> Result<Catalog, Failu
 }
 
 /// A whole number; 0 if it is none.
-fn number(value: &Json) -> u64 {
+pub(super) fn number(value: &Json) -> u64 {
     if let Json::Number(number) = value {
         number.as_u64().unwrap_or_default()
     } else {

@@ -90,13 +90,13 @@ pub(super) fn sessions(body: &Value, style: Style) -> String {
         let cells = members.iter().map(|member| cell(one, member));
         cells.collect()
     });
-    let head = ["SESSION", "USER", "SINCE", "ENDS", "ADDRESS", "CLIENT"];
+    let head = ["SESSION", "USER", "SINCE", "EXPIRES", "ADDRESS", "CLIENT"];
     columns(&head, rows.collect(), style.is_colored)
 }
 
 /// One resource, as it can stand in a file.
 pub(super) fn resource(found: &Json, style: Style) -> Result<String, Failure> {
-    if style.is_json {
+    if style.is_structured() {
         return Ok(pretty_document(found));
     }
     let document = ["kind", "name", "spec"].map(|name| {
@@ -148,7 +148,7 @@ pub(super) fn difference(step: &Step) -> Result<String, Failure> {
 
 /// What was done, a line for each resource.
 pub(super) fn applied(done: &[(&Step, &str)], style: Style) -> String {
-    if style.is_json {
+    if style.is_structured() {
         let items = done.iter().map(|(step, outcome)| {
             json!({
                 "kind": step.document.kind.singular(),

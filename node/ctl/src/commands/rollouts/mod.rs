@@ -11,19 +11,22 @@ use std::{
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use umbel_core::{
+    catalog::Kind,
     execution::{ABSENT, Status},
     rollout::Outcome,
 };
 
-use self::send::{CommandArgs, EditArgs};
+pub(super) use self::send::{CommandArgs, CommandVerb, RunOptions};
+pub(super) use self::send::{command, edit};
 use super::{
-    Printed,
-    args::limit,
+    Printed, catalog,
     client::{Client, Method},
+    confirm::{self, confirm},
     failure::Failure,
-    list, noted, print,
+    list, noted,
+    page::Page,
+    print,
     show::{Style, text},
-    wanted,
 };
 use crate::terminal::plain;
 
@@ -34,44 +37,11 @@ const FAILURES_MAX: u32 = 30;
 /// Executions whose reasons are summed up below a status.
 const REASONS_OF: usize = 1_000;
 
-/// Subcommands for rollouts, commands and bulk edits.
-#[derive(Clone, Debug, Subcommand)]
-pub enum FleetCommand {
-    /// List rollouts and their progress. Use `apply` to define rollouts.
-    Rollouts(Length),
-    /// Monitor or control a rollout.
-    #[command(subcommand)]
-    Rollout(RolloutCommand),
-    /// Send a command to one device, or to all devices that match a query. An offline device gets it when it reconnects.
-    Command(CommandArgs),
-    /// List the commands sent to a device, or cancel one.
-    Commands {
-        /// Device ID.
-        device: String,
-        /// Cancel the command with this ID.
-        #[arg(long, value_name = "ID")]
-        cancel: Option<String>,
-        #[command(flatten)]
-        length: Length,
-    },
-    /// Edit the records of all devices that match a query. The edit runs as a rollout that you can roll back.
-    Edit(EditArgs),
-}
-
-/// Pagination options.
-#[derive(Clone, Copy, Debug, Args)]
-pub struct Length {
-    /// Maximum number of entries to list.
-    #[arg(long, default_value_t = 100, value_parser = limit)]
-    limit: usize,
-    /// List all results.
-    #[arg(long)]
-    all: bool,
-}
-
 /// Subcommands of `umbel ctl rollout`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum RolloutCommand {
+    #[command(flatten)]
+    Resource(catalog::Verb),
     /// Show a rollout's progress, what it is waiting for, and why devices failed.
     Status {
         /// Rollout name.
@@ -89,7 +59,7 @@ pub enum RolloutCommand {
         #[arg(long, value_delimiter = ',')]
         status: Vec<String>,
         #[command(flatten)]
-        length: Length,
+        page: Page,
     },
     /// Start a draft rollout, or start a scheduled rollout early.
     Start(Order),
@@ -127,56 +97,57 @@ pub struct Order {
     reason: Option<String>,
 }
 
-pub(super) async fn run(
-    client: &Client,
-    command: FleetCommand,
-    style: Style,
-) -> Result<Printed, Failure> {
-    match command {
-        FleetCommand::Rollouts(Length { limit, all }) => {
-            let mut page = list(
-                client,
-                &["api", "v1", "rollouts"],
-                Vec::new(),
-                wanted(limit, all),
-            )
-            .await?;
-            for item in std::mem::take(&mut page.items) {
-                let name = text(show::member(&item, "name"));
-                match client.get(&path(&name, "status"), &[]).await {
-                    Err(Failure::Refused { status: 404, .. }) => {},
-                    found => page.items.push(found?),
-                }
-            }
-            Ok(page.print(style, show::rollouts))
-        },
-        FleetCommand::Rollout(command) => rollout(client, command, style).await,
-        FleetCommand::Command(args) => send::command(client, args, style).await,
-        FleetCommand::Edit(args) => send::edit(client, args, style).await,
-        FleetCommand::Commands {
-            device,
-            cancel: Some(id),
-            ..
-        } => {
-            let path = ["api", "v1", "devices", &device, "commands", &id, "cancel"];
-            let found = client
-                .send(Method::POST, &path, &[], Some("{}".to_owned()), None)
-                .await?;
-            Ok(print(style.value(&found, show::command)))
-        },
-        FleetCommand::Commands { device, length, .. } => {
-            let path = ["api", "v1", "devices", &device, "commands"];
-            let page = list(client, &path, Vec::new(), wanted(length.limit, length.all)).await?;
-            Ok(page.print(style, show::commands))
-        },
+async fn list_rollouts(client: &Client, page: &Page, style: Style) -> Result<Printed, Failure> {
+    let mut listed = list(
+        client,
+        &["api", "v1", "rollouts"],
+        Vec::new(),
+        page.entries_to_read(),
+    )
+    .await?;
+    for item in std::mem::take(&mut listed.items) {
+        let name = text(show::member(&item, "name"));
+        match client.get(&path(&name, "status"), &[]).await {
+            Err(Failure::Refused { status: 404, .. }) => {},
+            found => listed.items.push(found?),
+        }
     }
+    Ok(page.arrange(listed)?.print(style, show::rollouts))
+}
+
+/// Asks before an operation that changes more devices. Stopping a rollout never waits for an answer.
+async fn confirm_operation(
+    client: &Client,
+    name: &str,
+    operation: &str,
+    style: Style,
+) -> Result<(), Failure> {
+    if !style.confirms || ["pause", "abort"].contains(&operation) {
+        return Ok(());
+    }
+    let count = if operation == "start" {
+        let rollout = client.get(&["api", "v1", "rollouts", name], &[]).await?;
+        catalog::rollout_targets(client, name, show::member(&rollout, "spec")).await
+    } else {
+        // The query can match other devices by now, so count the executions.
+        let status = client.get(&path(name, "status"), &[]).await?;
+        let counts = show::member(&status, "counts").as_object();
+        counts.map(|counts| counts.values().filter_map(Value::as_u64).sum())
+    };
+    confirm(
+        style,
+        &format!(
+            "This runs `{operation}` on rollout {name}, which targets {}.",
+            confirm::devices(count)
+        ),
+    )
 }
 
 const fn path<'a>(name: &'a str, part: &'a str) -> [&'a str; 5] {
     ["api", "v1", "rollouts", name, part]
 }
 
-async fn rollout(
+pub(super) async fn run(
     client: &Client,
     command: RolloutCommand,
     style: Style,
@@ -189,23 +160,21 @@ async fn rollout(
         }
     );
     let (word, Order { name, reason }, force) = match command {
+        RolloutCommand::Resource(catalog::Verb::List(page)) => {
+            return list_rollouts(client, &page, style).await;
+        },
+        RolloutCommand::Resource(verb) => {
+            return catalog::run(client, Kind::Rollout, verb, style).await;
+        },
         RolloutCommand::Status { name, wait } => return status(client, &name, wait, style).await,
-        RolloutCommand::Executions {
-            name,
-            status,
-            length,
-        } => {
+        RolloutCommand::Executions { name, status, page } => {
             let filter = status
                 .into_iter()
                 .map(|status| ("status", status))
                 .collect();
-            let page = list(
-                client,
-                &path(&name, "executions"),
-                filter,
-                wanted(length.limit, length.all),
-            )
-            .await?;
+            let page = page
+                .list(client, &path(&name, "executions"), filter)
+                .await?;
             return Ok(page.print(style, show::executions));
         },
         RolloutCommand::Start(order) => ("start", order, false),
@@ -215,6 +184,7 @@ async fn rollout(
         RolloutCommand::Abort { order, force } => ("abort", order, force),
         RolloutCommand::Rollback(order) => ("rollback", order, false),
     };
+    confirm_operation(client, &name, word, style).await?;
     // Release 0.2 rejects a field that it does not know.
     let body = if skips {
         json!({ "reason": reason, "skip_absent": true })
@@ -225,7 +195,7 @@ async fn rollout(
     let found = client
         .send(Method::POST, &path(&name, word), &[], Some(body), None)
         .await?;
-    if style.is_json {
+    if style.is_structured() {
         return Ok(print(style.value(&found, show::status)));
     }
     Ok(noted(format!("rollout {name}: {}\n", show::line(&found))))

@@ -1,6 +1,6 @@
-//! `umbel ctl command` and `umbel ctl edit`.
+//! `umbel ctl command` and edits by query.
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use umbel_core::{execution::Status, json::Json};
 
@@ -14,18 +14,63 @@ use crate::{
         Printed,
         args::ShadowText,
         client::{Client, Method},
+        confirm::{self, confirm},
         failure::Failure,
+        page::Page,
         print,
         show::{Style, text},
     },
 };
 
-/// Arguments of `umbel ctl command`.
+/// Arguments of `umbel ctl command`. Without a verb, it sends a command.
 #[derive(Clone, Debug, Args)]
 #[command(
-    override_usage = "umbel ctl command [OPTIONS] <DEVICE> <NAME> [PARAMETER=VALUE]...\n       umbel ctl command [OPTIONS] --query <QUERY> <NAME> [PARAMETER=VALUE]..."
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true,
+    disable_help_subcommand = true,
+    arg_required_else_help = true,
+    override_usage = "umbel ctl command <COMMAND>\n       umbel ctl command [OPTIONS] <DEVICE> <NAME>   (short for `command send`)"
 )]
 pub struct CommandArgs {
+    #[command(subcommand)]
+    verb: Option<CommandVerb>,
+    #[command(flatten)]
+    send: SendArgs,
+}
+
+impl CommandArgs {
+    pub(in crate::commands) fn verb(self) -> CommandVerb {
+        self.verb.unwrap_or(CommandVerb::Send(self.send))
+    }
+}
+
+/// Subcommands of `umbel ctl command`.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum CommandVerb {
+    /// Send a command to one device, or to all that match a query. An offline device gets it when it reconnects.
+    #[command(
+        override_usage = "umbel ctl command send [OPTIONS] <DEVICE> <NAME> [PARAMETER=VALUE]...\n       umbel ctl command send [OPTIONS] --query <QUERY> <NAME> [PARAMETER=VALUE]..."
+    )]
+    Send(SendArgs),
+    /// List the commands sent to a device.
+    List {
+        /// Device ID.
+        device: String,
+        #[command(flatten)]
+        page: Page,
+    },
+    /// Cancel a command.
+    Cancel {
+        /// Device ID.
+        device: String,
+        /// Command ID.
+        id: String,
+    },
+}
+
+/// Arguments of `umbel ctl command send`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct SendArgs {
     /// Device ID (omit it with `--query`), command name such as `reboot`, and parameters such as `period=3`. The parameters
     /// become string fields of a JSON object.
     #[arg(required = true, num_args = 1.., value_name = "DEVICE NAME")]
@@ -47,24 +92,12 @@ pub struct CommandArgs {
     #[arg(long)]
     serial: bool,
     #[command(flatten)]
-    manner: Manner,
+    options: RunOptions,
 }
 
-/// Arguments of `umbel ctl edit`.
+/// Options of a command or a bulk edit.
 #[derive(Clone, Debug, Args)]
-pub struct EditArgs {
-    /// Query that selects the devices.
-    #[arg(short, long)]
-    query: String,
-    /// JSON to merge into each record, such as {"tags": {"ring": "beta"}}, or @FILE, or - for standard input. null removes a
-    /// field.
-    patch: ShadowText,
-    #[command(flatten)]
-    manner: Manner,
-}
-
-#[derive(Clone, Debug, Args)]
-struct Manner {
+pub struct RunOptions {
     /// Command ID or rollout name. Repeating a request with the same value is idempotent.
     #[arg(long)]
     id: Option<String>,
@@ -88,11 +121,31 @@ fn word(text: &str) -> Json {
     Json::Text(text.into())
 }
 
-pub(super) async fn command(
+pub(in crate::commands) async fn command(
     client: &Client,
-    args: CommandArgs,
+    command: CommandVerb,
     style: Style,
 ) -> Result<Printed, Failure> {
+    match command {
+        CommandVerb::Send(args) => send(client, args, style).await,
+        CommandVerb::List { device, page } => {
+            let path = ["api", "v1", "devices", &device, "commands"];
+            Ok(page
+                .list(client, &path, Vec::new())
+                .await?
+                .print(style, show::commands))
+        },
+        CommandVerb::Cancel { device, id } => {
+            let path = ["api", "v1", "devices", &device, "commands", &id, "cancel"];
+            let found = client
+                .send(Method::POST, &path, &[], Some("{}".to_owned()), None)
+                .await?;
+            Ok(print(style.value(&found, show::command)))
+        },
+    }
+}
+
+async fn send(client: &Client, args: SendArgs, style: Style) -> Result<Printed, Failure> {
     let named = if args.query.is_some() { 1 } else { 2 };
     let (words, parameters) = args.words.split_at(named.min(args.words.len()));
     let given = args.payload.map(|text| text.read("payload")).transpose()?;
@@ -105,20 +158,20 @@ pub(super) async fn command(
         ([_], Some(query)) => {
             let action = object([("command", Some(object([name, payload, serial])))]);
             let spec = object([targets(query), ("action", Some(action)), expires, timeout]);
-            roll_out(client, "command", spec, args.manner, style).await
+            roll_out(client, "command", spec, args.options, style).await
         },
         ([device, _], None) => {
-            let id = ("id", args.manner.id.as_deref().map(word));
+            let id = ("id", args.options.id.as_deref().map(word));
             let body = object([name, payload, serial, expires, timeout, id]);
-            to_device(client, device, &body, args.manner.wait, style).await
+            to_device(client, device, &body, args.options.wait, style).await
         },
         _ => Err(usage()),
     }
 }
 
 fn usage() -> Failure {
-    let usage = "name a device or a query, and the command: `command door-7 reboot`, `command -q site:hq reboot`, \
-                 `command door-7 open seconds=3`";
+    let usage = "name a device or a query, and the command: `command send door-7 reboot`, `command send -q site:hq reboot`, \
+                 `command send door-7 open seconds=3`";
     Failure::Usage(usage.to_owned())
 }
 
@@ -165,14 +218,16 @@ async fn to_device(
     Ok(print(shown))
 }
 
-pub(super) async fn edit(
+pub(in crate::commands) async fn edit(
     client: &Client,
-    args: EditArgs,
+    query: &str,
+    patch: Json,
+    options: RunOptions,
     style: Style,
 ) -> Result<Printed, Failure> {
-    let action = object([("edit", Some(args.patch.read("patch")?))]);
-    let spec = object([targets(&args.query), ("action", Some(action))]);
-    roll_out(client, "edit", spec, args.manner, style).await
+    let action = object([("edit", Some(patch))]);
+    let spec = object([targets(query), ("action", Some(action))]);
+    roll_out(client, "edit", spec, options, style).await
 }
 
 fn targets(query: &str) -> (&'static str, Option<Json>) {
@@ -183,7 +238,7 @@ async fn roll_out(
     client: &Client,
     kind: &str,
     spec: Json,
-    manner: Manner,
+    options: RunOptions,
     style: Style,
 ) -> Result<Printed, Failure> {
     let made_up = || {
@@ -193,7 +248,7 @@ async fn roll_out(
             rand::random::<u16>() >> 4
         )
     };
-    let name = manner.id.clone().unwrap_or_else(made_up);
+    let name = options.id.clone().unwrap_or_else(made_up);
     let path = ["api", "v1", "rollouts", &name];
     let body = object([("spec", Some(spec))]).to_text();
     let trial = [("dry_run", "true".to_owned())];
@@ -201,11 +256,7 @@ async fn roll_out(
         .send(Method::PUT, &path, &trial, Some(body.clone()), None)
         .await?;
     let count = member(&tried, "device_count").as_u64();
-    let devices = match count {
-        Some(1) => "1 device".to_owned(),
-        Some(count) => format!("{count} devices"),
-        None => "an unknown number of devices".to_owned(),
-    };
+    let devices = confirm::devices(count);
     let say = |line: String| {
         print(
             style.value(&json!({ "rollout": name, "devices": count }), |_, _| {
@@ -213,7 +264,7 @@ async fn roll_out(
             }),
         )
     };
-    if manner.dry_run {
+    if options.dry_run {
         return Ok(say(format!("it would reach {devices}")));
     }
     // After an edit its query may match nothing, and the same id again is no mistake.
@@ -221,10 +272,11 @@ async fn roll_out(
         let (shown, why) = (String::new(), "no device matches the query".to_owned());
         return Err(Failure::Unsuccessful { shown, why });
     }
+    confirm(style, &format!("This {kind} affects {devices}."))?;
     client
         .send(Method::PUT, &path, &[], Some(body), None)
         .await?;
-    if manner.wait {
+    if options.wait {
         return super::status(client, &name, true, style).await;
     }
     Ok(say(format!(

@@ -146,7 +146,7 @@ pub(super) fn reasons(executions: &[Value], style: Style) -> String {
     format!(
         "\n{}",
         columns(
-            &["DEVICES", "STATUS", "SUCH AS", "REASON"],
+            &["DEVICES", "STATUS", "EXAMPLE", "REASON"],
             rows.collect(),
             style.is_colored
         )

@@ -1,0 +1,102 @@
+//! Editing a resource as YAML in the user's editor.
+
+use std::{
+    env, fs,
+    io::{self, IsTerminal as _, stdin},
+    path::Path,
+    process::Command,
+};
+
+use umbel_core::{catalog::Kind, json::Json};
+
+use super::{files, member, plan::number, verbs::Write};
+use crate::commands::{
+    Printed,
+    client::{Client, Method},
+    failure::Failure,
+    noted,
+    show::Style,
+    yaml,
+};
+
+pub(super) async fn edit(
+    client: &Client,
+    kind: Kind,
+    name: &str,
+    style: Style,
+) -> Result<Printed, Failure> {
+    if !stdin().is_terminal() {
+        return Err(Failure::Usage(
+            "an editor needs a terminal: add FIELD=VALUE arguments instead".to_owned(),
+        ));
+    }
+    let found = client
+        .document(&["api", "v1", kind.plural(), name], &[])
+        .await?;
+    let fields =
+        ["kind", "name", "spec"].map(|field| (field.into(), member(&found, field).clone()));
+    let original = yaml::document(&Json::Object(fields.into_iter().collect()));
+    let failed =
+        |error: io::Error| Failure::Incomplete(format!("cannot edit {kind} {name}: {error}"));
+    let mut file = tempfile::Builder::new()
+        .prefix("umbel-")
+        .suffix(".yaml")
+        .tempfile()
+        .map_err(failed)?;
+    if !run_editor(file.path(), &original).map_err(failed)? {
+        return Ok(noted(format!("{kind} {name} unchanged\n")));
+    }
+    let saved = async {
+        let spec = match files::read(&[file.path().to_owned()])?.as_slice() {
+            [one] if one.document.kind == kind && one.document.name.as_str() == name => {
+                one.document.spec.clone()
+            },
+            _ => {
+                return Err(Failure::Usage(format!(
+                    "the file must contain only {kind} {name}"
+                )));
+            },
+        };
+        // A built-in resource has revision 0, and is not stored yet.
+        let revision = Some(number(member(&found, "revision"))).filter(|revision| *revision > 0);
+        Write {
+            method: Method::PUT,
+            kind,
+            name,
+            spec,
+            revision,
+        }
+        .send(client, style)
+        .await
+    };
+    let saved = Box::pin(saved).await;
+    file.disable_cleanup(saved.is_err());
+    saved.map_err(|failure| Failure::Partly {
+        shown: String::new(),
+        status: failure.status(),
+        refused: format!("{failure}\nYour edit is saved in {}", file.path().display()),
+    })
+}
+
+/// Returns whether the user changed the text.
+fn run_editor(file: &Path, text: &str) -> io::Result<bool> {
+    fs::write(file, text)?;
+    let mut editors = ["VISUAL", "EDITOR"].into_iter().filter_map(env::var_os);
+    let mut script = editors
+        .find(|editor| !editor.is_empty())
+        .unwrap_or_else(|| "vi".into());
+    // The variable can contain options, such as `code --wait`.
+    script.push(" \"$1\"");
+    let status = Command::new("sh")
+        .arg("-c")
+        .arg(script)
+        .arg("sh")
+        .arg(file)
+        .status()?;
+    if !status.success() {
+        return Err(io::Error::other(format!(
+            "the editor failed ({status}); check $VISUAL and $EDITOR"
+        )));
+    }
+    Ok(fs::read(file)? != text.as_bytes())
+}

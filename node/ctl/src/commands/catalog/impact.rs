@@ -1,0 +1,140 @@
+//! Confirmation of catalog changes that reach many devices.
+
+use serde_json::{Value, json};
+use umbel_core::catalog::Kind;
+
+use crate::commands::{
+    client::{Client, Method},
+    confirm,
+    failure::Failure,
+    show::{Style, items},
+};
+
+/// The kinds whose changes can need a confirmation.
+pub(super) const KINDS: [Kind; 3] = [Kind::Configuration, Kind::Rollout, Kind::Policy];
+/// Each described change costs a count of the fleet.
+const DESCRIBED_MAX: usize = 20;
+
+/// The specs of a resource before and after a change. `None` means that it does not exist.
+pub(super) struct Change<'a> {
+    pub(super) kind: Kind,
+    pub(super) name: &'a str,
+    pub(super) before: Option<Value>,
+    pub(super) after: Option<Value>,
+}
+
+impl Change<'_> {
+    fn reaches_devices(&self) -> bool {
+        let starts = self
+            .after
+            .as_ref()
+            .is_some_and(|spec| spec["draft"] != true);
+        // A new policy governs no client yet, unless it overrides a built-in one.
+        let is_in_use = self.before.is_some() || ["device", "app"].contains(&self.name);
+        let is_bulk = self.kind == Kind::Configuration
+            || (self.kind == Kind::Rollout && starts)
+            || (self.kind == Kind::Policy && is_in_use);
+        is_bulk && self.before != self.after
+    }
+
+    async fn reach(&self, client: &Client) -> String {
+        if self.kind == Kind::Policy {
+            return "every client that uses it".to_owned();
+        }
+        if let (Kind::Rollout, Some(spec)) = (self.kind, &self.after) {
+            return confirm::devices(rollout_targets(client, self.name, spec).await);
+        }
+        let mut scopes: Vec<_> = self
+            .before
+            .iter()
+            .chain(&self.after)
+            .map(configuration_scope)
+            .collect();
+        scopes.dedup();
+        let mut sum = Some(0);
+        for scope in scopes {
+            sum = sum
+                .zip(count(client, &scope).await)
+                .map(|(sum, more)| sum + more);
+        }
+        // A more specific configuration can take precedence on some of them.
+        format!(
+            "{}{}",
+            if sum.is_some() { "up to " } else { "" },
+            confirm::devices(sum)
+        )
+    }
+}
+
+/// Asks once for all changes.
+pub(super) async fn confirm(
+    client: &Client,
+    mut changes: Vec<Change<'_>>,
+    style: Style,
+) -> Result<(), Failure> {
+    changes.retain(Change::reaches_devices);
+    if !style.confirms || changes.is_empty() {
+        return Ok(());
+    }
+    let mut lines = Vec::new();
+    for change in changes.iter().take(DESCRIBED_MAX) {
+        let reach = Box::pin(change.reach(client)).await;
+        lines.push(format!(
+            "The change of {} {} affects {reach}.",
+            change.kind, change.name
+        ));
+    }
+    if changes.len() > DESCRIBED_MAX {
+        lines.push(format!(
+            "{} more changes also affect devices.",
+            changes.len() - DESCRIBED_MAX
+        ));
+    }
+    confirm::confirm(style, &lines.join("\n"))
+}
+
+fn configuration_scope(spec: &Value) -> Vec<(&'static str, String)> {
+    let filters = ["type", "site"].into_iter().filter_map(|field| {
+        Some((
+            field,
+            spec[field]
+                .as_str()
+                .filter(|value| *value != "*")?
+                .to_owned(),
+        ))
+    });
+    filters.chain([("q", "*".to_owned())]).collect()
+}
+
+/// The number of devices that a rollout selects now, if it is known.
+pub(in crate::commands) async fn rollout_targets(
+    client: &Client,
+    name: &str,
+    spec: &Value,
+) -> Option<u64> {
+    let (path, dry_run) = (
+        ["api", "v1", "rollouts", name],
+        [("dry_run", "true".to_owned())],
+    );
+    let body = json!({ "spec": spec }).to_string();
+    if let Ok(tried) = client
+        .send(Method::PUT, &path, &dry_run, Some(body), None)
+        .await
+    {
+        return tried.get("device_count")?.as_u64();
+    }
+    // The dry run fails if the same `apply` creates the rollout's configuration.
+    let targets = spec["targets"]
+        .as_object()
+        .filter(|targets| targets.len() == 1)?;
+    count(client, &[("q", targets.get("query")?.as_str()?.to_owned())]).await
+}
+
+async fn count(client: &Client, filter: &[(&'static str, String)]) -> Option<u64> {
+    let counted = client
+        .get(&["api", "v1", "devices", "count"], filter)
+        .await
+        .ok()?;
+    let is_complete = items(&counted, "missing_shards").next().is_none();
+    counted.get("count")?.as_u64().filter(|_| is_complete)
+}

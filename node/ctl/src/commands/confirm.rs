@@ -1,0 +1,34 @@
+//! Confirmation of bulk actions. Only a terminal is asked, so scripts run unattended.
+
+use std::io::{Write as _, stderr, stdin};
+
+use super::{failure::Failure, show::Style};
+use crate::terminal::plain_lines;
+
+/// States what is about to happen, and fails unless the user agrees.
+pub(super) fn confirm(style: Style, effect: &str) -> Result<(), Failure> {
+    if !style.confirms {
+        return Ok(());
+    }
+    drop(write!(
+        stderr(),
+        "{}\nContinue? [y/N] ",
+        plain_lines(effect)
+    ));
+    let mut answer = String::new();
+    let is_read = stdin().read_line(&mut answer).is_ok();
+    if is_read && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+        Ok(())
+    } else {
+        Err(Failure::Canceled)
+    }
+}
+
+/// A count with its noun.
+pub(super) fn devices(count: Option<u64>) -> String {
+    match count {
+        Some(1) => "1 device".to_owned(),
+        Some(count) => format!("{count} devices"),
+        None => "an unknown number of devices".to_owned(),
+    }
+}

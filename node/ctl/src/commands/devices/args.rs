@@ -1,0 +1,169 @@
+//! Arguments of `umbel ctl device`.
+
+use clap::{Args, Subcommand};
+
+use crate::commands::{
+    args::{ShadowText, assignment, limit},
+    credentials::CredentialArgs,
+    rollouts::RunOptions,
+};
+
+/// A verb, or a device ID alone.
+#[derive(Clone, Debug, Args)]
+#[command(
+    arg_required_else_help = true,
+    disable_help_subcommand = true,
+    override_usage = "umbel ctl device [OPTIONS] <COMMAND>\n       umbel ctl device [OPTIONS] <ID>"
+)]
+pub struct DeviceArgs {
+    /// Short for `device get ID`. A device that has the name of a verb needs the long form: `device get list`.
+    pub id: Option<String>,
+    #[command(subcommand)]
+    pub command: Option<DeviceCommand>,
+}
+
+/// Subcommands of `umbel ctl device`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum DeviceCommand {
+    /// List, search or count devices.
+    List(DeviceFilter),
+    /// Show one device.
+    Get {
+        /// Device ID.
+        id: String,
+    },
+    /// Create a device with its key and certificate. Fails if the device exists.
+    Create(CreateArgs),
+    /// Change one device, or all that match a query. An edit by query runs as a rollout that you can roll back.
+    Edit(EditArgs),
+    /// Delete devices by ID or by query. Their certificates stay valid: to reject a device, use `certificate revoke`.
+    Delete(DeleteArgs),
+}
+
+/// Device filter.
+#[derive(Clone, Debug, Default, Args)]
+pub struct DeviceFilter {
+    /// Filter by query, such as `state:offline AND site:hq AND NOT tags.floor:3`.
+    #[arg(value_name = "QUERY", conflicts_with = "query")]
+    pub wanted: Option<String>,
+    /// Same as the QUERY argument.
+    #[arg(short, long, value_name = "QUERY")]
+    pub query: Option<String>,
+    /// Search for text in the ID, type, site, tags and other fields. Each word must occur, in any case.
+    #[arg(short, long, value_name = "TEXT")]
+    pub search: Option<String>,
+    /// Sort by `id`, `since`, `last_seen`, `site`, `type` or `state`. `-FIELD` sorts in descending order.
+    #[arg(long, value_name = "FIELD", allow_hyphen_values = true, conflicts_with_all = ["count", "by"])]
+    pub sort: Option<String>,
+    /// Print only the number of devices.
+    #[arg(long)]
+    pub count: bool,
+    /// Count devices by the values of a field, such as site, type, state or tags.NAME.
+    #[arg(long, value_name = "FIELD", conflicts_with = "count")]
+    pub by: Option<String>,
+    /// Filter by state: never, online, stale or offline. Can be repeated.
+    #[arg(long)]
+    pub state: Vec<String>,
+    /// Filter by device type.
+    #[arg(long = "type", value_name = "TYPE")]
+    pub kind: Option<String>,
+    /// Filter by site.
+    #[arg(long)]
+    pub site: Option<String>,
+    /// Filter by region.
+    #[arg(long)]
+    pub region: Option<String>,
+    /// Filter by tag. Can be repeated.
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub tag: Vec<String>,
+    /// Maximum number of devices to list, or of values to count.
+    #[arg(long, default_value_t = 100, value_parser = limit)]
+    pub limit: usize,
+    /// List all results.
+    #[arg(long)]
+    pub all: bool,
+}
+
+/// The writable fields of a device.
+#[derive(Clone, Debug, Args)]
+pub struct Fields {
+    /// Device type.
+    #[arg(long = "type", value_name = "TYPE")]
+    pub kind: Option<String>,
+    /// Site name.
+    #[arg(long)]
+    pub site: Option<String>,
+    /// Zone within the site.
+    #[arg(long)]
+    pub zone: Option<String>,
+    /// Region name.
+    #[arg(long)]
+    pub region: Option<String>,
+    /// Static group. Can be repeated. Replaces the device's groups.
+    #[arg(long)]
+    pub group: Vec<String>,
+    /// Set a tag. Can be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = assignment)]
+    pub tag: Vec<(String, String)>,
+    /// Set an attribute. Can be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = assignment)]
+    pub attribute: Vec<(String, String)>,
+    /// Start or end maintenance.
+    #[arg(long, value_name = "BOOL")]
+    pub maintenance: Option<bool>,
+}
+
+/// Arguments of `umbel ctl device create`.
+#[derive(Clone, Debug, Args)]
+pub struct CreateArgs {
+    /// Device ID. The device uses it as its MQTT client ID.
+    pub id: String,
+    #[command(flatten)]
+    pub fields: Fields,
+    #[command(flatten)]
+    pub credentials: CredentialArgs,
+    /// Create only the registry record.
+    #[arg(long, conflicts_with_all = ["out", "key_type", "ca_dir"])]
+    pub no_certificate: bool,
+}
+
+/// Arguments of `umbel ctl device edit`.
+#[derive(Clone, Debug, Args)]
+pub struct EditArgs {
+    /// Device ID.
+    #[arg(required_unless_present = "query", conflicts_with_all = ["query", "id", "dry_run", "wait"])]
+    pub device: Option<String>,
+    /// Edit all devices that match this query.
+    #[arg(short, long)]
+    pub query: Option<String>,
+    #[command(flatten)]
+    pub fields: Fields,
+    /// Remove a field, such as `site` or `tags.floor`. Can be repeated.
+    #[arg(long, value_name = "FIELD")]
+    pub unset: Vec<String>,
+    /// JSON merge patch, instead of the field options: an object, @FILE, or - for standard input.
+    #[arg(long, value_name = "JSON", conflicts_with_all = ["Fields", "unset"])]
+    pub patch: Option<ShadowText>,
+    #[command(flatten)]
+    pub bulk: RunOptions,
+}
+
+/// Arguments of `umbel ctl device delete`.
+#[derive(Clone, Debug, Default, Args)]
+pub struct DeleteArgs {
+    /// Device IDs.
+    #[arg(value_name = "ID", required_unless_present = "query", conflicts_with_all = ["query", "dry_run"])]
+    pub ids: Vec<String>,
+    /// Delete all devices that match this query, at most 100,000.
+    #[arg(short, long)]
+    pub query: Option<String>,
+    /// Only count the devices that match the query.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Also delete the shadows. Works even if the device is already deleted.
+    #[arg(long)]
+    pub shadows: bool,
+    /// Also delete the retained messages.
+    #[arg(long)]
+    pub retained: bool,
+}

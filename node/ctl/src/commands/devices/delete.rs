@@ -1,0 +1,143 @@
+//! `umbel ctl device delete`.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures_util::future::join_all;
+use serde_json::json;
+
+use super::{DEVICES, args::DeleteArgs, path};
+use crate::{
+    commands::{
+        Printed,
+        client::{Client, Method},
+        confirm::{self, confirm},
+        failure::Failure,
+        list, missing, noted, print,
+        show::{Style, text},
+    },
+    progress::Progress,
+};
+
+const DEVICES_MAX: usize = 100_000;
+const CONCURRENCY: usize = 16;
+/// Retries of one deletion that the API's rate limit rejects.
+const RETRIES_MAX: u32 = 60;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(
+    client: &Client,
+    args: &DeleteArgs,
+    style: Style,
+) -> Result<Printed, Failure> {
+    if let [id] = args.ids.as_slice() {
+        delete(client, id, args, 0).await?;
+        return Ok(noted(format!("{id} is deleted\n")));
+    }
+    let ids = Vec::from_iter(select(client, args).await?);
+    let devices = confirm::devices(Some(ids.len() as u64));
+    let result = |verb: &str| {
+        print(style.value(&json!({ "devices": ids.len() }), |_, _| {
+            format!("{verb} {devices}\n")
+        }))
+    };
+    if args.dry_run {
+        return Ok(result("would delete"));
+    }
+    if ids.is_empty() {
+        return Err(Failure::Unsuccessful {
+            shown: String::new(),
+            why: "no device matches the query".to_owned(),
+        });
+    }
+    confirm(
+        style,
+        &format!("This deletes {devices}. It cannot be undone."),
+    )?;
+    let (mut progress, mut deleted) = (Progress::start(), 0);
+    let (mut status, mut errors) = (404, Vec::new());
+    for batch in ids.chunks(CONCURRENCY) {
+        let results = join_all(batch.iter().map(|id| delete(client, id, args, RETRIES_MAX))).await;
+        for (id, result) in batch.iter().zip(results) {
+            let Err(failure) = result else {
+                deleted += 1;
+                continue;
+            };
+            errors.push(format!("{id}: {failure}"));
+            if failure.status() != 404 {
+                status = failure.status();
+            }
+        }
+        // Any failure but a missing device would probably repeat for all the others.
+        if status != 404 {
+            break;
+        }
+        progress.update(format_args!("deleted {deleted} of {devices}"));
+    }
+    if errors.is_empty() {
+        return Ok(result("deleted"));
+    }
+    let refused = format!("deleted only {deleted} of {devices}\n{}", errors.join("\n"));
+    Err(Failure::Partly {
+        shown: String::new(),
+        status,
+        refused,
+    })
+}
+
+/// Resolves a query once, so that only the devices that the user confirmed are deleted.
+async fn select(client: &Client, args: &DeleteArgs) -> Result<BTreeSet<String>, Failure> {
+    let Some(query) = &args.query else {
+        return Ok(args.ids.iter().cloned().collect());
+    };
+    // An unset shell variable must not select the fleet.
+    if query.trim().is_empty() {
+        return Err(Failure::Usage(
+            "the query is empty: to delete all devices, use -q '*'".to_owned(),
+        ));
+    }
+    let found = list(
+        client,
+        &DEVICES,
+        vec![("q", query.clone())],
+        DEVICES_MAX + 1,
+    )
+    .await?;
+    if found.items.len() > DEVICES_MAX {
+        return Err(Failure::Usage(format!(
+            "more than {DEVICES_MAX} devices match: use a narrower query"
+        )));
+    }
+    if !found.missing.is_empty() {
+        return Err(Failure::Incomplete(format!(
+            "nothing was deleted: {}",
+            missing(&found.missing).trim_end()
+        )));
+    }
+    Ok(found
+        .items
+        .iter()
+        .map(|device| text(&device["id"]))
+        .collect())
+}
+
+async fn delete(
+    client: &Client,
+    id: &str,
+    args: &DeleteArgs,
+    mut retries: u32,
+) -> Result<(), Failure> {
+    let mut query = vec![("shadows", args.shadows.to_string())];
+    // Release 0.2 rejects this parameter.
+    query.extend(args.retained.then(|| ("retained", "true".to_owned())));
+    loop {
+        let reply = client
+            .ask(Method::DELETE, &path(id), &query, None, None)
+            .await?;
+        match reply.status {
+            200..300 => return Ok(()),
+            429 if retries > 0 => retries -= 1,
+            status => return Err(Failure::of_answer(status, &reply.body)),
+        }
+        tokio::time::sleep(reply.retry_after.unwrap_or(RETRY_PAUSE)).await;
+    }
+}

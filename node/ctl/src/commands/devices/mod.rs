@@ -1,0 +1,170 @@
+//! `umbel ctl device`: the registry.
+
+pub(super) mod args;
+mod delete;
+
+use serde_json::json;
+use umbel_core::json::{Json, Members};
+
+use self::args::{CreateArgs, DeviceArgs, DeviceCommand, DeviceFilter, EditArgs, Fields};
+use super::{
+    Printed,
+    catalog::fields::set,
+    client::{Client, Method},
+    counts,
+    credentials::Request,
+    failure::Failure,
+    list, print, rollouts,
+    show::{self, Style},
+    wanted,
+};
+
+const DEVICES: [&str; 3] = ["api", "v1", "devices"];
+
+const fn path(id: &str) -> [&str; 4] {
+    ["api", "v1", "devices", id]
+}
+
+pub(super) async fn run(
+    client: &Client,
+    args: DeviceArgs,
+    style: Style,
+) -> Result<Printed, Failure> {
+    let command = match (args.id, args.command) {
+        (None, Some(command)) => command,
+        (Some(id), None) => DeviceCommand::Get { id },
+        _ => {
+            return Err(Failure::Usage(
+                "write a verb and then the ID, such as `device get door-7`".to_owned(),
+            ));
+        },
+    };
+    match command {
+        DeviceCommand::List(filter) => list_devices(client, &filter, style).await,
+        DeviceCommand::Get { id } => Ok(print(
+            style.value(&client.get(&path(&id), &[]).await?, show::device),
+        )),
+        DeviceCommand::Create(args) => create(client, args, style).await,
+        DeviceCommand::Edit(args) => edit(client, args, style).await,
+        DeviceCommand::Delete(args) => delete::run(client, &args, style).await,
+    }
+}
+
+async fn list_devices(
+    client: &Client,
+    filter: &DeviceFilter,
+    style: Style,
+) -> Result<Printed, Failure> {
+    let mut query = Vec::new();
+    query.extend(filter.state.iter().map(|state| ("state", state.clone())));
+    query.extend(filter.tag.iter().map(|tag| ("tag", tag.clone())));
+    let texts = [
+        ("q", &filter.query),
+        ("q", &filter.wanted),
+        ("search", &filter.search),
+        ("sort", &filter.sort),
+        ("type", &filter.kind),
+        ("site", &filter.site),
+        ("region", &filter.region),
+    ];
+    for (name, text) in texts {
+        query.extend(text.iter().map(|text| (name, text.clone())));
+    }
+    if filter.count || filter.by.is_some() {
+        return counts::run(client, filter, query, style).await;
+    }
+    let limit = wanted(filter.limit, filter.all);
+    let page = list(client, &DEVICES, query, limit).await?;
+    Ok(page.print(style, show::devices))
+}
+
+async fn create(client: &Client, args: CreateArgs, style: Style) -> Result<Printed, Failure> {
+    let id = &args.id;
+    let request = (!args.no_certificate)
+        .then(|| Request::prepare(id, args.credentials))
+        .transpose()?;
+    let record = Json::Object(args.fields.into_record()).to_text();
+    let issue = format!("umbel ctl certificate create {id}");
+    let reply = client.put_new(&path(id), record).await?;
+    match reply.status {
+        200..300 => {},
+        412 => {
+            let detail = format!(
+                "device {id} already exists: use `umbel ctl device edit {id}` or `{issue}`"
+            );
+            return Err(Failure::Refused {
+                status: 412,
+                detail,
+            });
+        },
+        status => return Err(Failure::of_answer(status, &reply.body)),
+    }
+    let Some(request) = request else {
+        return Ok(print(style.value(&json!({ "id": id }), |_, _| {
+            format!("device {id} created\n")
+        })));
+    };
+    request.issue(client, style).await.map_err(|failure| {
+        Failure::Incomplete(format!(
+            "device {id} was created without a certificate: {failure}\nRetry with `{issue}`"
+        ))
+    })
+}
+
+async fn edit(client: &Client, args: EditArgs, style: Style) -> Result<Printed, Failure> {
+    let mut patch = args.fields.into_record();
+    for field in &args.unset {
+        // The name of a tag can contain dots.
+        set(
+            &mut patch,
+            &field.splitn(2, '.').collect::<Vec<_>>(),
+            Json::Null,
+        );
+    }
+    let patch = match args.patch {
+        Some(text) => text.read("patch")?,
+        None if patch.is_empty() => {
+            return Err(Failure::Usage(
+                "nothing to change: add an option such as --site hq or --tag floor=3".to_owned(),
+            ));
+        },
+        None => Json::Object(patch),
+    };
+    if let Some(query) = &args.query {
+        return Box::pin(rollouts::edit(client, query, patch, args.bulk, style)).await;
+    }
+    let id = args.device.unwrap_or_default();
+    let device = client
+        .send(Method::PATCH, &path(&id), &[], Some(patch.to_text()), None)
+        .await?;
+    Ok(print(style.value(&device, show::device)))
+}
+
+impl Fields {
+    fn into_record(self) -> Members {
+        let mut record = Members::default();
+        let text = |text: String| Json::Text(text.into());
+        let groups = Some(self.group).filter(|groups| !groups.is_empty());
+        for (path, value) in [
+            (&["type"][..], self.kind.map(text)),
+            (&["site"], self.site.map(text)),
+            (&["region"], self.region.map(text)),
+            (&["location", "zone"], self.zone.map(text)),
+            (&["maintenance"], self.maintenance.map(Json::Bool)),
+            (
+                &["groups"],
+                groups.map(|groups| Json::Array(groups.into_iter().map(text).collect())),
+            ),
+        ] {
+            if let Some(value) = value {
+                set(&mut record, path, value);
+            }
+        }
+        for (map, entries) in [("tags", self.tag), ("attributes", self.attribute)] {
+            for (name, value) in entries {
+                set(&mut record, &[map, &name], text(value));
+            }
+        }
+        record
+    }
+}

@@ -1,0 +1,82 @@
+//! `umbel ctl client`: MQTT clients and their sessions.
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::{
+    Printed,
+    client::{Client, Method},
+    failure::Failure,
+    noted,
+    page::Page,
+    print,
+    show::{self, Style},
+};
+
+/// Subcommands of `umbel ctl client`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum ClientCommand {
+    /// List MQTT clients.
+    List(Page),
+    /// Show a client with its subscriptions.
+    Get {
+        /// Client ID.
+        id: String,
+    },
+    /// Disconnect a client.
+    Disconnect(DisconnectArgs),
+}
+
+/// Arguments of `umbel ctl client disconnect`.
+#[derive(Clone, Debug, Args)]
+pub struct DisconnectArgs {
+    /// Client ID.
+    id: String,
+    /// Also delete the client's session.
+    #[arg(long)]
+    clean_session: bool,
+    /// Do not publish the client's will message.
+    #[arg(long)]
+    prevent_will: bool,
+}
+
+pub(super) async fn run(
+    client: &Client,
+    command: ClientCommand,
+    style: Style,
+) -> Result<Printed, Failure> {
+    match command {
+        ClientCommand::List(page) => {
+            let listed = page
+                .list(client, &["api", "v1", "clients"], Vec::new())
+                .await?;
+            Ok(listed.print(style, show::clients))
+        },
+        ClientCommand::Get { id } => {
+            let found = client.get(&["api", "v1", "clients", &id], &[]).await?;
+            let filters = client
+                .get(&["api", "v1", "clients", &id, "subscriptions"], &[])
+                .await?;
+            let both = json!({ "client": found, "subscriptions": filters.get("items") });
+            Ok(print(style.value(&both, |_, style| {
+                let filters = show::members(
+                    &filters,
+                    &[("SUBSCRIPTION", "filter"), ("QOS", "qos")],
+                    style,
+                );
+                show::clients(&json!({ "items": [found] }), style) + "\n" + &filters
+            })))
+        },
+        ClientCommand::Disconnect(args) => {
+            let query = [
+                ("clean_session", args.clean_session.to_string()),
+                ("prevent_will", args.prevent_will.to_string()),
+            ];
+            let path = ["api", "v1", "clients", &args.id];
+            client
+                .send(Method::DELETE, &path, &query, None, None)
+                .await?;
+            Ok(noted(format!("disconnected {}\n", args.id)))
+        },
+    }
+}

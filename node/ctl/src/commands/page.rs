@@ -1,0 +1,92 @@
+//! The length and order of a list. The server sorts only devices, so other lists are read completely and sorted here.
+
+use std::{cmp::Ordering, collections::BTreeSet};
+
+use clap::Args;
+use serde_json::Value;
+
+use super::{Listed, args, client::Client, failure::Failure, list, wanted};
+
+/// The longest list that is sorted in memory.
+const SORTED_MAX: usize = 100_000;
+
+/// Pagination and sort options.
+#[derive(Clone, Debug, Args)]
+pub struct Page {
+    /// Maximum number of entries to list.
+    #[arg(long, default_value_t = 100, value_parser = args::limit)]
+    pub(super) limit: usize,
+    /// List all results.
+    #[arg(long)]
+    pub(super) all: bool,
+    /// Sort by a field of the JSON output. Join nested names with dots. `-FIELD` sorts in descending order.
+    #[arg(long, value_name = "FIELD", allow_hyphen_values = true)]
+    pub(super) sort: Option<String>,
+}
+
+impl Page {
+    pub(super) async fn list(
+        &self,
+        client: &Client,
+        path: &[&str],
+        filter: Vec<(&'static str, String)>,
+    ) -> Result<Listed, Failure> {
+        self.arrange(list(client, path, filter, self.entries_to_read()).await?)
+    }
+
+    pub(super) const fn entries_to_read(&self) -> usize {
+        if self.sort.is_some() {
+            SORTED_MAX
+        } else {
+            wanted(self.limit, self.all)
+        }
+    }
+
+    /// Sorts the entries, and then applies the limit.
+    pub(super) fn arrange(&self, mut listed: Listed) -> Result<Listed, Failure> {
+        let Some(order) = &self.sort else {
+            return Ok(listed);
+        };
+        if listed.is_more {
+            return Err(Failure::Usage(format!(
+                "cannot sort more than {SORTED_MAX} entries: add a filter, or omit --sort"
+            )));
+        }
+        sort(&mut listed.items, order)?;
+        let limit = wanted(self.limit, self.all);
+        listed.is_more = listed.items.len() > limit;
+        listed.items.truncate(limit);
+        Ok(listed)
+    }
+}
+
+/// Entries without the field come last in both directions.
+fn sort(items: &mut [Value], order: &str) -> Result<(), Failure> {
+    let field = order.strip_prefix('-').unwrap_or(order);
+    let pointer = format!("/{}", field.replace('.', "/"));
+    if !items.is_empty() && items.iter().all(|item| item.pointer(&pointer).is_none()) {
+        let fields = items.iter().filter_map(Value::as_object).flatten();
+        let fields: BTreeSet<_> = fields.map(|(name, _)| name.as_str()).collect();
+        let fields = Vec::from_iter(fields).join(", ");
+        return Err(Failure::Usage(format!(
+            "--sort: no entry has the field `{field}`; use one of {fields}"
+        )));
+    }
+    items.sort_by(|left, right| {
+        let [left, right] =
+            [left, right].map(|item| item.pointer(&pointer).unwrap_or(&Value::Null));
+        let by_value = if order.starts_with('-') {
+            compare(right, left)
+        } else {
+            compare(left, right)
+        };
+        left.is_null().cmp(&right.is_null()).then(by_value)
+    });
+    Ok(())
+}
+
+fn compare(left: &Value, right: &Value) -> Ordering {
+    let [left, right] =
+        [left, right].map(|value| (value.as_f64(), value.as_str(), value.as_bool()));
+    left.partial_cmp(&right).unwrap_or(Ordering::Equal)
+}

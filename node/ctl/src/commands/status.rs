@@ -1,0 +1,129 @@
+//! `umbel ctl status`: the readiness of one node, and the health of its cluster.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::{
+    Printed,
+    client::{Client, Method, Reply},
+    failure::Failure,
+    print,
+    show::{Style, cell, items, text},
+    table::{Cell, Color, columns},
+};
+
+/// Container health checks run this command, so a slow cluster must not hold it up for long.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The exit code depends on this node alone: a health check must not restart it because another node is down.
+pub(super) async fn run(client: &Client, style: Style) -> Result<Printed, Failure> {
+    let query = [("verbose", "true".to_owned())];
+    let Reply {
+        status, mut body, ..
+    } = client
+        .ask(Method::GET, &["readyz"], &query, None, None)
+        .await?;
+    let Some(report) = body
+        .as_object_mut()
+        .filter(|report| report.contains_key("checks"))
+    else {
+        return Err(Failure::of_answer(status, &body));
+    };
+    let cluster = tokio::join!(
+        Box::pin(check(client, "nodes", nodes)),
+        Box::pin(check(client, "shards", shards))
+    );
+    report.insert("cluster_checks".to_owned(), json!(cluster));
+    let shown = style.value(&body, table);
+    if status == 200 {
+        Ok(print(shown))
+    } else {
+        Err(Failure::NotReady { shown })
+    }
+}
+
+async fn check(client: &Client, list: &str, assess: fn(&Value) -> (&'static str, String)) -> Value {
+    let path = ["api", "v1", "cluster", list];
+    let (state, detail) = match timeout(CLUSTER_TIMEOUT, client.get(&path, &[])).await {
+        Ok(Ok(body)) => assess(&body),
+        Ok(Err(failure)) => ("unknown", failure.to_string()),
+        Err(_elapsed) => ("unknown", format!("no response within {CLUSTER_TIMEOUT:?}")),
+    };
+    json!({ "name": list, "state": state, "detail": detail })
+}
+
+fn nodes(body: &Value) -> (&'static str, String) {
+    let problems = items(body, "items").filter(|node| node["state"] != "up");
+    let problems: Vec<_> = problems
+        .map(|node| format!("node {} is {}", node["id"], text(&node["state"])))
+        .collect();
+    let all = items(body, "items").count();
+    let up = format!("{} of {all} up", all - problems.len());
+    if problems.is_empty() {
+        return ("ok", up);
+    }
+    (
+        "degraded",
+        format!("{up}; {}; see `umbel ctl node list`", problems.join(", ")),
+    )
+}
+
+fn shards(body: &Value) -> (&'static str, String) {
+    let mut counts = BTreeMap::<String, usize>::new();
+    for shard in items(body, "items") {
+        *counts.entry(text(&shard["state"])).or_default() += 1;
+    }
+    let detail: Vec<_> = counts
+        .iter()
+        .map(|(state, count)| format!("{count} {state}"))
+        .collect();
+    let detail = detail.join(", ");
+    let state = if counts.contains_key("no-quorum") || counts.contains_key("no-owner") {
+        "unavailable"
+    } else if counts.contains_key("degraded") {
+        "degraded"
+    } else {
+        return ("ok", detail);
+    };
+    (
+        state,
+        format!("{detail}; see `umbel ctl shard list --trouble`"),
+    )
+}
+
+fn table(body: &Value, style: Style) -> String {
+    let ok = || Cell::new("ok").colored(Color::Good);
+    let node = items(body, "checks").map(|check| {
+        let state = if check["ok"] == true {
+            ok()
+        } else {
+            Cell::new("FAILS").colored(Color::Bad)
+        };
+        vec![cell(check, "name"), state, cell(check, "detail")]
+    });
+    let cluster = items(body, "cluster_checks").map(|check| {
+        let state = match text(&check["state"]).as_str() {
+            "ok" => ok(),
+            "unavailable" => Cell::new("UNAVAILABLE").colored(Color::Bad),
+            other => Cell::new(&other.to_uppercase()).colored(Color::Warning),
+        };
+        vec![cell(check, "name"), state, cell(check, "detail")]
+    });
+    let mut shown = columns(
+        &["CHECK", "STATE", "DETAIL"],
+        node.collect(),
+        style.is_colored,
+    );
+    for warning in items(body, "warnings").filter_map(Value::as_str) {
+        shown.extend(["warning: ", warning, "\n"]);
+    }
+    shown
+        + "\n"
+        + &columns(
+            &["CLUSTER", "STATE", "DETAIL"],
+            cluster.collect(),
+            style.is_colored,
+        )
+}

@@ -1,0 +1,181 @@
+//! Help texts beyond what clap derives: topics, examples and other spellings. Also shell completion.
+
+use std::fmt::Write as _;
+
+use clap::Command;
+pub use clap_complete::Shell;
+use umbel_core::catalog::Kind;
+
+/// One command line per line. A command's help shows the lines that begin with its name.
+const EXAMPLES: &str = include_str!("examples.txt");
+const EXAMPLES_MAX: usize = 4;
+
+/// The commands of `umbel ctl`, by topic.
+const TOPICS: [(&str, &str); 9] = [
+    ("Devices", "device shadow client trace site group"),
+    ("Fleet changes", "command configuration rollout"),
+    ("Data", "stream sink event profile controller enrollment"),
+    ("History", "history timeline presence outages heartbeats"),
+    ("Alerts", "alert alert-rule channel"),
+    ("Security", "certificate policy provisioning audit"),
+    ("Catalog", "resource apply diff"),
+    ("Cluster", "status node shard cluster site-link"),
+    ("Login", "login logout context"),
+];
+
+/// Hidden commands of `umbel ctl`, each with the command that replaces it.
+const REPLACED: [(&str, &str); 20] = [
+    ("certificates", "certificate list"),
+    ("clients", "client list"),
+    ("commands", "command list"),
+    ("config", "configuration status"),
+    ("delete", "device delete"),
+    ("devices", "device list"),
+    ("drain", "node drain"),
+    ("edit", "device edit"),
+    ("get", "resource list"),
+    ("kick", "client disconnect"),
+    ("nodes", "node list"),
+    ("remove", "node remove"),
+    ("replace-after", "cluster replace-after"),
+    ("rollouts", "rollout list"),
+    ("rotate-gossip-key", "cluster rotate-gossip-key"),
+    ("shards", "shard list"),
+    ("token", "cluster join-token"),
+    ("transfer", "shard transfer"),
+    ("undrain", "node undrain"),
+    ("zones", "site zones"),
+];
+
+const CTL: &str = "umbel ctl";
+
+/// Completes the help of `umbel` and all its subcommands. Parsing is not affected.
+pub fn document(umbel: Command) -> Command {
+    document_at(umbel, "umbel")
+}
+
+/// The completion script for a shell.
+pub fn completion(shell: Shell, mut umbel: Command) -> String {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut umbel, "umbel", &mut script);
+    String::from_utf8_lossy(&script).into_owned()
+}
+
+fn document_at(command: Command, path: &str) -> Command {
+    let kind = Kind::parse(command.get_name());
+    let command = command.after_help(examples(path)).mut_subcommands(|child| {
+        let name = child.get_name();
+        if let Some(new) = replacement(name).filter(|_| path == CTL) {
+            let examples = examples(&format!("{CTL} {new}"));
+            let child = child.mut_subcommands(|verb| verb.after_help(&examples));
+            child.hide(true).after_help(examples)
+        } else {
+            let path = format!("{path} {name}");
+            document_at(name_the_kind(child, kind), &path)
+        }
+    });
+    if command.has_subcommands() {
+        list_subcommands(command, path)
+    } else {
+        command
+    }
+}
+
+fn replacement(name: &str) -> Option<&'static str> {
+    REPLACED
+        .iter()
+        .find(|(old, _)| *old == name)
+        .map(|(_, new)| *new)
+}
+
+/// All kinds share their verbs, so "List resources" becomes "List sites" here.
+fn name_the_kind(verb: Command, kind: Option<Kind>) -> Command {
+    let Some(kind) = kind else { return verb };
+    let [one, many] = [kind.singular(), kind.plural()].map(|noun| noun.replace('-', " "));
+    let about = about(&verb)
+        .replace("resources", &many)
+        .replace("resource", &one);
+    verb.about(about)
+}
+
+fn about(command: &Command) -> String {
+    command
+        .get_about()
+        .map(ToString::to_string)
+        .unwrap_or_default()
+}
+
+fn examples(path: &str) -> String {
+    let own = EXAMPLES.lines().filter(|line| {
+        line.strip_prefix(path)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+    });
+    let own: Vec<_> = own.take(EXAMPLES_MAX).collect();
+    format!("Examples:\n  {}", own.join("\n  "))
+}
+
+/// Replaces clap's list, which has no topics and omits hidden spellings. `-h` omits those, and `--help` appends them.
+///
+/// Scripts that discover commands read from `Commands:` to the first empty line, so the list has none.
+fn list_subcommands(command: Command, path: &str) -> Command {
+    let names = command
+        .get_subcommands()
+        .map(|child| child.get_name().len());
+    let width = names.max().unwrap_or_default();
+    let row = |name: &str, text: &str| format!("\n  {name:width$}  {text}");
+    let summary = |child: &Command| {
+        row(
+            child.get_name(),
+            about(child).split(". ").next().unwrap_or_default(),
+        )
+    };
+    let mut list = "Commands:".to_owned();
+    if path == CTL {
+        for (topic, names) in TOPICS {
+            list.push_str(&heading(&command, topic));
+            list.extend(
+                names
+                    .split(' ')
+                    .filter_map(|name| command.find_subcommand(name))
+                    .map(summary),
+            );
+        }
+    } else {
+        list.extend(command.get_subcommands().map(summary));
+    }
+    let mut others = Vec::new();
+    for child in command.get_subcommands() {
+        let name = child.get_name();
+        let replaced = replacement(name)
+            .filter(|_| child.is_hide_set())
+            .map(|new| (name, new));
+        let spellings = child
+            .get_all_aliases()
+            .map(|alias| (alias, name))
+            .chain(replaced);
+        others.extend(spellings.map(|(other, current)| row(other, &format!("See `{current}`"))));
+    }
+    others.sort();
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n\n{before-help}".to_owned();
+    if command.get_positionals().next().is_some() {
+        template.push_str("Arguments:\n{positionals}\n\n");
+    }
+    template.push_str("Options:\n{options}{after-help}");
+    let command = command.help_template(template).before_help(&list);
+    if others.is_empty() {
+        return command;
+    }
+    write!(
+        list,
+        "{}{}",
+        heading(&command, "Other spellings"),
+        others.concat()
+    )
+    .expect("a String takes every write");
+    command.before_long_help(list)
+}
+
+fn heading(command: &Command, topic: &str) -> String {
+    let style = command.get_styles().get_header();
+    format!("\n {style}{}{style:#}", topic.to_uppercase())
+}
