@@ -85,6 +85,7 @@ fn check_field(kind: Kind, example: &Value, field: &str, hints: &Value) {
         let mut spec = example.clone();
         spec[field] = value.clone();
         fault(kind, &spec)
+            .filter(|fault| fault.pointer == format!("/spec/{field}"))
             .map(|fault| fault.detail)
             .unwrap_or_default()
     };
