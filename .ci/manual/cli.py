@@ -10,7 +10,7 @@ from common import TIMEOUT_SECONDS, link, page, prose, sentence, table
 
 INTRODUCTION = """\
 This page lists every command of `umbel`. `umbel COMMAND --help` prints the same text.
-A subcommand also accepts the options that are listed for its parent, such as `--server` for `umbel ctl`."""
+A subcommand also accepts the global options of its parent, such as `--server` for `umbel ctl`."""
 
 
 @dataclass
@@ -22,6 +22,7 @@ class Command:
     usage: str
     options: dict[str, str] = field(default_factory=dict)
     subcommands: dict[str, "Command"] = field(default_factory=dict)
+    spellings: dict[str, str] = field(default_factory=dict)
     other_sections: list[str] = field(default_factory=list)
 
 
@@ -40,7 +41,9 @@ def read(binary: Path, words: tuple[str, ...] = ("umbel",)) -> Command:
                 if not name.endswith("--help"):
                     command.options[name] = "".join(description)
         elif names := re.findall(r"^  ([a-z][a-z0-9-]*)  ", body, re.MULTILINE):
-            command.subcommands |= {name: read(binary, (*words, name)) for name in names if name != "help"}
+            command.spellings = dict(re.findall(r"^  (\S+) +See `(.*)`$", body, re.MULTILINE))
+            current = [name for name in names if name not in command.spellings]
+            command.subcommands |= {name: read(binary, (*words, name)) for name in current}
         else:
             command.other_sections.append(section.strip())
     return command
@@ -67,9 +70,12 @@ def _blocks(command: Command, inherited: dict[str, str]) -> Iterator[str]:
     yield table(["Argument", "Description"], ([f"`{name}`", _describe(text)] for name, text in own.items()))
     children = command.subcommands.values()
     yield table(["Command", "Description"], ([link(one.name), prose(one.about.split("\n\n")[0])] for one in children))
+    yield table(["Other spelling", "See"], ([f"`{old}`", f"`{new}`"] for old, new in command.spellings.items()))
     yield from (f"```text\n{section}\n```" for section in command.other_sections)
+    # A noun can repeat the options of its default verb. Only those that every verb has are inherited.
+    shared = {name: text for name, text in command.options.items() if all(name in one.options for one in children)}
     for child in children:
-        yield from _blocks(child, inherited | command.options)
+        yield from _blocks(child, inherited | shared)
 
 
 def render(binary: Path) -> str:

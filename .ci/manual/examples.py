@@ -89,6 +89,8 @@ class Validator:
                     is_value = word.startswith("-")
                 elif word in command.subcommands:
                     command = command.subcommands[word]
+                elif word in command.spellings:
+                    raise ManualError(f"write `{command.name} {command.spellings[word]}` instead of `{word}`")
                 elif command.subcommands and word.islower() and all(name[0] == "-" for name in command.options):
                     raise ManualError(f"`{command.name}` has no subcommand {word}")
 
