@@ -1,9 +1,8 @@
-<!-- @component Revokes a device's certificates and blocks its ID, or unblocks it. -->
+<!-- @component Revokes a device's certificates and blocks its ID. -->
 <script lang="ts">
   import { api, ok } from './api';
   import { clock } from './clock.svelte';
   import { plural } from './format';
-  import { session } from './session.svelte';
   import { toast } from './toast.svelte';
   import { Button, Dialog, Field } from './ui';
 
@@ -11,37 +10,23 @@
 
   const DAY_MS = 86_400_000;
   let isOpen = $state(false);
-  /** Days to block the device ID; 0 does not block, -1 unblocks. The default outlasts `umbel ca issue`'s certificates. */
+  /** Days to block the device ID; 0 does not block. The default outlasts `umbel ca issue`'s certificates. */
   let days = $state(3650);
 
   async function send() {
     const params = { path: { id } };
-    if (days < 0) {
-      await ok(api.POST('/api/v1/devices/{id}/certificates/readmit', { params, body: {} }));
-      toast(`${id} is unblocked. It can connect with a certificate that is not revoked.`);
-    } else {
-      const body = days > 0 ? { until: new Date(clock.now + days * DAY_MS).toISOString() } : {};
-      const done = await ok(api.POST('/api/v1/devices/{id}/certificates/revoke', { params, body }));
-      const pending = done.remaining.length > 0 ? '. It will be disconnected when its node responds.' : '';
-      toast(`Revoked ${plural(done.certificates.length, 'certificate')} of ${id}${pending}`);
-    }
+    const body = days > 0 ? { until: new Date(clock.now + days * DAY_MS).toISOString() } : {};
+    const done = await ok(api.POST('/api/v1/devices/{id}/certificates/revoke', { params, body }));
+    const pending = done.remaining.length > 0 ? '. It will be disconnected when its node responds.' : '';
+    toast(`Revoked ${plural(done.certificates.length, 'certificate')} of ${id}${pending}`);
     onchange?.();
   }
 </script>
 
-{#if session.may('certificates', 'write')}
-  <Button variant="danger" onclick={() => (isOpen = true)}>Revoke…</Button>
-{/if}
+<Button variant="danger" onclick={() => (isOpen = true)}>Revoke…</Button>
 
 {#if isOpen}
-  <Dialog
-    title="Revoke {id}"
-    submit={days < 0 ? 'Unblock' : 'Revoke'}
-    danger={days >= 0}
-    confirm={days < 0 ? undefined : id}
-    onsubmit={send}
-    onclose={() => (isOpen = false)}
-  >
+  <Dialog title="Revoke {id}" submit="Revoke" danger confirm={id} onsubmit={send} onclose={() => (isOpen = false)}>
     <p>
       This permanently revokes the device's recorded certificates and closes the connections that use them. The device's
       record and shadows are kept.
@@ -54,7 +39,6 @@
         <option value={365}>Block them for one year</option>
         <option value={3650}>Block them for ten years</option>
         <option value={0}>Do not block them</option>
-        <option value={-1}>Unblock them, and revoke nothing</option>
       </select>
     </Field>
   </Dialog>

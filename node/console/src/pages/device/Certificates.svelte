@@ -4,14 +4,13 @@
   import { words } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import RevokeDevice from '$lib/RevokeDevice.svelte';
-  import { session } from '$lib/session.svelte';
   import { Button, Card, Dialog, Empty, Loaded, Status, Time, type Tone } from '$lib/ui';
 
-  let { id }: { id: string } = $props();
+  let { id, mayWrite, onchange }: { id: string; mayWrite: boolean; onchange: () => void } = $props();
   let doomed = $state<string>();
   const certificates = load(
     (signal) => ok(api.GET('/api/v1/devices/{id}/certificates', { params: { path: { id } }, signal })),
-    { every: 15 },
+    { every: 5 },
   );
 
   function standing({ status, not_after }: Schemas['Certificate']): { tone: Tone; label: string } {
@@ -23,16 +22,21 @@
 
   async function revoke(certificate: string) {
     await request('POST', `/api/v1/certificates/${certificate}/revoke`, { body: {} });
+    reload();
+  }
+
+  function reload() {
     certificates.reload();
+    onchange();
   }
 </script>
 
 <Card title="Certificates" flush>
-  {#snippet actions()}<RevokeDevice {id} onchange={certificates.reload} />{/snippet}
+  {#snippet actions()}{#if mayWrite}<RevokeDevice {id} onchange={reload} />{/if}{/snippet}
   <Loaded of={certificates}>
     {#snippet children({ items })}
       {#if items.length === 0}
-        <Empty title="No recorded certificates" command="umbel ca issue {id}">
+        <Empty title="No recorded certificates">
           A certificate from a trusted CA works even if it is not recorded. Revoking the device can also block such
           certificates.
         </Empty>
@@ -54,7 +58,7 @@
                 <td class="wide-only"><Time at={one.last_used} /></td>
                 <td class="wide-only">{one.policies.join(', ')}</td>
                 <td class="num">
-                  {#if one.status !== 'revoked' && session.may('certificates', 'write')}
+                  {#if one.status !== 'revoked' && mayWrite}
                     <Button small aria-label="Revoke {one.id.slice(0, 8)}" onclick={() => (doomed = one.id)}>
                       Revoke
                     </Button>

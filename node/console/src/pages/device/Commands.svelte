@@ -12,14 +12,13 @@
 
   type Execution = Schemas['Execution'];
 
-  let { id }: { id: string } = $props();
+  let { id, mayWrite }: { id: string; mayWrite: boolean } = $props();
   const OPEN = ['waiting', 'queued', 'sent', 'in_progress'];
   const SHOWN_MAX = 100;
   const list = $props.id();
   let form = $state({ name: '', payload: '', expires: '1h', parameters: {} as Record<string, string> });
   /** The execution ID is reused until the node responds, so that a retry is idempotent. */
   let attempt: { said: string; id: string } | undefined;
-  const mayWrite = $derived(session.may('devices', 'write'));
 
   const executions = load(
     async (signal) => {

@@ -3,6 +3,7 @@
   import { words } from '$lib/format';
   import { term } from '$lib/query';
   import { link } from '$lib/router.svelte';
+  import { session } from '$lib/session.svelte';
   import { Card, Time } from '$lib/ui';
 
   let { device }: { device: Schemas['Device'] } = $props();
@@ -67,6 +68,9 @@
         MQTT {device.session.protocol} on listener {device.session.listener}, {device.session.clean
           ? 'clean'
           : 'persistent'}, keep-alive {device.session.keep_alive_seconds} s
+        {#if session.may('clients')}<div>
+            <a href="/broker/clients?client={encodeURIComponent(device.id)}">Subscriptions and queue</a>
+          </div>{/if}
       </dd>
       {#if device.session.principal}<dt>Identity</dt>
         <dd><bdi>{device.session.principal}</bdi></dd>{/if}

@@ -1,11 +1,13 @@
 <script lang="ts">
   import { api, ApiError, ok } from '$lib/api';
+  import { devicePermissions } from '$lib/device/permissions';
   import { live } from '$lib/live.svelte';
   import { load } from '$lib/load.svelte';
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
-  import { Card, Empty, Loaded, Page, Presence, Tabs } from '$lib/ui';
+  import { Card, Empty, Loaded, Page, Presence, Problem, Tabs } from '$lib/ui';
   import Trace from '../tools/Trace.svelte';
+  import Actions from './Actions.svelte';
   import Certificates from './Certificates.svelte';
   import Commands from './Commands.svelte';
   import Details from './Details.svelte';
@@ -22,7 +24,8 @@
     every: 10,
   });
   const isUnknown = $derived(device.error instanceof ApiError && device.error.status === 404);
-  const mayTrace = $derived(session.may('clients', 'write'));
+  const permissions = devicePermissions(() => [id]);
+  const mayTrace = $derived(permissions.may('clients', 'write'));
   const parts = $derived(
     [
       { key: '', label: 'Overview', isOffered: true },
@@ -47,6 +50,9 @@
       {#if device.value.maintenance}<span class="chip info">in maintenance</span>{/if}
     {/if}
   {/snippet}
+  {#snippet actions()}
+    {#if device.value}<Actions device={device.value} {permissions} onchange={device.reload} />{/if}
+  {/snippet}
 
   {#if isUnknown}
     <Card>
@@ -58,6 +64,7 @@
   {:else}
     <Loaded of={device}>
       {#snippet children(known)}
+        <Problem error={permissions.error} />
         <Summary device={known} />
         <Tabs
           tabs={parts.map(({ key, label }) => ({
@@ -68,15 +75,15 @@
         />
         {#key id}
           {#if tab === 'shadows'}
-            <Shadows {id} />
+            <Shadows {id} mayWrite={permissions.may('shadows', 'write')} />
           {:else if tab === 'commands'}
-            <Commands {id} />
+            <Commands {id} mayWrite={permissions.may('devices', 'write')} />
           {:else if tab === 'events'}
             {#await import('$lib/parts/EventList.svelte') then { default: EventList }}<EventList device={id} />{/await}
           {:else if tab === 'trace'}
             <Trace {id} />
           {:else if tab === 'certificates'}
-            <Certificates {id} />
+            <Certificates {id} mayWrite={permissions.may('certificates', 'write')} onchange={device.reload} />
           {:else}
             <div class="grid">
               <div class="stack"><Readings {id} device={known} /><Running {id} device={known} /></div>

@@ -1,11 +1,12 @@
 <!-- @component The device's latest values, a chart of one metric, and its last heartbeat. -->
 <script lang="ts">
-  import { request, type Schemas } from '$lib/api';
+  import { api, ok, request, type Schemas } from '$lib/api';
+  import { plural } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { router } from '$lib/router.svelte';
   import { Button, Card, Command, Loaded, Time } from '$lib/ui';
   import Metric from '../telemetry/Metric.svelte';
-  import { reading } from '../telemetry/series';
+  import { withUnit } from '../telemetry/series';
 
   interface Latest {
     value?: number;
@@ -16,13 +17,20 @@
   const heartbeat = $derived(device.heartbeat);
   const SHOWN_MAX = 12;
 
+  const readHistory = (signal: AbortSignal) =>
+    ok(api.GET('/api/v1/devices/{id}/history/metrics', { params: { path: { id } }, signal }));
+  const recorded = load(readHistory, { on: ['catalog'], every: 60 });
+  const unitOf = (metric: string) => recorded.value?.items.find(({ name }) => name === metric)?.unit ?? undefined;
+
   const latest = load(
     async (signal): Promise<[string, Latest][]> => {
       const path = `/api/v1/devices/${encodeURIComponent(id)}`;
       const { metrics } = await request<Schemas['LatestValues']>('GET', `${path}/metrics`, { signal });
       if (Object.keys(metrics).length > 0) return Object.entries(metrics);
       // Latest values are kept only in the shard owner's memory, so fall back to the history.
-      const { items } = await request<{ items: { name: string }[] }>('GET', `${path}/history/metrics`, { signal });
+      const { items, missing_nodes } = await readHistory(signal);
+      if (items.length === 0 && missing_nodes?.length)
+        throw new Error(`The telemetry is unknown: ${plural(missing_nodes.length, 'node')} did not respond.`);
       return items.map(({ name }) => [name, {}]);
     },
     { every: 5 },
@@ -55,12 +63,14 @@
             {#each values.slice(0, SHOWN_MAX) as [name, { value }] (name)}
               <button aria-pressed={name === metric} onclick={() => router.set({ metric: name })}>
                 <span class="muted truncate" title={name}>{name}</span>
-                <strong class="truncate" title={value?.toString()}>{value === undefined ? '–' : reading(value)}</strong>
+                <strong class="truncate" title={value?.toString()}>
+                  {value === undefined ? '–' : withUnit(value, unitOf(name))}
+                </strong>
               </button>
             {/each}
           </div>
-          <Metric {metric} device={id} {from} height={140} />
-        {:else if !heartbeat}
+          <Metric {metric} unit={unitOf(metric)} device={id} {from} height={140} />
+        {:else if !heartbeat && !latest.error}
           <p class="muted">No telemetry yet. Each number in a JSON message becomes a metric. For example:</p>
           <Command text={`mosquitto_pub -t umbel/devices/${id}/telemetry -m '{"temperature": 21.5}'`} />
         {/if}

@@ -8,13 +8,20 @@ Edits `desired` beside `reported`. Shows live updates until the user types, and 
   import { asError } from '$lib/api';
   import { parseObject, pretty } from '$lib/json';
   import { mergePatch, patched } from '$lib/merge-patch';
-  import { session } from '$lib/session.svelte';
   import { toast } from '$lib/toast.svelte';
   import { Button, Card, Diff, Problem, Status } from '$lib/ui';
   import JsonEditor from '$lib/ui/JsonEditor.svelte';
   import { unmet, writeDesired, type Shadow } from './shadow';
 
-  let { id, name, shadow, onchange }: { id: string; name: string; shadow: Shadow; onchange: () => void } = $props();
+  interface Props {
+    id: string;
+    name: string;
+    shadow: Shadow;
+    mayWrite: boolean;
+    onchange: () => void;
+  }
+
+  let { id, name, shadow, mayWrite, onchange }: Props = $props();
 
   /** The shadow that the edit is based on. */
   let base = $state.raw(untrack(() => shadow));
@@ -32,7 +39,6 @@ Edits `desired` beside `reported`. Shows live updates until the user types, and 
   const change = $derived(draft.value && mergePatch(base.desired, draft.value));
   const isTouched = $derived(text !== pretty(base.desired));
   const open = $derived(unmet(shadow));
-  const mayWrite = $derived(session.may('shadows', 'write'));
 
   function adopt(next: Shadow, desired = next.desired) {
     [base, text, theirs] = [next, pretty(desired), undefined];

@@ -2,12 +2,11 @@
   import { api, ok } from '$lib/api';
   import { load } from '$lib/load.svelte';
   import { router } from '$lib/router.svelte';
-  import { session } from '$lib/session.svelte';
   import { Button, Dialog, Field, Loaded, Problem } from '$lib/ui';
   import { CLASSIC, readShadow } from './shadow';
   import ShadowEditor from './ShadowEditor.svelte';
 
-  let { id }: { id: string } = $props();
+  let { id, mayWrite }: { id: string; mayWrite: boolean } = $props();
   const name = $derived(router.param('shadow') || CLASSIC);
   let fresh = $state<string>();
 
@@ -28,12 +27,12 @@
   <span class="muted grow">
     {#if shadow.value}{shadow.value.version > 0 ? `Version ${shadow.value.version}` : 'Not created yet'}{/if}
   </span>
-  {#if session.may('shadows', 'write')}<Button icon="plus" onclick={() => (fresh = '')}>Named shadow</Button>{/if}
+  {#if mayWrite}<Button icon="plus" onclick={() => (fresh = '')}>Named shadow</Button>{/if}
 </div>
 <Problem error={names.error} />
 <Loaded of={shadow}>
   {#snippet children(value)}
-    {#key name}<ShadowEditor {id} {name} shadow={value} onchange={shadow.reload} />{/key}
+    {#key name}<ShadowEditor {id} {mayWrite} {name} shadow={value} onchange={shadow.reload} />{/key}
   {/snippet}
 </Loaded>
 

@@ -45,6 +45,7 @@
         query,
         signal,
       });
+      if (page.missing_nodes?.length) return undefined;
       return {
         count: page.items.filter((entry) => isObject(entry.details) && entry.details.state === 'offline').length,
         isMore: Boolean(page.next),
@@ -73,6 +74,9 @@
       {#if blame && !device.maintenance}<span class="chip">{BLAME[blame].short}</span>{/if}
     {/if}
   </p>
+  {#if device.blocked_until}
+    <p><strong>Blocked.</strong> Umbel rejects all certificates that this device had before the block.</p>
+  {/if}
   {#if site && neighbours.value}
     <p>
       {#if neighbours.value.away > (device.maintenance ? 0 : 1)}

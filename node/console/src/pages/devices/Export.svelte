@@ -5,8 +5,9 @@
   import { plural } from '$lib/format';
   import { Dialog, Field } from '$lib/ui';
   import type { Column, Device } from './columns';
+  import type { Filter } from './list.svelte';
 
-  let { query, columns, onclose }: { query: string; columns: [string, Column][]; onclose: () => void } = $props();
+  let { filter, columns, onclose }: { filter: Filter; columns: [string, Column][]; onclose: () => void } = $props();
 
   let format = $state<'csv' | 'ndjson'>('csv');
   let done = $state<number>();
@@ -24,7 +25,7 @@
     let cursor: string | undefined;
     done = 0;
     do {
-      const params = { query: { q: query || undefined, cursor, limit: 1000 } };
+      const params = { query: { ...filter, cursor, limit: 1000 } };
       const page = await ok(api.GET('/api/v1/devices', { params, signal: closed.signal }));
       // Blobs let the browser move the data to disk.
       parts.push(new Blob(page.items.map(line)));
@@ -35,8 +36,8 @@
   }
 </script>
 
-<Dialog title="Export devices" submit="Download" onsubmit={run} {onclose}>
-  <p>The export includes all devices that match <code>{query || '*'}</code>.</p>
+<Dialog title="Export devices" submit="Download" changed={false} onsubmit={run} {onclose}>
+  <p>The export includes all matching devices, in the order of the list.</p>
   <Field label="Format">
     <select bind:value={format}>
       <option value="csv">CSV, with the visible columns</option>

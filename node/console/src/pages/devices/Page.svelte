@@ -2,6 +2,7 @@
   import { untrack } from 'svelte';
   import { MediaQuery } from 'svelte/reactivity';
   import { api, ok } from '$lib/api';
+  import { OPERATIONS } from '$lib/device/operations';
   import { partialCount, UNKNOWN } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Missing from '$lib/parts/Missing.svelte';
@@ -10,24 +11,40 @@
   import { session } from '$lib/session.svelte';
   import { Stored, isTexts } from '$lib/stored.svelte';
   import { Button, Card, Dialog, Empty, Page, Problem, QueryBar } from '$lib/ui';
+  import Add from './Add.svelte';
   import Bulk from './Bulk.svelte';
   import { COLUMNS, ON_PHONES, USUAL, chosen } from './columns';
   import Export from './Export.svelte';
+  import Import from './Import.svelte';
   import { DeviceList } from './list.svelte';
+  import Search from './Search.svelte';
+  import { Selection } from './selection.svelte';
+  import SelectionBar from './SelectionBar.svelte';
   import Table from './Table.svelte';
   import Views from './Views.svelte';
 
   const preferred = new Stored<string[] | null>('columns', null, isTexts);
   const isNarrow = new MediaQuery('max-width: 760px');
-  const query = $derived(router.param('q'));
+  const q = $derived(router.param('q') || undefined);
+  const search = $derived(router.param('search').trim() || undefined);
+  const sort = $derived(router.param('sort') || undefined);
   const names = $derived(
     router.param('columns')
       ? router.param('columns').split(',')
       : (preferred.value ?? (isNarrow.current ? ON_PHONES : USUAL)),
   );
   const columns = $derived(chosen(names));
-  const list = $derived(new DeviceList(query));
-  let dialog = $state<'columns' | 'export' | 'bulk'>();
+  let list = $derived(new DeviceList({ q, search, sort }));
+  /** A refresh covers only the visible rows, which is not enough after a change to many devices. */
+  const restart = () => (list = new DeviceList(list.filter));
+  const maySelect = $derived(OPERATIONS.some(({ permission }) => session.may(...permission)));
+  // A new filter clears the selection, so that no operation reaches a device that the filter hides.
+  const selection = $derived.by(() => {
+    void [q, search];
+    return maySelect ? new Selection() : undefined;
+  });
+  const mayAdd = $derived(session.may('devices', 'write'));
+  let dialog = $state<'columns' | 'export' | 'import' | 'bulk'>();
   const onclose = () => (dialog = undefined);
 
   // Each reload of the count also reloads the visible rows.
@@ -35,9 +52,9 @@
     (signal) => {
       const current = list;
       untrack(() => (current.isRead || current.error ? current.refresh() : current.show(0, 0)));
-      return ok(api.GET('/api/v1/devices/count', { params: { query: { q: query || '*' } }, signal }));
+      return ok(api.GET('/api/v1/devices/count', { params: { query: { q: q ?? '*', search } }, signal }));
     },
-    { on: ['presence'], every: 15, pace: 5 },
+    { on: ['presence', 'attributes', 'deleted'], every: 15, pace: 5 },
   );
 
   $effect(() => {
@@ -56,16 +73,17 @@
     <span class="muted" role="status">
       {#if counted.value}{const total = $derived(
           partialCount(counted.value.count, counted.value.missing_shards),
-        )}{total === UNKNOWN ? 'Count unknown' : `${total}${query ? ' found' : ''}`}{:else if counted.error}Count
+        )}{total === UNKNOWN ? 'Count unknown' : `${total}${q || search ? ' found' : ''}`}{:else if counted.error}Count
         unknown{/if}
     </span>
   {/snippet}
   {#snippet actions()}
     <Button
       icon="map"
-      href="/map{query ? `?q=${encodeURIComponent(query)}` : ''}"
+      href={search ? undefined : `/map${q ? `?q=${encodeURIComponent(q)}` : ''}`}
+      disabled={Boolean(search)}
       aria-label="Show on the map"
-      title="Show on the map"
+      title={search ? 'The map needs a query. Clear the search text.' : 'Show on the map'}
     />
     <Button icon="columns" aria-label="Columns" title="Columns" onclick={() => (dialog = 'columns')} />
     <Button
@@ -76,37 +94,59 @@
       onclick={() => (dialog = 'export')}
     />
     {#if session.may('rollouts', 'write') && session.reach('devices', 'write') === '*'}
-      <Button disabled={list.rows.length === 0} onclick={() => (dialog = 'bulk')}>Change all…</Button>
+      <!-- A rollout takes only a query, so it would reach more devices than a search shows. -->
+      <Button
+        disabled={list.rows.length === 0 || Boolean(search)}
+        title={search && 'Select the rows instead, or clear the search text.'}
+        onclick={() => (dialog = 'bulk')}
+      >
+        Change all…
+      </Button>
+    {/if}
+    {#if mayAdd}
+      <Button onclick={() => (dialog = 'import')}>Import…</Button>
+      <Button variant="primary" icon="plus" onclick={() => router.set({ add: '1' }, { push: true })}>Add device</Button>
     {/if}
   {/snippet}
 
-  <QueryBar value={query} error={list.error} onsubmit={(q) => router.set({ q }, { push: true })} />
-  <Views />
+  <div class="filters">
+    <Search />
+    <QueryBar value={q ?? ''} error={list.error} onsubmit={(q) => router.set({ q }, { push: true })} />
+  </div>
+  {#if !selection?.ids.size}<Views />{/if}
+  {#if selection}<SelectionBar {selection} onchange={restart} />{/if}
   <Missing shards={counted.value?.missing_shards} />
   {#if list.error && !mistake(list.error.message)}<Problem error={list.error} retry={counted.reload} />{/if}
 
-  {#if list.rows.length > 0}
-    {#key list}<Table
-        {list}
-        {columns}
-        total={counted.value?.missing_shards?.length ? undefined : counted.value?.count}
-      />{/key}
+  {#if list.rows.length > 0 || !(list.isRead || list.error)}
+    <Table
+      {list}
+      {columns}
+      {selection}
+      total={counted.value?.missing_shards?.length ? undefined : counted.value?.count}
+    />
   {:else if list.error}
     <!-- The error is shown above. An earlier empty result may be out of date. -->
-  {:else if list.isRead && query}
+  {:else if q || search}
     <Card>
       <Empty title="No matching devices">
-        Values must match exactly. To match a prefix, use a wildcard such as <code>id:cam*</code>.
-      </Empty>
-    </Card>
-  {:else if list.isRead}
-    <Card>
-      <Empty title="No devices yet" command="umbel ca issue door-7">
-        Issue a certificate for your first device. The device appears here when it connects.
+        {#if q && !search && /^[^:*<>()"]+$/.test(q)}
+          <p>
+            A query matches whole values. <a href="/devices?search={encodeURIComponent(q)}">Search for this text</a> instead.
+          </p>
+        {:else}
+          The search matches any part of an ID, type, site, region, zone, group or tag value. A query matches whole
+          values, or wildcards such as <code> id:cam* </code>.
+        {/if}
       </Empty>
     </Card>
   {:else}
-    <p class="sr-only" aria-busy="true">Loading…</p>
+    <Card>
+      <Empty title="No devices yet">
+        {#if mayAdd}Select Add device to get a certificate and connect your first device.
+        {:else}A device appears here when it is registered or first connects.{/if}
+      </Empty>
+    </Card>
   {/if}
 </Page>
 
@@ -128,7 +168,26 @@
     </div>
   </Dialog>
 {:else if dialog === 'export'}
-  <Export {query} {columns} {onclose} />
+  <Export filter={list.filter} {columns} {onclose} />
 {:else if dialog === 'bulk'}
-  <Bulk {query} {onclose} />
+  <Bulk query={q ?? ''} {onclose} />
+{:else if dialog === 'import'}
+  <Import ondone={restart} {onclose} />
+{:else if mayAdd && router.param('add')}
+  <Add onclose={() => router.set({ add: null })} />
 {/if}
+
+<style>
+  .filters {
+    display: grid;
+    grid-template-columns: minmax(0, 1fr) minmax(0, 2fr);
+    align-items: start;
+    gap: 8px;
+  }
+
+  @media (max-width: 760px) {
+    .filters {
+      grid-template-columns: minmax(0, 1fr);
+    }
+  }
+</style>

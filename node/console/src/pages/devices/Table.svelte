@@ -1,48 +1,120 @@
 <!-- @component A virtualized table: only the visible rows are in the DOM. -->
 <script lang="ts">
   import { untrack } from 'svelte';
-  import { link } from '$lib/router.svelte';
-  import { Presence, Status, Time } from '$lib/ui';
-  import type { Column } from './columns';
+  import { link, router } from '$lib/router.svelte';
+  import { Icon, Presence, Status, Time } from '$lib/ui';
+  import { SORTABLE, type Column } from './columns';
   import type { DeviceList } from './list.svelte';
+  import type { Selection } from './selection.svelte';
 
-  let { list, columns, total }: { list: DeviceList; columns: [string, Column][]; total: number | undefined } = $props();
+  interface Props {
+    list: DeviceList;
+    columns: [string, Column][];
+    total: number | undefined;
+    /** Without it, the rows have no checkboxes. */
+    selection: Selection | undefined;
+  }
+
+  let { list, columns, total, selection }: Props = $props();
 
   const ROW = 34;
   const NAME_WIDTH = 128;
+  const CHECKBOX_WIDTH = 34;
   /** Extra rows beyond each edge, so that the Tab key can reach the next row. */
   const OVERSCAN = 12;
 
   let scrollTop = $state(0);
+  let scroller: HTMLElement | undefined;
   let clientHeight = $state(800);
   const first = $derived(Math.max(0, Math.floor(scrollTop / ROW) - OVERSCAN));
   const last = $derived(Math.ceil((scrollTop + clientHeight) / ROW) + OVERSCAN);
   const shown = $derived(list.rows.slice(first, last));
   const width = $derived(columns.reduce((sum, [, column]) => sum + column.width, NAME_WIDTH));
 
-  $effect(() => {
-    const [from, to] = [first, last];
-    untrack(() => list.show(from, to));
+  const sort = $derived(list.filter.sort ?? 'id');
+  const selected = $derived(selection?.ids.size ?? 0);
+
+  // The table outlives its list, so that a sort button keeps the focus.
+  $effect.pre(() => {
+    void list;
+    scrollTop = 0;
+    scroller?.scrollTo({ top: 0 });
   });
+
+  $effect(() => {
+    const [current, from, to] = [list, first, last];
+    untrack(() => current.show(from, to));
+  });
+
+  function sortBy(name: string) {
+    const next = sort === name ? `-${name}` : name;
+    router.set({ sort: next === 'id' ? null : next }, { push: true });
+  }
+
+  function toggleAll(isOn: boolean) {
+    if (isOn) void selection?.all.run(list.filter);
+    else selection?.ids.clear();
+  }
 </script>
 
-<div class="scroller" bind:clientHeight onscroll={(event) => (scrollTop = event.currentTarget.scrollTop)}>
+{#snippet heading(name: string, label: string, width?: number)}
+  {const order = $derived(sort === name ? 'ascending' : sort === `-${name}` ? 'descending' : undefined)}
+  <th style:width={width && `${width}px`} aria-sort={order}>
+    {#if SORTABLE.includes(name)}
+      <button onclick={() => sortBy(name)}>{label}<span class="arrow"><Icon name="next" /></span></button>
+    {:else}{label}{/if}
+  </th>
+{/snippet}
+
+<div
+  class="scroller"
+  bind:this={scroller}
+  bind:clientHeight
+  onscroll={(event) => (scrollTop = event.currentTarget.scrollTop)}
+>
   <table
     class="table"
     aria-label="Devices"
     aria-rowcount={total === undefined ? -1 : total + 1}
-    style:min-width="{width}px"
+    aria-busy={!list.isRead}
+    style:min-width="{width + (selection ? CHECKBOX_WIDTH : 0)}px"
   >
     <thead>
       <tr aria-rowindex="1">
-        <th>Device</th>
-        {#each columns as [name, column] (name)}<th style:width="{column.width}px">{column.label}</th>{/each}
+        {#if selection}
+          <th class="select" style:width="{CHECKBOX_WIDTH}px">
+            <label>
+              <input
+                type="checkbox"
+                indeterminate={selected > 0 && selected !== total}
+                bind:checked={() => selected > 0 || selection.all.pending, toggleAll}
+              />
+              <span class="sr-only">Select all</span>
+            </label>
+          </th>
+        {/if}
+        {@render heading('id', 'Device')}
+        {#each columns as [name, column] (name)}{@render heading(name, column.label, column.width)}{/each}
       </tr>
     </thead>
     <tbody>
       <tr aria-hidden="true" class="spacer" style:height="{Math.min(first, list.rows.length) * ROW}px"></tr>
       {#each shown as device, at (device.id)}
-        <tr aria-rowindex={first + at + 2}>
+        {const isSelected = $derived(selection?.ids.has(device.id))}
+        <tr aria-rowindex={first + at + 2} class={{ selected: isSelected }}>
+          {#if selection}
+            <td class="select">
+              <label>
+                <input
+                  type="checkbox"
+                  aria-label="Select {device.id}"
+                  checked={isSelected}
+                  disabled={selection.isFull && !isSelected}
+                  onclick={(event) => selection.toggle(device.id, event.shiftKey ? list.rows.map(({ id }) => id) : [])}
+                />
+              </label>
+            </td>
+          {/if}
           <th scope="row"><a href={link.device(device.id)} title={device.id}>{device.id}</a></th>
           {#each columns as [name, column] (name)}
             {const text = $derived(column.text(device))}
@@ -101,6 +173,49 @@
     z-index: 1;
     top: 0;
     background: var(--surface);
+  }
+
+  th button {
+    display: flex;
+    align-items: center;
+    gap: 2px;
+    width: 100%;
+    height: 26px;
+    padding: 0;
+    border: 0;
+    background: none;
+    cursor: pointer;
+  }
+
+  .arrow {
+    display: flex;
+    opacity: 0.35;
+    rotate: -90deg;
+    scale: 0.8;
+  }
+
+  th[aria-sort] button,
+  th[aria-sort] .arrow {
+    color: var(--text);
+    opacity: 1;
+  }
+
+  th[aria-sort='descending'] .arrow {
+    rotate: 90deg;
+  }
+
+  .table tr .select:first-child {
+    padding: 0 0 0 6px;
+  }
+
+  .select label {
+    display: grid;
+    place-items: center;
+    height: 33px;
+  }
+
+  .table tbody tr.selected {
+    background: var(--info-soft);
   }
 
   .table .site {

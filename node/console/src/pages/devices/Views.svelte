@@ -14,6 +14,7 @@
   const BUILT_IN: View[] = [
     { name: 'All', href: link.devices() },
     { name: 'Down', href: link.devices(DOWN) },
+    { name: 'Longest offline', href: `${link.devices('state:offline')}&sort=since` },
     { name: 'Flapping', href: link.devices('flapping:true') },
     { name: 'Never seen', href: link.devices('state:never') },
     { name: 'Maintenance', href: link.devices('maintenance:true') },
@@ -27,7 +28,9 @@
   );
 
   const isCurrent = ({ href }: View) =>
-    (new URL(href, location.origin).searchParams.get('q') ?? '') === router.param('q');
+    ['q', 'search', 'sort'].every(
+      (name) => (new URL(href, location.origin).searchParams.get(name) ?? '') === router.param(name),
+    );
   const own = $derived(saved.value.find(isCurrent));
   let name = $state<string>();
 

@@ -36,6 +36,8 @@ export const COLUMNS: Record<string, Column> = {
   last_error: { label: 'Last error', width: 240, text: (device) => device.last_error?.message },
 };
 
+/** The columns by which the node can sort. */
+export const SORTABLE = ['id', 'state', 'since', 'type', 'site', 'last_seen'];
 export const USUAL = ['state', 'since', 'reason', 'type', 'site', 'firmware', 'configuration'];
 export const ON_PHONES = ['state', 'since'];
 

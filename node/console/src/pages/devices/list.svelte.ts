@@ -1,10 +1,19 @@
 import { api, asError, ok } from '$lib/api';
 import type { Device } from './columns';
-import { covering, merge, unread } from './pages';
+import { covering, merge, replaceFrom, unread } from './pages';
 
 const PAGE = 100;
 /** Rows to prefetch below the viewport. */
 const AHEAD = 250;
+/** A sorted page costs the node more, and each refresh discards the prefetched rows. */
+const SORTED_AHEAD = 40;
+
+/** The parameters that choose and order devices. */
+export interface Filter {
+  q?: string;
+  search?: string;
+  sort?: string;
+}
 
 /** The devices of one query, loaded as the user scrolls. At most one request is in flight. */
 export class DeviceList {
@@ -13,15 +22,15 @@ export class DeviceList {
   isRead = $state(false);
   #chunks = $state.raw(unread<Device>());
   readonly rows = $derived(this.#chunks.flatMap((chunk) => chunk.items));
-  readonly #query: string;
+  readonly filter: Filter;
   readonly #closed = new AbortController();
   #seen = { first: 0, last: 0 };
   #isAtEnd = false;
   #isBusy = false;
   #isDue = false;
 
-  constructor(query: string) {
-    this.#query = query;
+  constructor(filter: Filter) {
+    this.filter = filter;
   }
 
   /** Sets the range of visible rows. */
@@ -50,9 +59,10 @@ export class DeviceList {
           continue;
         }
         this.#isDue = false;
+        const visible = covering(this.#chunks, this.#seen.first, this.#seen.last);
+        if (this.filter.sort) await this.#read(visible[0] ?? 0);
         // Iterate backwards, because a chunk can split in two.
-        for (const index of covering(this.#chunks, this.#seen.first, this.#seen.last).reverse())
-          await this.#read(index);
+        else for (const index of visible.reverse()) await this.#read(index);
       }
     } catch (thrown) {
       if (!this.#closed.signal.aborted) this.error = asError(thrown);
@@ -62,14 +72,33 @@ export class DeviceList {
   }
 
   #needsMore(): boolean {
-    return !this.#isAtEnd && this.rows.length < this.#seen.last + AHEAD;
+    return !this.#isAtEnd && this.rows.length < this.#seen.last + (this.filter.sort ? SORTED_AHEAD : AHEAD);
   }
 
   async #read(index: number): Promise<void> {
-    const query = { q: this.#query || undefined, cursor: this.#chunks[index]?.cursor, limit: PAGE };
-    const answer = await ok(api.GET('/api/v1/devices', { params: { query }, signal: this.#closed.signal }));
-    if (index === this.#chunks.length - 1) this.#isAtEnd = !answer.next;
-    this.#chunks = merge(this.#chunks, index, answer);
+    if (this.filter.sort) await this.#readSorted(index);
+    else {
+      const answer = await this.#fetch(this.#chunks[index]?.cursor);
+      if (index === this.#chunks.length - 1) this.#isAtEnd = !answer.next;
+      this.#chunks = merge(this.#chunks, index, answer);
+    }
     [this.isRead, this.error] = [true, undefined];
+  }
+
+  /** Reads through the viewport before it shows anything, so that the list keeps its scroll position. */
+  async #readSorted(from: number): Promise<void> {
+    let chunks = this.#chunks;
+    for (let index = from; ; index++) {
+      const answer = await this.#fetch(chunks[index]?.cursor);
+      chunks = replaceFrom(chunks, index, answer);
+      if (answer.next && chunks.reduce((rows, { items }) => rows + items.length, 0) <= this.#seen.last) continue;
+      [this.#chunks, this.#isAtEnd] = [chunks, !answer.next];
+      return;
+    }
+  }
+
+  #fetch(cursor: string | undefined) {
+    const query = { ...this.filter, cursor, limit: PAGE };
+    return ok(api.GET('/api/v1/devices', { params: { query }, signal: this.#closed.signal }));
   }
 }

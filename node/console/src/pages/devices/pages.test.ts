@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { covering, merge, unread, type Chunk } from './pages';
+import { covering, merge, replaceFrom, unread, type Chunk } from './pages';
 
 type Row = { id: string };
 
@@ -20,4 +20,12 @@ test('a page that is read again neither repeats nor loses the rows of its neighb
   const grown = read('bdfghijkln', chunks, 1);
   expect(shown(grown)).toBe('bdf|ghi|jl|n');
   expect(shown(read('bdfghijkln', grown, 2))).toBe('bdf|ghi|jkl|n');
+});
+
+test('a row that moves between the pages of a sorted list appears once', () => {
+  const page = (ids: string, next?: string) => ({ items: ids.split('').map((id) => ({ id })), next });
+  const chunks = replaceFrom(replaceFrom(unread<Row>(), 0, page('zab', 'second')), 1, page('yca'));
+  expect(shown(chunks)).toBe('zb|yca');
+  expect(chunks[1]?.cursor).toBe('second');
+  expect(shown(replaceFrom(chunks, 0, page('zby', 'second')))).toBe('zby|');
 });

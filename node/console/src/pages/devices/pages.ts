@@ -37,6 +37,23 @@ export function merge<T extends { id: string }>(chunks: Chunk<T>[], index: numbe
   return chunks.toSpliced(index, 1, { cursor, items: answer.items, until: last }, rest);
 }
 
+/**
+ * Replaces the chunk at `index` and drops all later ones. This is for any order other than by ID: there, a row can move
+ * between chunks, so their old boundaries mean nothing.
+ */
+export function replaceFrom<T extends { id: string }>(
+  chunks: Chunk<T>[],
+  index: number,
+  answer: Answer<T>,
+): Chunk<T>[] {
+  const moved = new Set(answer.items.map(({ id }) => id));
+  return [
+    ...chunks.slice(0, index).map((chunk) => ({ ...chunk, items: chunk.items.filter(({ id }) => !moved.has(id)) })),
+    { cursor: chunks[index]?.cursor, items: answer.items, until: undefined },
+    ...(answer.next ? [{ cursor: answer.next, items: [], until: undefined }] : []),
+  ];
+}
+
 /** Indexes of the chunks that hold the rows from `first` to `last`, including empty chunks between them. */
 export function covering(chunks: Chunk<unknown>[], first: number, last: number): number[] {
   let start = 0;

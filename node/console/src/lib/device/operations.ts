@@ -1,0 +1,98 @@
+/** The operations that a device's page and a selection of devices have in common. */
+import { api, ok, optional, type Schemas } from '../api';
+import type { Permission } from './permissions';
+import { patchDevice } from './registry';
+
+export interface Operation {
+  label: string;
+  /** The label in the past tense. */
+  done: string;
+  permission: Permission;
+  effect: string;
+  isIrreversible?: boolean;
+  /** Checkboxes, each with its own permission. */
+  options?: { name: string; label: string; permission: Permission }[];
+  /** Resolves to a reason if there was nothing to do. */
+  run: (id: string, input: { options: string[]; patch?: object }) => Promise<string | undefined>;
+}
+
+const readDevice = (id: string) => ok(api.GET('/api/v1/devices/{id}', { params: { path: { id } } }));
+
+async function revoke(id: string, body: Schemas['DeviceRevocation']): Promise<undefined> {
+  const params = { path: { id } };
+  const { remaining } = await ok(api.POST('/api/v1/devices/{id}/certificates/revoke', { params, body }));
+  if (remaining.length > 0)
+    throw new Error(
+      'The certificates are revoked, but the device is still connected to a node that is not responding.',
+    );
+}
+
+export const EDIT: Operation = {
+  label: 'Edit',
+  done: 'Updated',
+  permission: ['devices', 'write'],
+  effect: 'All other fields keep their values.',
+  run: (id, { patch = {} }) => patchDevice(id, patch),
+};
+
+export const DISCONNECT: Operation = {
+  label: 'Disconnect',
+  done: 'Disconnected',
+  permission: ['clients', 'delete'],
+  effect: 'Umbel closes the MQTT connection and publishes its will message. A device can reconnect immediately.',
+  async run(id) {
+    const { state, session } = await readDevice(id);
+    if (!session || state === 'offline') return 'The device has no MQTT connection.';
+    await ok(api.DELETE('/api/v1/clients/{id}', { params: { path: { id } } }));
+    return undefined;
+  },
+};
+
+export const BLOCK: Operation = {
+  label: 'Block',
+  done: 'Blocked',
+  permission: ['certificates', 'write'],
+  effect:
+    'Umbel rejects every certificate that a device has now, and closes the connections that use them. ' +
+    'Recorded certificates are revoked permanently: to connect again, a device needs a new certificate.',
+  isIrreversible: true,
+  run: (id) => revoke(id, { block: true }),
+};
+
+export const UNBLOCK: Operation = {
+  label: 'Unblock',
+  done: 'Unblocked',
+  permission: ['certificates', 'write'],
+  effect:
+    'Umbel accepts shared and unrecorded certificates again. ' +
+    "Revoked certificates stay revoked: issue a new one on the device's page.",
+  // Unconditional, because this node may not have seen a recent block yet.
+  async run(id) {
+    await ok(api.POST('/api/v1/devices/{id}/certificates/readmit', { params: { path: { id } }, body: {} }));
+    return undefined;
+  },
+};
+
+export const DELETE: Operation = {
+  label: 'Delete',
+  done: 'Deleted',
+  permission: ['devices', 'delete'],
+  effect:
+    'Umbel deletes the record and the MQTT session. This cannot be undone. ' +
+    'By default, a device with a valid certificate gets a new, empty record when it reconnects.',
+  isIrreversible: true,
+  options: [
+    { name: 'revoke', label: 'Also revoke recorded certificates', permission: ['certificates', 'write'] },
+    { name: 'shadows', label: 'Also delete shadows', permission: ['shadows', 'delete'] },
+    { name: 'retained', label: 'Also delete retained messages', permission: ['clients', 'write'] },
+  ],
+  async run(id, { options }) {
+    // Revoking comes first, so that the device cannot reconnect in between. 404 means that it has no certificate.
+    if (options.includes('revoke')) await optional(revoke(id, {}));
+    const query = { shadows: options.includes('shadows'), retained: options.includes('retained') };
+    await ok(api.DELETE('/api/v1/devices/{id}', { params: { path: { id }, query } }));
+    return undefined;
+  },
+};
+
+export const OPERATIONS = [EDIT, DISCONNECT, BLOCK, UNBLOCK, DELETE];

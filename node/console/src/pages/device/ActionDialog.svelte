@@ -1,0 +1,48 @@
+<!-- @component The dialog behind one of a device's buttons. -->
+<script lang="ts">
+  import type { Schemas } from '$lib/api';
+  import Connect from '$lib/device/Connect.svelte';
+  import OperationDialog from '$lib/device/OperationDialog.svelte';
+  import { DELETE, EDIT, type Operation } from '$lib/device/operations';
+  import type { DevicePermissions } from '$lib/device/permissions';
+  import { link, router } from '$lib/router.svelte';
+  import { Dialog } from '$lib/ui';
+  import Edit from './Edit.svelte';
+
+  interface Props {
+    dialog: Operation | 'issue';
+    device: Schemas['Device'];
+    permissions: DevicePermissions;
+    onchange: () => void;
+    onclose: () => void;
+  }
+
+  let { dialog, device, permissions, onchange, onclose }: Props = $props();
+
+  let isIssuing = $state(false);
+
+  function issue() {
+    isIssuing = true;
+    return false;
+  }
+
+  function ondone() {
+    if (dialog === DELETE) router.go(link.devices(), { replace: true });
+    else onchange();
+  }
+</script>
+
+{#if isIssuing}
+  <Connect {device} {onclose} />
+{:else if dialog === 'issue'}
+  <Dialog title="Issue a certificate for {device.id}" submit="Issue" onsubmit={issue} {onclose}>
+    <p>
+      Umbel creates a new key and certificate. Earlier certificates stay valid until they expire or you revoke them.
+    </p>
+    {#if device.blocked_until}<p class="notice warn">The device's block does not apply to the new certificate.</p>{/if}
+  </Dialog>
+{:else if dialog === EDIT}
+  <Edit {device} {ondone} {onclose} />
+{:else}
+  <OperationDialog operation={dialog} ids={[device.id]} {permissions} {ondone} {onclose} />
+{/if}
