@@ -219,3 +219,33 @@ fn a_new_device_with_an_old_id_is_a_new_target_and_no_target_is_no_success() {
     put(&node, "devices/meter", &json!({}));
     reaches(&node, "setup", "meter", "queued");
 }
+
+#[test]
+fn a_rollback_keeps_only_the_fields_that_were_changed_again() {
+    let node = Node::start();
+    let shadow = "/api/v1/devices/fan/shadows/$classic";
+    assert_eq!(
+        node.http("PUT", "/api/v1/devices/fan", &[JSON], b"{}")
+            .status,
+        201
+    );
+    let action =
+        json!({"shadow": {"desired": {"rpm": 9000, "light": {"mode": "night", "level": 3}}}});
+    start(
+        &node,
+        "r",
+        &json!({"targets": {"devices": ["fan"]}, "action": action}),
+    );
+    reaches(&node, "r", "fan", "sent");
+    let newer = json!({"desired": {"light": {"mode": "away"}}});
+    assert_eq!(
+        node.http("PATCH", shadow, &[JSON], newer.to_string().as_bytes())
+            .status,
+        200
+    );
+    ctl(&node, &["rollout", "rollback", "r"], 0);
+    eventually("only the newer value is desired", || {
+        (node.get(shadow)["desired"] == newer["desired"]).then_some(())
+    });
+    reaches(&node, "r", "fan", "reverted");
+}

@@ -6,7 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::{Batch, Execution, Key, Status, Unreadable, batch::Read};
+use super::{
+    Batch, Execution, Key, Status, Unreadable,
+    batch::Read,
+    patch::{effective, holds, kept_field, partial_undo},
+};
 use crate::{
     catalog::{Name, members, merged},
     configuration::{Held, Step, Version, difference, failure, staged, step},
@@ -125,7 +129,9 @@ impl Batch<'_> {
         };
         let is_replaced = execution.is_of_earlier(&record, self.context.now);
         if is_replaced
-            || !self.has(action, device, &record)? && !self.has(&undo, device, &record)?
+            || !self.has(action, device, &record)?
+                && !self.has(&undo, device, &record)?
+                && !self.narrow_rollback(execution, (action, &undo))?
         {
             execution.before = None;
             self.end_with(
@@ -138,6 +144,26 @@ impl Batch<'_> {
             self.set(execution, Status::Reverting);
         }
         Ok(())
+    }
+
+    /// Limits the rollback of a shadow update to the fields that were not changed again. Returns whether there are any.
+    fn narrow_rollback(
+        &self,
+        execution: &mut Execution,
+        actions: (&Action, &Action),
+    ) -> Read<bool> {
+        let (Action::Shadow(kind, patch), Action::Shadow(_, back)) = actions else {
+            return Ok(false);
+        };
+        let held = Held::of(&self.context.store.shadow(&execution.key.device, kind)?);
+        let back = partial_undo(&effective(&held), patch, Some(back));
+        if back.is_empty() {
+            return Ok(false);
+        }
+        execution.before = Some(Json::Object(back).to_text());
+        execution.reason =
+            Some("fields that were changed again keep their newer values".to_owned());
+        Ok(true)
     }
 
     /// Whether the change of an execution is stored, or is being stored.
@@ -171,8 +197,12 @@ impl Batch<'_> {
     fn end_rollback(
         &mut self,
         execution: &mut Execution,
+        record: &DeviceRecord,
         (action, undo): (&Action, &Action),
     ) -> Read {
+        if !self.stop_delivery(execution, record)? {
+            return Ok(());
+        }
         if let (Action::Shadow(kind, patch), Action::Shadow(_, back)) = (action, undo) {
             let reported =
                 Held::of(&self.context.store.shadow(&execution.key.device, kind)?).reported;
@@ -223,7 +253,9 @@ impl Batch<'_> {
                     self.finish_withdrawal(execution, record)?;
                 }
             },
-            (_, Ok(true)) if is_reverting => self.end_rollback(execution, (forward, action))?,
+            (_, Ok(true)) if is_reverting => {
+                self.end_rollback(execution, record, (forward, action))?;
+            },
             (_, Ok(true)) => self.set(execution, Status::Succeeded),
             (_, Err(why)) => self.fail(execution, why),
             (Some(_), Ok(false)) => {
@@ -388,57 +420,6 @@ fn undo(action: &Action, execution: &Execution) -> Option<Action> {
         Action::Edit(_) => Some(Action::Edit(members(before).ok()?)),
         Action::Job { .. } | Action::Command(_) | Action::RenewCertificate => None,
     }
-}
-
-/// Whether a merge patch would change nothing.
-pub(super) fn holds(section: &Members, patch: &Members) -> bool {
-    patch
-        .iter()
-        .all(|(name, wanted)| match (section.get(name), wanted) {
-            (None, Json::Null) => true,
-            (None, Json::Object(wanted)) => holds(&Members::default(), wanted),
-            (Some(Json::Object(is)), Json::Object(wanted)) => holds(is, wanted),
-            (is, wanted) => is.is_some_and(|is| is_same(is, wanted)),
-        })
-}
-
-/// Compares as a shadow's delta does: 17 equals 17.0, also inside lists.
-fn is_same(one: &Json, other: &Json) -> bool {
-    match (one, other) {
-        (Json::Number(one), Json::Number(other)) => one.same_value(other),
-        (Json::Array(one), Json::Array(other)) => {
-            one.len() == other.len()
-                && one
-                    .iter()
-                    .zip(other)
-                    .all(|(one, other)| is_same(one, other))
-        },
-        (Json::Object(one), Json::Object(other)) => {
-            one.len() == other.len()
-                && one
-                    .iter()
-                    .all(|(name, one)| other.get(name).is_some_and(|other| is_same(one, other)))
-        },
-        _ => one == other,
-    }
-}
-
-/// The effective state of a device: its desired values, and its reported values where none is desired.
-fn effective(held: &Held) -> Members {
-    merged(&held.reported, &held.desired)
-}
-
-/// A field that a patch set, that the way back only deletes, and that the device still reports.
-fn kept_field(reported: &Members, patch: &Members, back: &Members) -> Option<String> {
-    back.iter().find_map(
-        |(name, back)| match (reported.get(name)?, patch.get(name)?, back) {
-            (Json::Object(reported), Json::Object(patch), Json::Object(back)) => {
-                kept_field(reported, patch, back).map(|inner| format!("{name}.{inner}"))
-            },
-            (reported, patch, Json::Null) => is_same(reported, patch).then(|| name.to_string()),
-            _ => None,
-        },
-    )
 }
 
 pub(super) fn desire(shadow: &ShadowKind, patch: &Members) -> Effect {

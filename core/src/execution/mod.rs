@@ -11,6 +11,7 @@ mod forward;
 mod goal;
 pub mod jobs;
 mod obsolete;
+mod patch;
 mod profile;
 mod record;
 mod request;

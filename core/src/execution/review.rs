@@ -301,7 +301,10 @@ impl Batch<'_> {
     pub(super) fn advance(&mut self, execution: &mut Execution) -> Read {
         let (key, now) = (execution.key.clone(), self.context.now);
         let record = self.context.store.record(&key.device)?;
-        if record.is_none() && !execution.is_sent_once() {
+        if record.is_none() && execution.is_fetched() {
+            // Only the site knows whether the device has run the command.
+            self.cancel_at_site(execution);
+        } else if record.is_none() && !execution.is_sent_once() {
             return self.skip_deleted(execution);
         }
         if let (Task::Change, Some(record)) = (&execution.task, &record) {

@@ -2,7 +2,7 @@
 //!
 //! The cloud repeats each open command in every exchange, so the site stores nothing but its own executions.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,8 @@ use crate::{catalog::Name, profile::RESTORE, time::Timestamp};
 
 /// Prefix of the IDs of a site's executions that the cloud ordered.
 const FROM_CLOUD: &str = "cloud-";
+/// Hexadecimal digits of the time in such an ID, until the year 2527.
+const TIME_DIGITS: usize = 11;
 /// Bytes of a reason or a code.
 const TEXT_MAX: usize = 8 << 10;
 
@@ -72,6 +74,31 @@ impl SiteCommand {
     pub fn weight(&self) -> usize {
         let own = |one: &Invocation| one.command.payload.len() + one.annotations.len();
         size_of::<Self>() + self.invocation.as_deref().map_or(0, own)
+    }
+
+    /// The key of the execution at the site.
+    pub fn local_key(&self) -> Key {
+        Key {
+            device: self.key.device.clone(),
+            source: Source::Command(self.id.clone()),
+        }
+    }
+
+    /// The request that cancels a site's execution if the cloud ordered it, but does not list it as `open`.
+    pub fn cancel_unlisted(local: &Execution, open: &BTreeSet<Key>) -> Option<Request> {
+        // A user of the site may also choose an ID with the prefix, so the time at its end is checked too.
+        let parts = local
+            .name
+            .as_str()
+            .strip_prefix(FROM_CLOUD)?
+            .rsplit_once('-')?;
+        let has_time = parts.1.len() == TIME_DIGITS && u64::from_str_radix(parts.1, 16).is_ok();
+        (has_time && !open.contains(&local.key)).then(|| Request::Cancel {
+            source: local.key.source.clone(),
+            force: true,
+            expected_version: Some(local.version),
+            details: None,
+        })
     }
 
     /// The request that starts the command, or reads its execution. Idempotent.

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use super::{Batch, Effect, Execution, Status, Task, batch::Read, goal::holds};
+use super::{Batch, Effect, Execution, Status, Task, batch::Read, patch::holds};
 use crate::{
     configuration::Held, device::DeviceRecord, rollout::Action, shadow::ShadowKind, time::Timestamp,
 };
 
-/// How long a withdrawal waits for the device's site.
+/// How long a withdrawal or a rollback waits for the device's site.
 const SITE_TIMEOUT: Duration = Duration::from_hours(24);
 /// Poll interval of that wait, in milliseconds.
 const SITE_POLL_MILLIS: u64 = 2_000;
@@ -97,6 +97,21 @@ impl Batch<'_> {
         execution: &mut Execution,
         record: &DeviceRecord,
     ) -> Read {
+        if self.stop_delivery(execution, record)?
+            && let Some(status) = execution.end_withdrawal()
+        {
+            execution.before = None;
+            self.set(execution, status);
+        }
+        Ok(())
+    }
+
+    /// Waits until the device's site has the old value, then drops the queued deltas. Returns whether both are done.
+    pub(super) fn stop_delivery(
+        &mut self,
+        execution: &mut Execution,
+        record: &DeviceRecord,
+    ) -> Read<bool> {
         let (store, now) = (self.context.store, self.context.now);
         let shadow = self.shadow_of(execution);
         let awaits_site = !record.is_here()
@@ -110,17 +125,14 @@ impl Batch<'_> {
             let at = (now.millis() / SITE_POLL_MILLIS + 1) * SITE_POLL_MILLIS;
             let timer = (Timestamp::from_millis(at), execution.key.clone());
             self.tracker.timers.insert(timer);
-            return Ok(());
+            return Ok(false);
         }
         self.mark_obsolete(execution)?;
         if awaits_site {
-            let why = "the site did not confirm the withdrawal within 24 hours, so the device may get the change";
+            let why = "the site did not confirm the earlier value within 24 hours, so the device may get the change";
             self.fail(execution, why.to_owned());
-        } else if let Some(status) = execution.end_withdrawal() {
-            execution.before = None;
-            self.set(execution, status);
         }
-        Ok(())
+        Ok(!awaits_site)
     }
 
     /// Skips the execution of a deleted device. Its shadows outlive it, so a pending shadow update is withdrawn first:

@@ -1,12 +1,14 @@
 //! Commands that the cloud sends to the devices of a site. The rules are in [`umbel_core::execution`].
 
+use std::collections::BTreeSet;
+
 use futures_util::future::try_join_all;
 use umbel_actors::{
     Executions, Refused,
     remote::executions::{Listing, Of, SiteListing},
 };
 use umbel_core::{
-    execution::{Execution, Rejection, Request, SiteCommand, SiteReport},
+    execution::{Execution, Key, Rejection, Request, SiteCommand, SiteReport, Status},
     ids::ClientId,
     time::Timestamp,
 };
@@ -103,10 +105,16 @@ impl Sites {
         Ok(Reply::Reported)
     }
 
-    /// At the site: starts or cancels the cloud's commands, and reports each new status.
-    pub(super) async fn run_commands(&self, dialer: &Dialer) -> Result<Commands, LinkError> {
+    /// At the site: starts or cancels the cloud's commands, and reports each new status. If the `previous` state is unknown,
+    /// as after a restore, this also cancels the commands that have ended in the cloud.
+    pub(super) async fn run_commands(
+        &self,
+        dialer: &Dialer,
+        previous: Commands,
+    ) -> Result<Commands, LinkError> {
         let executions = self.desk.router.executions()?;
         let (mut after, mut is_open, mut has_moved) = (None, false, false);
+        let mut listed = BTreeSet::new();
         loop {
             let asked_at = self.now();
             let page = match dialer.call(&Call::Commands(after.clone())).await {
@@ -117,6 +125,9 @@ impl Sites {
                 Err(why) => return Err(why),
             };
             let Some(last) = page.last() else {
+                if previous == Commands::Unknown {
+                    Box::pin(cancel_unlisted(&executions, &listed)).await?;
+                }
                 return Ok(match (is_open, has_moved) {
                     (false, _) => Commands::Finished,
                     (true, false) => Commands::Waiting,
@@ -124,6 +135,7 @@ impl Sites {
                 });
             };
             after = Some(last.key.device.clone());
+            listed.extend(page.iter().map(SiteCommand::local_key));
             let by_device = page.chunk_by(|one, next| one.key.device == next.key.device);
             let run = by_device.map(|commands| self.run_in_order(&executions, commands, asked_at));
             let reports = try_join_all(run.collect::<Vec<_>>()).await?;
@@ -160,6 +172,24 @@ impl Sites {
     }
 }
 
+async fn cancel_unlisted(executions: &Executions, listed: &BTreeSet<Key>) -> Result<(), Refused> {
+    let pending = Listing {
+        of: Of::Commands,
+        statuses: vec![Status::Queued, Status::Sent],
+        command: None,
+        among: None,
+        after: None,
+        limit: usize::MAX,
+    };
+    for local in list_all(executions, pending).await? {
+        if let Some(cancel) = SiteCommand::cancel_unlisted(&local, listed) {
+            // A rejection means that the device has got the command meanwhile.
+            drop(ask(executions, &local.key.device, cancel).await?);
+        }
+    }
+    Ok(())
+}
+
 async fn superseded(
     executions: &Executions,
     command: &SiteCommand,
@@ -168,7 +198,7 @@ async fn superseded(
     let Some(name) = command.new_state() else {
         return Ok(None);
     };
-    let mut listing = Listing {
+    let listing = Listing {
         of: Of::CommandsOf(command.key.device.clone()),
         statuses: Vec::new(),
         command: Some(name.clone()),
@@ -176,13 +206,20 @@ async fn superseded(
         after: None,
         limit: usize::MAX,
     };
-    let mut same_name = Vec::new();
+    Ok(command.superseded(&list_all(executions, listing).await?, asked_at))
+}
+
+async fn list_all(
+    executions: &Executions,
+    mut listing: Listing,
+) -> Result<Vec<Execution>, Refused> {
+    let mut all = Vec::new();
     loop {
         let page = executions.list(listing.clone()).await?;
-        same_name.extend(page.executions);
+        all.extend(page.executions);
         listing.after = page.next;
         if listing.after.is_none() {
-            return Ok(command.superseded(&same_name, asked_at));
+            return Ok(all);
         }
     }
 }

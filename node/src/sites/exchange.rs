@@ -155,12 +155,12 @@ impl Exchanges {
         // First, so that deleted events are not sent.
         let has_deletions = Box::pin(self.sites.begin_deletions(dialer)).await?;
         // Before the changes, so that a long sync delays no command. A failure here must not stop the sync.
-        let first = Box::pin(self.sites.run_commands(dialer)).await;
+        let first = Box::pin(self.sites.run_commands(dialer, self.commands)).await;
         self.commands = *first.as_ref().unwrap_or(&Commands::Unknown);
         Box::pin(self.sync(dialer, has_deletions)).await?;
         // Devices may have answered meanwhile.
         if first.is_err() || self.commands == Commands::Moving {
-            let second = Box::pin(self.sites.run_commands(dialer)).await?;
+            let second = Box::pin(self.sites.run_commands(dialer, self.commands)).await?;
             if first.is_err() || !second.are_open() {
                 self.commands = second;
             }

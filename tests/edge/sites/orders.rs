@@ -265,3 +265,28 @@ fn a_new_machine_corrects_presence_and_keeps_the_old_ca_trusted() {
     let retired = specs.find(|spec| spec.to_string().contains(&old)).unwrap();
     assert_eq!(retired["only_site"], Value::Null);
 }
+
+#[test]
+fn a_site_that_starts_cancels_only_the_commands_that_the_cloud_no_longer_lists() {
+    let mut pair = joined();
+    let device = pair.site().connect(Session::new("box"));
+    await_online(&pair, "box");
+    device.disconnect();
+    // A restore brings back a command with an ID like the first.
+    let (ended, local) = ("cloud-old-19b00000000", "cloud-test");
+    send(pair.site(), ended);
+    send(pair.site(), local);
+    send(pair.cloud(), "open");
+    pair.sync();
+    pair.site.node_mut(0).kill();
+    pair.site.node_mut(0).start();
+    pair.sync();
+    assert_eq!(command(pair.site(), ended)["status"], "canceled");
+    let all = get(pair.site(), "devices/box/commands");
+    let items = all["items"].as_array().unwrap().iter();
+    assert_eq!(
+        items.filter(|one| one["status"] != "canceled").count(),
+        2,
+        "{all}"
+    );
+}

@@ -163,3 +163,18 @@ fn the_cloud_sends_a_command_itself_when_the_device_connects_there_first() {
     assert_eq!((cloud.first().0, cloud.told.len()), (Status::Sent, 1));
     assert!(fetch(&mut cloud, "hq").is_empty());
 }
+
+#[test]
+fn a_fetched_command_of_a_deleted_device_waits_for_the_report_of_the_site() {
+    let (mut cloud, mut site) = invoked();
+    exchange(&mut cloud, &mut site);
+    cloud.rows.record = None;
+    cloud
+        .tracker
+        .notice(&d(), Activity::Record, cloud.defined.now);
+    cloud.pass(MINUTE);
+    assert_eq!(cloud.first().0, Status::Sent);
+    let id = site.rows.executions.values().next().unwrap().name.clone();
+    site.respond(id.as_str(), "SUCCEEDED").unwrap();
+    assert_eq!(exchange(&mut cloud, &mut site), Status::Succeeded);
+}

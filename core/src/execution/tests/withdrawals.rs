@@ -127,3 +127,17 @@ fn a_deleted_device_leaves_no_pending_update_in_its_shadow() {
     assert_eq!(world.first().0, Status::Skipped);
     assert!(world.rows.shadow.document().unwrap().delta().is_none());
 }
+
+#[test]
+fn a_rollback_waits_for_the_site_and_drops_the_queued_delta() {
+    let mut world = pending_update();
+    world.rows.is_unsynced = true;
+    world.defined.order(Order::RollBack).unwrap();
+    world.pass(Duration::ZERO);
+    world.apply_effects();
+    assert_eq!(world.first().0, Status::Reverting);
+    world.rows.is_unsynced = false;
+    world.pass(MINUTE);
+    assert_eq!(world.first().0, Status::Reverted);
+    assert_eq!(world.count_queued("/delta"), 0);
+}
