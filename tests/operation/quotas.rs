@@ -68,6 +68,12 @@ impl Fleet {
     /// The quota has rejected something, while logins, revocation and the other device work.
     fn is_unharmed(&self, quota: &str) {
         eventually(quota, || self.is_counted(quota).then_some(()));
+        let status = fs::read_to_string(format!("/proc/{}/status", self.node.pid())).unwrap();
+        let mut peak = status
+            .split_whitespace()
+            .skip_while(|word| *word != "VmHWM:");
+        let kibibytes: u64 = peak.nth(1).unwrap().parse().unwrap();
+        assert!(kibibytes < 1 << 20, "the node has used {kibibytes} KiB");
         let login = json!({ "name": "anna", "password": PASSWORD });
         self.https(None).ok("POST", "login", &login);
         let block = json!({ "until": "2099-01-01T00:00:00Z" });
