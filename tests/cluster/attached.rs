@@ -79,7 +79,7 @@ fn a_device_does_what_its_certificate_may_on_every_node_and_on_open_connections(
     let server = cluster.node(0).server();
     let delete = ["ctl", "--server", &server, "delete", "policy", "reporters"];
     let held = umbel(&delete);
-    assert!(held.error.contains("needed by certificate"), "{held:?}");
+    assert!(held.error.contains("in use by certificate"), "{held:?}");
 
     for device in ["cam-1", "cam-2"] {
         govern(&cluster, 0, "detach", device);

@@ -54,6 +54,8 @@ fn installed(name: &str) -> Command {
 
 /// Asks for everything that the API of a node describes, and compares the answers with the description.
 pub fn schemathesis(node: &Node, arguments: &[&str]) -> Output {
+    // The first request builds the document. On a busy machine that exceeds the timeout of Schemathesis.
+    node.get("/api/openapi.json");
     let url = format!("https://localhost:{}/api/openapi.json", node.at.api.port());
     let mut command = installed("schemathesis");
     command

@@ -81,7 +81,7 @@ fn a_device_registers_with_one_command_and_renews_with_another() {
     let first = pem();
     let early = done(&node, "umbel device --dir cam-1 renew");
     assert!(
-        early.contains("is renewed from") && pem() == first,
+        early.contains("renewal is due at") && pem() == first,
         "{early}"
     );
     // Eight months later, by the clock of the device.
