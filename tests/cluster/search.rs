@@ -145,3 +145,19 @@ fn sorted_pages_list_every_device_once() {
         assert_eq!(answer.status, 400, "{other}");
     }
 }
+
+#[test]
+fn last_seen_matches_only_devices_that_were_seen() {
+    let cluster = Cluster::start();
+    for device in ["seen", "unseen"] {
+        write(&cluster, "PUT", device, &json!({}));
+    }
+    write(&cluster, "POST", "seen/heartbeat", &json!({}));
+    for (query, expected) in [
+        ("q=last_seen%3Enow-1h", &["seen"][..]),
+        ("q=last_seen%3Cnow-1h", &[]),
+        ("q=last_seen%3C2099-01-01", &["seen"]),
+    ] {
+        assert_eq!(ids(&list(&cluster, query)), expected, "{query}");
+    }
+}

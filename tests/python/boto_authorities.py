@@ -65,6 +65,9 @@ ca = made["certificateId"]
 assert made["certificateArn"].endswith(f":cacert/{ca}"), made
 again = refused("ResourceAlreadyExistsException", client.register_ca_certificate, **brought)
 assert again["resourceId"] == ca, again
+# Terraform reads the tags of every CA certificate.
+client.tag_resource(resourceArn=made["certificateArn"], tags=[{"Key": "a", "Value": "1"}])
+assert client.list_tags_for_resource(resourceArn=made["certificateArn"])["tags"] == [{"Key": "a", "Value": "1"}]
 
 shown = client.describe_ca_certificate(certificateId=ca)
 assert "registrationConfig" not in shown, shown
