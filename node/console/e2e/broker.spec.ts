@@ -72,7 +72,7 @@ test('each node has message rates, CPU, memory and disk', async ({ page }) => {
   await page.goto('/broker');
   const rates = page.getByRole('region', { name: 'Messages received' }).getByRole('listitem');
   await expect(rates).toHaveText([1, 2, 3].map((node) => new RegExp(`Node ${node}\\s*[\\d.,]+/s`)));
-  await expect(page.getByRole('main')).toContainText(/Messages received\s*[1-9][\d.,]*\s*per second/);
+  await expect(page.getByRole('main')).toContainText(/Messages received\s*[1-9][\d.,]*\s*\/s/);
   await expectAccessible(page);
 
   await page.getByRole('main').getByRole('link', { name: 'Cluster' }).click();
@@ -85,7 +85,7 @@ test('each node has message rates, CPU, memory and disk', async ({ page }) => {
 test('a scoped viewer sees only the clients in scope, and no actions', async ({ page, api }) => {
   const login = { name: 'broker-viewer', password: 'a long enough password' };
   await api.put('roles/broker-viewer', {
-    spec: { devices: 'id:sim-0111', rights: [{ kinds: ['clients'], verbs: ['read'] }] },
+    spec: { devices: 'id:sim-0111', rights: [{ kinds: ['clients', 'cluster'], verbs: ['read'] }] },
   });
   await api.put('users/broker-viewer', { spec: { roles: ['broker-viewer'], password: login.password } });
   await page.context().clearCookies();

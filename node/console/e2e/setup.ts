@@ -10,6 +10,8 @@ export default async function setup(): Promise<() => Promise<void>> {
       const fleet = (await read(cluster.nodes[0], 'fleet')) as Schemas['FleetSummary'];
       return whole.nodes_up === 3 && whole.shards_ok === whole.shards && fleet.devices.online >= 200;
     });
+    // Forms need this document, and a debug build is slow to generate it the first time.
+    await until('the OpenAPI document is ready', () => read(cluster.nodes[0], '../openapi.json'));
   } catch (error) {
     await stop();
     throw error;

@@ -1,7 +1,7 @@
 <script lang="ts">
   import TabbedPage from '$lib/parts/TabbedPage.svelte';
   import { router } from '$lib/router.svelte';
-  import { session } from '$lib/session.svelte';
+  import { session, type Verb } from '$lib/session.svelte';
   import Client from './Client.svelte';
   import Clients from './Clients.svelte';
   import Retained from './Retained.svelte';
@@ -10,15 +10,17 @@
 
   let { tab }: { tab?: string } = $props();
 
-  const TABS = [
-    { name: 'traffic', label: 'Traffic', area: 'cluster' },
+  /** `unscoped` is a permission that the tab needs for all devices. */
+  const TABS: { name: string; label: string; area: string; unscoped?: Verb }[] = [
+    { name: 'traffic', label: 'Traffic', area: 'cluster', unscoped: 'read' },
     { name: 'clients', label: 'Clients', area: 'clients' },
     { name: 'slow', label: 'Slow consumers', area: 'clients' },
-    { name: 'retained', label: 'Retained messages', area: 'clients' },
+    { name: 'retained', label: 'Retained messages', area: 'clients', unscoped: 'write' },
   ];
   // A user who opens the URL without the permission sees the node's explanation.
-  const hasRetained = $derived(tab === 'retained' || session.reach('clients', 'write') === '*');
-  const parts = $derived(TABS.filter(({ name }) => name !== 'retained' || hasRetained));
+  const parts = $derived(
+    TABS.filter(({ name, area, unscoped }) => !unscoped || name === tab || session.reach(area, unscoped) === '*'),
+  );
   const client = $derived(router.param('client'));
 </script>
 

@@ -29,7 +29,7 @@
 
 <div class="row">
   <Filter name="range" label="Time range" options={{ '': 'Last 10 minutes', hour: 'Last hour' }} />
-  <span class="muted">CPU, memory and disk are on the <a href="/cluster">Cluster</a> page.</span>
+  <p class="muted">CPU, memory and disk are on the <a href="/cluster">Cluster</a> page.</p>
 </div>
 <Loaded of={loaded}>
   {#snippet children(usage)}
@@ -38,7 +38,7 @@
       figures={CHARTS.map(({ title, unit, measure }) => ({
         label: title,
         value: total(usage, measure),
-        note: unit && 'per second',
+        note: unit,
       }))}
     />
     <div class="grid">

@@ -76,7 +76,7 @@
       />
       <Nodes {nodes} onchange={cluster.reload} />
       <Shards {shards} />
-      <Resources />
+      {#if session.reach('cluster') === '*'}<Resources />{/if}
     {/snippet}
   </Loaded>
   {#if session.may('sinks')}<Sinks />{/if}

@@ -137,9 +137,11 @@
     {:else if fleet.value.missing_shards.length === 0}
       <Card>
         <Empty title="No devices yet">
-          {#if session.may('devices', 'write')}<a href="/devices?add=1">Add your first device</a>.{/if} To explore a simulated
-          fleet, run
-          <code>umbel dev --demo</code>.
+          <p>
+            {#if session.may('devices', 'write')}<a href="/devices?add=1">Add your first device</a>.{/if} To explore a simulated
+            fleet, run
+            <code>umbel dev --demo</code>.
+          </p>
         </Empty>
       </Card>
     {/if}
