@@ -28,7 +28,7 @@ test('a node that hangs is named by the others, and its own console says that it
   await page.goto(`${consoleOf(2)}/cluster`);
   await expect(page.getByRole('banner')).toContainText('Live');
   // A node that hangs before it has answered leaves nothing that could be old.
-  const ownRow = page.getByRole('rowheader', { name: 'Node 3' });
+  const ownRow = page.getByRole('region', { name: 'Nodes' }).getByRole('rowheader', { name: 'Node 3' });
   await expect(ownRow).toBeVisible();
   await settled(other);
 
