@@ -65,6 +65,13 @@ fn a_created_device_connects_with_its_files() {
     assert!(!node.folder().join("other/device.key").exists());
     assert_eq!(ctl_json(&node, "device get door-7")["site"], "hq");
 
+    done(&node, "umbel ca --dir foreign init");
+    fails(
+        &node,
+        "device create door-9 --ca-dir foreign",
+        1,
+        "does not trust",
+    );
     ctl(&node, "device create door-8 --ca-dir ca");
     assert_eq!(
         first_column(&node, "certificate list --device door-8").len(),
@@ -79,7 +86,7 @@ fn a_created_device_connects_with_its_files() {
 fn devices_are_searched_sorted_edited_and_deleted() {
     let node = fleet(&["door-1", "door-2", "gate-1"]);
     assert_eq!(
-        first_column(&node, "device list --search OOR --sort -id"),
+        first_column(&node, "device list --search OOR- --sort -id"),
         ["door-2", "door-1"]
     );
     ctl(&node, "device edit door-1 --tag floor=3 --tag a.b=c");
@@ -170,6 +177,7 @@ fn earlier_spellings_give_the_same_json() {
             "{earlier}"
         );
     }
+    fails(&node, "alert --state all list", 2, "after the verb");
     fails(&node, "device door delete list", 2, "verb");
 }
 

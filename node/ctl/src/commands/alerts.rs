@@ -48,6 +48,12 @@ struct AlertFilter {
     page: Page,
 }
 
+impl AlertFilter {
+    fn is_set(&self) -> bool {
+        self.state != "open" || self.rule.is_some() || self.page != Page::default()
+    }
+}
+
 #[derive(Clone, Debug, Subcommand)]
 enum AlertCommand {
     /// List alerts.
@@ -150,6 +156,11 @@ pub(super) async fn run(
     args: AlertArgs,
     style: Style,
 ) -> Result<Printed, Failure> {
+    if matches!(args.command, Some(AlertCommand::List(_))) && args.filter.is_set() {
+        return Err(Failure::Usage(
+            "write the options after the verb, such as `alert list --state all`".to_owned(),
+        ));
+    }
     let (id, order) = match args.command.unwrap_or(AlertCommand::List(args.filter)) {
         AlertCommand::List(filter) => return all(client, filter, style).await,
         AlertCommand::Get { id } => (id, None),

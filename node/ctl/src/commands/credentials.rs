@@ -56,12 +56,14 @@ pub(super) struct Request {
 struct LocalCa {
     authority: Box<Authority>,
     pem: String,
+    directory: PathBuf,
 }
 
 impl LocalCa {
     fn load(directory: &Path) -> Result<Self, Failure> {
         Ok(Self {
             authority: Box::new(Authority::load(directory).map_err(failed_at(directory))?),
+            directory: directory.to_owned(),
             pem: text_file::read(directory.join(CERTIFICATE_FILE)).map_err(failed_at(directory))?,
         })
     }
@@ -167,6 +169,23 @@ impl Request {
             json!({ "pem": pem, "origin": "ca" }),
         )
         .await?;
+        // The cluster names the issuer only if it trusts that CA.
+        if record.get("issuer").is_none_or(Value::is_null) {
+            let id = record.get("id").map(text).unwrap_or_default();
+            // Its key is deleted, so the record must not look usable.
+            drop(
+                post(
+                    client,
+                    &["api", "v1", "certificates", &id, "revoke"],
+                    json!({}),
+                )
+                .await,
+            );
+            return Err(Failure::Incomplete(format!(
+                "the cluster does not trust the CA in {}: add it to `tls.ca`, or run `umbel ca import`",
+                ca.directory.display()
+            )));
+        }
         Ok(
             json!({ "id": record.get("id"), "expires_at": record.get("not_after"), "certificate": pem, "ca": ca.pem }),
         )

@@ -11,10 +11,10 @@ use super::{Listed, args, client::Client, failure::Failure, list, wanted};
 const SORTED_MAX: usize = 100_000;
 
 /// Pagination and sort options.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct Page {
     /// Maximum number of entries to list.
-    #[arg(long, default_value_t = 100, value_parser = args::limit)]
+    #[arg(long, default_value_t = Page::default().limit, value_parser = args::limit)]
     pub(super) limit: usize,
     /// List all results.
     #[arg(long)]
@@ -22,6 +22,16 @@ pub struct Page {
     /// Sort by a field of the JSON output. Join nested names with dots. `-FIELD` sorts in descending order.
     #[arg(long, value_name = "FIELD", allow_hyphen_values = true)]
     pub(super) sort: Option<String>,
+}
+
+impl Default for Page {
+    fn default() -> Self {
+        Self {
+            limit: 100,
+            all: false,
+            sort: None,
+        }
+    }
 }
 
 impl Page {

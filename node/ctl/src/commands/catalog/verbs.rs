@@ -125,9 +125,8 @@ pub(in crate::commands) async fn run(
         Verb::List(page) => return super::get(client, kind, None, &page, style).await,
         Verb::Get { name } => {
             let all = Page {
-                limit: 0,
                 all: true,
-                sort: None,
+                ..Page::default()
             };
             return super::get(client, kind, Some(&name), &all, style).await;
         },
