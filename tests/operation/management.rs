@@ -164,7 +164,11 @@ fn a_preview_shows_what_a_rule_would_match_and_stores_nothing() {
         ]),
         json!(["warm", ["b"], 2, false])
     );
-    assert_eq!(preview(rule("celcius"), 200)["metric_devices"], 0);
+    for (stream, firing) in [("telemetry", 0), ("heartbeats", 1)] {
+        let rule = json!({"type": "stream", "stream": stream, "silent_for": "1h"});
+        assert_eq!(preview(rule, 200)["firing"], firing, "{stream}");
+    }
+    assert_eq!(preview(rule("kelvin"), 200)["metric_devices"], 0);
     assert_eq!(preview(json!({"type": "certificate"}), 200)["firing"], 0);
     assert_eq!(
         preview(json!({"type": "metric"}), 400)["errors"][0]["pointer"],

@@ -8,17 +8,17 @@ use super::support::Api;
 #[test]
 fn a_paused_webhook_gets_one_signed_test_event() {
     let node = Node::start();
-    let receiver = Receiver::start(|_, before| Some((if before == 0 { 200 } else { 401 }, "")));
+    let endpoint = Receiver::start(|_, before| Some((if before == 0 { 200 } else { 401 }, "")));
     let api = Api(node.at.http);
     assert_eq!(
         api.send("POST", "sinks/hook/test", &Value::Null).status,
         404
     );
-    let spec = json!({"type": "webhook", "url": receiver.url("/hook"), "secret": "whsec_dGhlIGtleSBvZiB0aGUgdGVzdA==", "paused": true});
+    let spec = json!({"type": "webhook", "url": endpoint.url("/hook"), "secret": "whsec_dGhlIGtleSBvZiB0aGUgdGVzdA==", "paused": true});
     api.put("sinks/hook", &spec);
     api.test("hook", true, "200");
     api.test("hook", false, "401");
-    let received = receiver.received("/hook");
+    let received = endpoint.received("/hook");
     assert_eq!(received.len(), 2);
     assert_eq!(received[0].json()["type"], "umbel.test.v1");
     assert!(received[0].headers.contains_key("webhook-signature"));

@@ -12,6 +12,14 @@ const DAY: u64 = 86_400_000;
 
 const SUM: &str = "SELECT count(*), sum(value) FROM umbel.telemetry WHERE device = 'd'";
 
+/// The status and the connection test both report the wrong password.
+fn correct_password(api: Api) {
+    api.failing("db", "password authentication failed");
+    api.test("db", false, "password authentication failed");
+    api.patch("db", &json!({"password": "open sesame"}));
+    api.test("db", true, "logged in");
+}
+
 #[test]
 #[ignore = "system: needs Postgres"]
 fn rows_outlast_a_crash_of_postgres_and_a_record_that_it_refuses_blocks_nothing() {
@@ -26,10 +34,7 @@ fn rows_outlast_a_crash_of_postgres_and_a_record_that_it_refuses_blocks_nothing(
         "sinks/db",
         &postgres.sink(&json!({"password": "not this one"})),
     );
-    api.failing("db", "password authentication failed");
-    api.test("db", false, "password authentication failed");
-    api.patch("db", &json!({"password": "open sesame"}));
-    api.test("db", true, "logged in");
+    correct_password(api);
     // Both find no tables, as the nodes of a cluster do.
     for twin in ["one", "other"] {
         api.put(

@@ -8,6 +8,7 @@ use umbel_core::{
         Bound, Concern, Condition, Delivery, DeviceRule, Evaluation, Populations, Probe, Rule,
     },
     catalog::Name,
+    time::Timestamp,
 };
 use umbel_http::alerts::{AlertService, Preview};
 
@@ -48,7 +49,8 @@ impl AlertService for Service {
             if let Condition::Devices(rule) = &question.rule.condition {
                 return self.preview_devices(&question, rule).await;
             }
-            let mut memory = Memory::new(sources.clock.shared());
+            // As if the rule had always existed: a new rule would first wait for a silent stream.
+            let mut memory = Memory::new(Timestamp::default());
             Ok(Preview {
                 evaluation: sources.evaluate(&question, &mut memory).await,
                 metric_devices: None,
