@@ -32,7 +32,7 @@ test('a resource is edited with a review, and its numbers keep their digits', as
   await page.getByLabel('Description').fill('opens the door');
   await expect(page.getByRole('textbox', { name: 'Colour' })).toHaveValue('red');
   await page.getByRole('textbox', { name: 'Colour' }).clear();
-  await page.getByRole('button', { name: 'Review…' }).click();
+  await page.getByRole('button', { name: 'Review…' }).press('Enter');
   const review = page.getByRole('dialog', { name: 'Change unlock' });
   await expect(review).toContainText('opens the door');
   await expect(review).not.toContainText('badge');

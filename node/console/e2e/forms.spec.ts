@@ -33,7 +33,12 @@ const test = base.extend<{ webhook: Webhook }>({
 function controls(page: Page) {
   const dialog = page.getByRole('dialog').last();
   const button = (name: string) => page.getByRole('button', { name, exact: true }).last();
-  return { dialog, button, field: (name: string) => dialog.getByLabel(name, { exact: true }) };
+  // By keyboard, because a validation result can move a button in the middle of a click.
+  const press = async (name: string) => {
+    await expect(button(name)).toBeEnabled();
+    await button(name).press('Enter');
+  };
+  return { dialog, button, press, field: (name: string) => dialog.getByLabel(name, { exact: true }) };
 }
 
 test('a channel and an alert rule are created in forms, and the notification arrives', async ({
@@ -41,9 +46,9 @@ test('a channel and an alert rule are created in forms, and the notification arr
   api,
   webhook,
 }) => {
-  const { dialog, button, field } = controls(page);
+  const { dialog, press, field } = controls(page);
   await page.goto('/alerts?tab=channels');
-  await button('New channel').click();
+  await press('New channel');
   await field('Name').fill('on-call');
   await field('URL').fill('nonsense');
   await expect(field('URL')).toHaveAttribute('aria-invalid', 'true');
@@ -51,38 +56,42 @@ test('a channel and an alert rule are created in forms, and the notification arr
   await field('Type').selectOption('email');
   await expect(field('URL')).toHaveCount(0);
   await field('Type').selectOption('webhook');
-  await dialog.getByText('More options').click();
+  await dialog.getByText('More options').press('Enter');
   await field('Authorization').fill('Bearer hidden');
-  await field('Only named').check();
-  await button('Create').click();
+  await field('Only named').press('Space');
+  await press('Create');
 
   // The edit must keep the stored secret.
-  await button('Edit').click();
+  await press('Edit');
   await expect(field('Authorization')).toHaveValue('');
   await field('Description').fill('Night shift');
-  await button('Review…').click();
-  await button('Save').click();
-  await button('Send a test message').click();
+  await press('Review…');
+  await press('Save');
+  await press('Send a test message');
   await expect(page.getByText('Delivered.')).toBeVisible();
 
   await page.goto('/alerts?tab=rules');
-  await button('New alert rule').click();
+  await press('New alert rule');
   await field('Name').fill('too-warm');
   await field('Type').selectOption('metric');
   await field('Metric').fill('temprature');
   await field('Value above').fill('-40.5');
   await expect(dialog).toContainText('No selected device reports the metric temprature');
   await field('Metric').fill('temperature');
-  await button('Add to Channels').click();
+  await field('Devices').pressSequentially('id:sim-* state:online');
+  await expect(field('Devices')).toHaveValue('id:sim-* state:online');
+  await press('Add to Channels');
   await expect(dialog.locator('datalist option[value=on-call]')).toBeAttached();
   await field('Channels 1').fill('on-call');
   await expect(dialog).toContainText('1 alert would fire now');
   await expectAccessible(page);
-  await button('Create').click();
+  await press('Create');
   await expect
     .poll(() => webhook.received.find(({ body }) => body.includes('too-warm'))?.authorization)
     .toBe('Bearer hidden');
   await expect(page.getByRole('region', { name: 'Open alerts' })).toContainText('firing');
+  await expect(page.getByRole('region', { name: 'Spec' })).toContainText('id:sim-* state:online');
+  await expectAccessible(page);
   await api.delete('alert-rules/too-warm');
   await api.delete('channels/on-call');
 });
@@ -91,38 +100,39 @@ test('a configuration is created and rolled out in forms, and each step shows it
   page,
   api,
 }) => {
-  const { dialog, button, field } = controls(page);
+  const { dialog, button, press, field } = controls(page);
   const devices = ['sim-0017', 'sim-0018'];
   for (const id of devices) await api.patch(`devices/${id}`, { type: 'valve' });
   const count = (q: string) => async () => (await api.get<{ count: number }>(`devices/count?q=${q}`)).count;
   await expect.poll(count('type:valve state:online')).toBe(2);
 
   await page.goto('/configurations');
-  await button('New configuration').click();
+  await press('New configuration');
   await field('Name').fill('valves');
   await field('Type').fill('valve');
   await field('Key 1 of Versions').fill('v8.0');
   for (const [key, value] of Object.entries({ interval: '30', firmware: '2.10', gain: '1.0' })) {
-    await button('Add to v8.0').click();
+    await press('Add to v8.0');
     await page.keyboard.type(key);
     await field(key).pressSequentially(value);
   }
-  await button('Create').click();
+  await press('Create');
   await expect(dialog).toContainText('This affects up to 2 devices');
   await expect(button('Create')).toBeDisabled();
   await field('Type 2 to confirm').fill('2');
-  await button('Create').click();
+  await press('Create');
   await expect.poll(count('config_version:v8.0')).toBe(2);
 
-  await button('New version').click();
+  await press('New version');
   await field('interval').fill('5');
-  await button('Add version').click();
+  await press('Add version');
   await page.getByRole('link', { name: 'Roll out v8.1' }).click();
+  await expect(dialog).toContainText('This affects 2 devices');
   await dialog.getByLabel('Save as a draft').check();
-  await button('Save draft').click();
-  await button('Start…').click();
+  await press('Save draft');
+  await press('Start…');
   await field('Type 2 to confirm').fill('2');
-  await button('Start').click();
+  await press('Start');
   await expect.poll(count('config_version:v8.1')).toBe(2);
   expect(await api.get('configurations/valves')).toMatchObject({
     spec: { versions: { 'v8.1': { interval: 5, firmware: '2.10', gain: 1 } } },
@@ -130,16 +140,16 @@ test('a configuration is created and rolled out in forms, and each step shows it
 
   await page.goto('/catalog/configurations/valves?edit=1');
   await field('Active').fill('v8.1');
-  await button('Review…').click();
+  await press('Review…');
   await expect(field('Type 2 to confirm')).toBeVisible();
   await expect(button('Save')).toBeDisabled();
 });
 
 test('a sink is pasted as YAML and tested, and closing its changed form asks first', async ({ page, api, webhook }) => {
-  const { dialog, button, field } = controls(page);
+  const { dialog, press, field } = controls(page);
   await page.goto('/catalog/groups');
   await page.getByRole('link', { name: 'Sinks' }).click();
-  await button('New sink').click();
+  await press('New sink');
   await page.getByRole('tab', { name: 'YAML' }).click();
   await dialog
     .locator('.cm-content')
@@ -149,37 +159,37 @@ test('a sink is pasted as YAML and tested, and closing its changed form asks fir
   const escapeRepeatedly = async () => {
     for (let presses = 0; presses < 3; presses++) await page.keyboard.press('Escape');
   };
-  for (const leave of [escapeRepeatedly, () => button('Cancel').click(), () => page.evaluate(() => history.back())]) {
+  for (const leave of [escapeRepeatedly, () => press('Cancel'), () => page.evaluate(() => history.back())]) {
     await leave();
-    await button('Keep editing').click();
+    await press('Keep editing');
     await expect(field('Topics 1')).toHaveValue('archive/#');
   }
-  await button('Create').click();
-  await button('Run test').click();
+  await press('Create');
+  await press('Run test');
   await expect(page.getByText('The test passed')).toBeVisible();
 
-  await button('Edit').click();
-  await button('Remove Topics 1').click();
-  await button('Cancel').click();
-  await button('Discard').click();
+  await press('Edit');
+  await press('Remove Topics 1');
+  await press('Cancel');
+  await press('Discard');
   await expect(dialog).toBeHidden();
   await api.delete('sinks/archive');
 });
 
 test('built-in policies are shown, and overriding the device policy asks first', async ({ page }) => {
-  const { dialog, button } = controls(page);
+  const { dialog, button, press } = controls(page);
   await page.goto('/catalog/policies');
   await expect(page.getByRole('region', { name: 'Built-in policies' })).toContainText('iot:Connect');
   await expectAccessible(page);
-  await button('Override device').click();
-  await button('Create').click();
+  await press('Override device');
+  await press('Create');
   await expect(dialog).toContainText(/This affects up to [\d,]+ devices/);
   await expect(button('Create')).toBeDisabled();
 });
 
 test('every kind opens a form that is accessible and fits a phone', async ({ page, api }) => {
   test.slow();
-  const { dialog, button, field } = controls(page);
+  const { dialog, press, field } = controls(page);
   const { paths } = await api.get<{ paths: object }>('/api/openapi.json');
   const all = Object.keys(paths).flatMap((path) => /^\/api\/v1\/([\w-]+)\/\{name\}\/revisions$/.exec(path)?.[1] ?? []);
   expect(all.sort()).toEqual(Object.keys(KINDS).sort());
@@ -197,10 +207,14 @@ test('every kind opens a form that is accessible and fits a phone', async ({ pag
       .getByRole('button', { name: /^New / })
       .click();
     await expect(field('Name')).toBeFocused();
-    for (const more of await dialog.getByText('More options').all()) await more.dispatchEvent('click');
+    const more = dialog.locator('details').first();
+    if (await more.isVisible()) {
+      await more.getByText('More options').press('Enter');
+      await expect(more.locator('label, legend').first()).toBeVisible();
+    }
     await expectAccessible(page);
     expect(await dialog.evaluate((one) => one.scrollWidth - one.clientWidth), kinds).toBe(0);
-    await button('Cancel').click();
+    await press('Cancel');
     await expect(dialog).toBeHidden();
   }
 });

@@ -85,7 +85,9 @@
     </div>
   {/each}
   <div>
-    <Button small icon="plus" aria-label="Add to {label}" disabled={rows.length >= max} onclick={add}>Add</Button>
+    <Button small icon="plus" disabled={rows.length >= max} onclick={add}>
+      <span class="truncate">Add to {label}</span>
+    </Button>
   </div>
 </div>
 
@@ -93,19 +95,24 @@
   .entry {
     display: grid;
     grid-template-columns: minmax(0, 1fr) 30px;
+    align-items: start;
   }
 
   .row {
     gap: 6px;
   }
 
-  .row > :global(:is(input, textarea)) {
+  .row > :global(:is(input, textarea, .grow, :only-child:not(.nested))) {
     flex: 2 1 80px;
   }
 
   .row > input.key {
     flex: 1 1 80px;
     max-width: 200px;
+  }
+
+  .truncate {
+    max-width: 45vw;
   }
 
   .key:invalid {

@@ -58,7 +58,9 @@
 <div class="stack">
   {@render list(fields.filter(isShown))}
   {#if more.length > 0}
-    <details bind:open={isOpen}><summary>More options</summary>{@render list(more)}</details>
+    <details bind:open={isOpen}>
+      <summary>More options</summary>{#if isOpen}{@render list(more)}{/if}
+    </details>
   {/if}
 </div>
 

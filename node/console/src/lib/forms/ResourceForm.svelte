@@ -61,7 +61,9 @@
   let wasSubmitted = $state(false);
 
   const isEdited = $derived(differences(initial.spec, spec).length > 0);
-  const error = $derived(isEdited || wasSubmitted ? checked?.error : undefined);
+  const isNameInvalid = $derived(checked?.error instanceof ApiError && checked.error.errors[0]?.pointer === '#/name');
+  // An untouched form does not report its empty fields.
+  const error = $derived(isEdited || isNameInvalid || wasSubmitted ? checked?.error : undefined);
   const suggested: Record<string, Promise<string[]>> = {};
 
   function errorAt(pointer: string, nested = false): string | undefined {

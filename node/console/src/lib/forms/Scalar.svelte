@@ -53,7 +53,10 @@
       </option>{/each}
   </select>
 {:else if format === 'query'}
-  <div><QueryBar eager {label} value={text} onsubmit={enter} /></div>
+  <!-- The query bar reports only on blur, which is too late for validation and for the question before closing. -->
+  <div oninput={(event) => enter((event.target as HTMLInputElement).value)}>
+    <QueryBar eager {label} value={text} onsubmit={enter} />
+  </div>
 {:else if format === 'date-time'}
   <div class="row">
     <input

@@ -94,8 +94,10 @@
     {#if isAsking}
       <div class="notice warn row question" role="alert" {@attach (row) => row.querySelector('button')?.focus()}>
         <p>{discard ?? 'Discard your changes?'}</p>
-        <Button onclick={stay}>Keep editing</Button>
-        <Button variant="danger" onclick={onclose}>Discard</Button>
+        <div class="row">
+          <Button onclick={stay}>Keep editing</Button>
+          <Button variant="danger" onclick={onclose}>Discard</Button>
+        </div>
       </div>
     {/if}
     <div class="row buttons" hidden={isAsking}>

@@ -30,6 +30,23 @@ const THEME = EditorView.theme({
   '.cm-tooltip': { border: '1px solid var(--border)', background: 'var(--raised)' },
 });
 
+/** Chromium gives text that replaces a highlighted selection an inline style, which the content security policy blocks. */
+const REPLACE_SELECTION = EditorView.domEventHandlers({
+  beforeinput(event, view) {
+    const [range] = event.getTargetRanges();
+    if (event.inputType !== 'insertText' || !range || range.collapsed || view.state.readOnly) return false;
+    const from = view.posAtDOM(range.startContainer, range.startOffset);
+    const to = view.posAtDOM(range.endContainer, range.endOffset);
+    const insert = view.state.toText(event.data ?? '');
+    view.dispatch({
+      changes: { from, to, insert },
+      selection: { anchor: from + insert.length },
+      userEvent: 'input.type',
+    });
+    return true;
+  },
+});
+
 export function mount(
   host: HTMLElement,
   given: { text: string; label: string; language: 'json' | 'yaml'; onchange: (text: string) => void },
@@ -53,6 +70,7 @@ export function mount(
       syntaxHighlighting(COLOURS),
       keymap.of([...defaultKeymap, ...historyKeymap]),
       THEME,
+      REPLACE_SELECTION,
       EditorView.lineWrapping,
       EditorView.contentAttributes.of({ 'aria-label': given.label, tabindex: '0' }),
       EditorView.updateListener.of((update) => {
