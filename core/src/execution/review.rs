@@ -1,6 +1,6 @@
 //! What nobody asks for: each execution is compared with its rollout, its device and the time. Doing so twice changes nothing.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use super::{
     Activity, Batch, Execution, Key, Status, Task, Unreadable,
@@ -16,19 +16,35 @@ use crate::{
 
 /// Devices that one batch reviews for each cause: a few milliseconds of work.
 const REVIEWS_MAX: usize = 256;
+/// Interval of the check for rollouts whose retention has ended.
+const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
 
 impl Batch<'_> {
     /// Makes the backlog of each rollout that changed, and removes what is left of those that are gone.
     pub(super) fn follow_rollouts(&mut self) -> Read {
         let (rollouts, now) = (self.context.rollouts, self.context.now);
-        let over = self.tracker.progress.iter().filter(|(id, progress)| {
-            let rollout = rollouts.get(**id);
-            rollout.is_none_or(|rollout| rollout.is_expired(now) && !progress.is_purged)
-        });
-        for id in over.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.purge(id);
+        let mut changed = rollouts.changed_since(&self.tracker.followed);
+        if !changed.is_empty() {
+            self.tracker.followed = rollouts.clone();
         }
-        for rollout in rollouts.iter() {
+        if self
+            .tracker
+            .swept_at
+            .is_none_or(|at| at > now || now.since(at) >= SWEEP_INTERVAL)
+        {
+            self.tracker.swept_at = Some(now);
+            changed.extend(self.tracker.progress.keys());
+        }
+        for id in &changed {
+            if let Some(progress) = self.tracker.progress.get(id)
+                && rollouts
+                    .get(*id)
+                    .is_none_or(|one| one.is_expired(now) && !progress.is_purged)
+            {
+                self.purge(*id);
+            }
+        }
+        for rollout in changed.into_iter().filter_map(|id| rollouts.get(id)) {
             let (id, state) = (rollout.id(), rollout.status.state);
             let obeyed = self.tracker.obeyed.get(&id);
             if state.has_ended() || !state.has_started() {
@@ -38,6 +54,7 @@ impl Batch<'_> {
                 self.tracker.backlog.insert(id, backlog);
                 self.tracker.obeyed.insert(id, Arc::clone(rollout));
                 self.progress(id, |progress| progress.seen = rollout.revision);
+                self.tracker.revision = self.tracker.revision.max(rollout.revision);
             }
         }
         Ok(())

@@ -10,7 +10,12 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Counts, Execution, Key, Status, Task};
-use crate::{catalog::Name, ids::ClientId, rollout::Rollout, time::Timestamp};
+use crate::{
+    catalog::Name,
+    ids::ClientId,
+    rollout::{Rollout, Rollouts},
+    time::Timestamp,
+};
 
 /// Between a sign that a device listens and its commands: a connect and a subscription are one sign, and a device that has a
 /// command already can say so first.
@@ -53,6 +58,12 @@ pub struct Tracker {
     pub(super) waiting: BTreeMap<u64, BTreeSet<Rank>>,
     /// Each rollout that has not ended, as it was when its backlog was made.
     pub(super) obeyed: BTreeMap<u64, Arc<Rollout>>,
+    /// The rollouts of the last batch, so that the next one visits only those that changed.
+    pub(super) followed: Rollouts,
+    /// When all rollouts were last checked for the end of their retention.
+    pub(super) swept_at: Option<Timestamp>,
+    /// The highest [`Progress::seen`].
+    pub(super) revision: u64,
     /// Devices to review because their rollout changed.
     pub(super) backlog: BTreeMap<u64, Vec<ClientId>>,
     /// Devices to review because something happened to them.
@@ -69,7 +80,9 @@ pub struct Tracker {
 impl Tracker {
     /// Of a shard with these rows of progress.
     pub fn new(progress: BTreeMap<u64, Progress>) -> Self {
+        let seen = progress.values().map(|progress| progress.seen);
         Self {
+            revision: seen.max().unwrap_or_default(),
             progress,
             ..Self::default()
         }
@@ -88,8 +101,7 @@ impl Tracker {
 
     /// The revision of the catalog without which rows would be judged by rollouts older than themselves.
     pub fn revision(&self) -> u64 {
-        let seen = self.progress.values().map(|progress| progress.seen);
-        seen.max().unwrap_or_default()
+        self.revision
     }
 
     /// The executions that are released and not finished.

@@ -14,7 +14,7 @@ mod status;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 pub use canaries::Canaries;
 pub use definition::{
@@ -49,6 +49,14 @@ pub struct Rollout {
     pub status: Status,
     /// The query and the groups of its targets, as devices can be asked for them.
     pub selector: Option<Query>,
+}
+
+/// The revision stands for the definition and the status. The selector also depends on groups and sites.
+impl PartialEq for Rollout {
+    fn eq(&self, other: &Self) -> bool {
+        (self.id(), self.revision) == (other.id(), other.revision)
+            && self.selector == other.selector
+    }
 }
 
 impl Rollout {
@@ -133,6 +141,11 @@ impl Rollouts {
     /// Whether those of their executions are.
     pub const fn publishes_executions(&self) -> bool {
         self.publishes_executions
+    }
+
+    /// The IDs of the rollouts that were added, changed or removed since `earlier`.
+    pub fn changed_since(&self, earlier: &Self) -> BTreeSet<u64> {
+        self.by_id.changed_since(&earlier.by_id)
     }
 
     /// The one with this id.
