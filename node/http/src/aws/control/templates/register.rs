@@ -239,7 +239,7 @@ async fn certificate(call: &Call, origin: Origin) -> Result<(Certificate, bool),
 /// Takes back what was made for a thing that there is not.
 async fn forget(call: &Call, id: CertificateId, is_new: bool) {
     if is_new && let Err(error) = call.backend.certificates().delete(id).await {
-        tracing::debug!(certificate = %id, %error, "a certificate that is nobody's is left over");
+        tracing::debug!(certificate = %id, %error, "cannot delete an unused certificate");
     }
 }
 
