@@ -197,7 +197,7 @@ test('devices are found by a substring, and sorted across pages', async ({ page,
   await page.getByRole('link', { name: 'All', exact: true }).click();
   await page.getByLabel('Search text').fill('m-0021');
   await expect(rows(page)).toHaveText(['sim-0021']);
-  await page.getByLabel('Search text').fill('QUA');
+  await page.getByLabel('Search text').fill('UAY');
   await expect(rows(page)).toHaveText(['gate-1', 'gate-2', 'gate-3']);
   await button(page, 'Site').click();
   await expect(rows(page)).toHaveText(['gate-2', 'gate-3', 'gate-1']);

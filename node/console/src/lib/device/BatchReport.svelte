@@ -2,6 +2,7 @@
 <script lang="ts">
   import { csvLine, download } from '../download';
   import { count, plural } from '../format';
+  import Description from '../parts/Description.svelte';
   import { Button, Card, Status } from '../ui';
   import type { Batch } from './batch.svelte';
 
@@ -47,7 +48,7 @@
           <tr>
             <th scope="row"><span class="truncate" title={id}>{id}</span></th>
             <td><Status tone={result === 'failed' ? 'bad' : 'idle'} label={result} /></td>
-            <td><bdi>{reason}</bdi></td>
+            <td><bdi><Description text={reason} /></bdi></td>
           </tr>
         {/each}
       </tbody>

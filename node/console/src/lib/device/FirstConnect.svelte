@@ -12,7 +12,7 @@
 
   /** A client that sends one message is gone between two polls, so being online is not the test. */
   async function isUsed(device: Schemas['Device'], signal: AbortSignal): Promise<boolean> {
-    if (device.epoch === before.epoch) return false;
+    if (device.state === 'never' || device.epoch === before.epoch) return false;
     if (before.state === 'never' || device.session?.principal === certificate) return true;
     if (!session.may('certificates')) return false;
     const params = { path: { id: certificate } };

@@ -49,7 +49,7 @@ if not message.is_published():
     ? ''
     : '# To send events and renew the certificate, add --server https://HOST:PORT to provision.\n';
   const edge = `${reminder}export UMBEL_EDGE_DIR="$PWD/edge"
-umbel-edge provision --own --cert device.pem --key device.key${hasCa ? ' --ca ca.pem' : ''} \\
+umbel-edge provision --own --again --cert device.pem --key device.key${hasCa ? ' --ca ca.pem' : ''} \\
   --mqtt ${shellWord(`${urlHost}:${port}`)}${server} &&
 umbel-edge send telemetry ${payload} &&
 umbel-edge run

@@ -26,7 +26,7 @@
 {#each sheet.notes as note (note)}<p class="notice idle">{note}</p>{/each}
 <Card flush>
   <table class="table" aria-label="Preview">
-    <thead><tr><th class="num">Line</th><th>Device</th><th>Status</th><th class="details">Details</th></tr></thead>
+    <thead><tr><th class="num">Line</th><th>Device</th><th>Status</th><th>Details</th></tr></thead>
     <tbody>
       {#each rows.slice(first, first + PAGE) as { line, id, draft, error } (line)}
         <tr>
@@ -60,10 +60,6 @@
 {/if}
 
 <style>
-  .details {
-    min-width: 220px;
-  }
-
   .values {
     gap: 4px;
   }

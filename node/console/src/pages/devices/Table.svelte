@@ -86,7 +86,7 @@
             <label>
               <input
                 type="checkbox"
-                indeterminate={selected > 0 && selected !== total}
+                indeterminate={selected > 0 && (selected !== total || shown.some(({ id }) => !selection.ids.has(id)))}
                 bind:checked={() => selected > 0 || selection.all.pending, toggleAll}
               />
               <span class="sr-only">Select all</span>

@@ -8,12 +8,12 @@ test('columns are found below a title, in any order and spelling', () => {
   const { rows, notes } = read(
     'Devices',
     'Name;SITE;Device ID;Latitude;lon;tags.Owner;Groups',
-    'Front door;hq;007;52,52;−13.4;Anna;doors, floor-1',
+    'Front door;north\u00a0hall;007;52,52;−13.4;Anna;doors, floor-1',
   );
   expect(rows.map(({ id, error }) => [id, error])).toEqual([['007', undefined]]);
   expect(rows.map(({ draft }) => toRegistration(draft))).toMatchObject([
     {
-      site: 'hq',
+      site: 'north hall',
       groups: ['doors', 'floor-1'],
       tags: { Owner: 'Anna' },
       location: { gps: { lat: 52.52, lng: -13.4 } },

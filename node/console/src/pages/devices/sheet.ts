@@ -112,7 +112,9 @@ export function readSheet(all: CsvRow[]): Sheet {
 
 function readDraft({ fields }: CsvRow, targets: (Target | undefined)[]): Draft {
   const draft = toDraft();
-  for (const [at, value] of fields.entries()) {
+  for (const [at, cell] of fields.entries()) {
+    // A no-break space from a web page would create a second site that looks like the first.
+    const value = cell.replace(/[\u00a0\u202f]/g, ' ');
     const target = targets[at];
     if (!target || !value) continue;
     if ('field' in target) draft[target.field] = value;
