@@ -33,7 +33,9 @@ const THEME = EditorView.theme({
 /** Chromium gives text that replaces a highlighted selection an inline style, which the content security policy blocks. */
 const REPLACE_SELECTION = EditorView.domEventHandlers({
   beforeinput(event, view) {
-    const [range] = event.getTargetRanges();
+    // The editor's own selection can lag behind. Only Chromium has this method on a shadow root.
+    const selection = (view.root as Partial<Document>).getSelection?.();
+    const range = selection?.rangeCount ? selection.getRangeAt(0) : undefined;
     if (event.inputType !== 'insertText' || !range || range.collapsed || view.state.readOnly) return false;
     const from = view.posAtDOM(range.startContainer, range.startOffset);
     const to = view.posAtDOM(range.endContainer, range.endOffset);
