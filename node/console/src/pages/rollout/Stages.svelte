@@ -38,9 +38,13 @@
         </strong>
         {#if devices}<span class="muted num">{count(released)} of {count(devices.size)}</span>{/if}
       </div>
-      <div class="track {tone(at + 1)}">
-        <span style:width="{devices?.size ? (100 * released) / devices.size : hasBegun ? 100 : 0}%"></span>
-      </div>
+      {#if status.counts || !hasBegun}
+        <div class="track {tone(at + 1)}">
+          <span style:width="{devices?.size ? (100 * released) / devices.size : hasBegun ? 100 : 0}%"></span>
+        </div>
+      {:else}
+        <p class="muted">Progress unknown</p>
+      {/if}
       {#if at > 0 || stage.gate}
         <Status {...gate(at + 1)} />
         <p class="muted">{gateWords(stage.gate).join(', ')}</p>
