@@ -17,10 +17,11 @@ use rustix::{
     io::Errno,
 };
 
-use crate::good;
+use crate::{good, wait::until};
 
 /// Rest between freezing the writer and the cut, so that no system call is on its way.
 pub const SETTLE: Duration = Duration::from_millis(100);
+const DETACH_TIMEOUT: Duration = Duration::from_mins(1);
 /// The file that takes all space.
 const BALLAST: &str = "ballast";
 
@@ -103,6 +104,14 @@ impl Disk {
     /// Mounts what is left. The writer must be gone.
     pub fn restore(&self) -> Result<()> {
         good(Command::new("umount").arg(&self.mount))?;
+        // Other tests copy the mount into their mount namespaces. While a copy exists, `mount` returns the file system that
+        // was shut down. Removing the mount point detaches all copies.
+        fs::remove_dir(&self.mount)?;
+        fs::create_dir(&self.mount)?;
+        until(DETACH_TIMEOUT, "the kernel releases the disk image", || {
+            let devices = good(Command::new("losetup").arg("-j").arg(&self.image))?;
+            Ok(devices.is_empty().then_some(()))
+        })?;
         self.attach()
     }
 
