@@ -74,9 +74,9 @@ test('a channel and an alert rule are created in forms, and the notification arr
   await press('New alert rule');
   await field('Name').fill('too-warm');
   await field('Type').selectOption('metric');
-  await field('Metric').fill('temprature');
+  await field('Metric').fill('temp_typo');
   await field('Value above').fill('-40.5');
-  await expect(dialog).toContainText('No selected device reports the metric temprature');
+  await expect(dialog).toContainText('No selected device reports the metric temp_typo');
   await field('Metric').fill('temperature');
   await field('Devices').pressSequentially('id:sim-* state:online');
   await expect(field('Devices')).toHaveValue('id:sim-* state:online');

@@ -47,7 +47,7 @@ test('the menu lists a device family only when it is used', async ({ page, api }
 });
 
 test('an unknown path shows a page, whose search box finds part of an ID', async ({ page }) => {
-  expect((await page.goto('/devcies'))?.status()).toBe(404);
+  expect((await page.goto('/nowhere'))?.status()).toBe(404);
   await expect(page.getByText('This page does not exist')).toBeVisible();
   await page.getByLabel('Find a device').fill('0021');
   await page.keyboard.press('Enter');

@@ -57,10 +57,10 @@ async fn what_is_no_page_stays_not_found() {
 async fn a_browser_gets_a_page_for_an_unknown_path_outside_the_api() {
     let api = Api::new();
     let browser = [("sec-fetch-dest", "document")];
-    let page = api.send("GET", "/devcies", &browser, "").await;
+    let page = api.send("GET", "/nowhere", &browser, "").await;
     assert_eq!(page.status, 404);
     assert_eq!(page.header("content-type"), "text/html; charset=utf-8");
-    for (method, path) in [("GET", "/api/v1/x"), ("POST", "/devcies")] {
+    for (method, path) in [("GET", "/api/v1/x"), ("POST", "/nowhere")] {
         let response = api.send(method, path, &browser, "").await;
         response.is_problem(404, "not-found");
     }
