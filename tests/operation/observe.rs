@@ -44,6 +44,8 @@ fn metrics_are_named_by_the_convention_and_do_not_grow_with_the_fleet() {
     let new: Vec<_> = after
         .difference(&before)
         .filter(|series| !is_of_crowds(series))
+        // The series of a built-in rule appear with its first evaluation that finds devices, which a timer starts.
+        .filter(|series| !series.starts_with("umbel_alert"))
         .collect();
     assert!(new.is_empty(), "new series: {new:?}");
     let page = node.http("GET", "/metrics", &[], b"").text();
