@@ -7,11 +7,14 @@ use std::{collections::BTreeSet, sync::Arc};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use umbel_core::{
+    configuration,
     device::{DeviceRecord, Input, Kind, Mirror, RecordChange},
+    execution::{Obsolete, ObsoleteKind},
     ids::{ClientId, DeviceId},
     shadow::{Origin, Request, Shadow, ShadowKind, Verb},
     site_sync::{Content, End, Item, content},
     time::Timestamp,
+    topic::aws,
 };
 use umbel_storage::table::{Operation, Table, Write};
 
@@ -336,7 +339,11 @@ impl Turn<'_> {
                 received: Some(&received),
                 ..*self
             };
+            let obsolete = replaced_deltas(device, &input).filter(|_| party.end == End::Site);
             turn.apply(input, None, hot).await?;
+            if let Some(obsolete) = obsolete {
+                self.shard.common.outbox.drop_obsolete(vec![obsolete]).await;
+            }
         }
         self.store(received.writes.into_inner()).await?;
         let session = hot.record().and_then(|record| record.session.as_ref());
@@ -395,6 +402,32 @@ enum Held {
     Here(Option<Content>),
     /// Only its replica is with the device.
     Elsewhere,
+}
+
+/// The queued deltas that a new `desired` from the cloud replaces. They may carry a change that the cloud has withdrawn.
+fn replaced_deltas(device: &DeviceId, input: &Input) -> Option<Obsolete> {
+    let Input::Mirror(mirror) = input else {
+        return None;
+    };
+    let Mirror::Shadow {
+        kind,
+        current,
+        next,
+    } = mirror.as_ref()
+    else {
+        return None;
+    };
+    let desired = |shadow| configuration::Held::of(shadow).desired;
+    let topic = aws::ShadowTopic {
+        device: device.clone(),
+        shadow: kind.clone(),
+        operation: aws::Operation::UpdateDelta,
+    };
+    (desired(current) != desired(next)).then(|| Obsolete {
+        device: device.clone().into(),
+        topic: topic.to_string(),
+        kind: ObsoleteKind::DeltaBefore(next.version()),
+    })
 }
 
 fn has(content: Option<&Content>, path: &str) -> bool {

@@ -155,6 +155,13 @@ fn a_camera_mode_is_pending_until_the_site_sends_it_and_a_later_mode_at_the_site
 fn an_aborted_change_is_not_canceled_before_the_site_has_withdrawn_it() {
     let pair = joined();
     let (site, cloud) = (pair.site(), pair.cloud());
+    let mut device = site.connect(Session::new("box").durable(3600));
+    device.subscribe("$aws/things/box/shadow/update/delta", 1);
+    device.disconnect();
+    eventually("the cloud shows the device as offline", || {
+        pair.sync();
+        (get(cloud, "devices/box")["state"] == "offline").then_some(())
+    });
     let desired = |node| get(node, &super::shadow("box"))["desired"]["mode"].clone();
     let status = || get(cloud, "rollouts/night/executions")["items"][0]["status"].clone();
     let action = json!({"shadow": {"desired": {"mode": "night"}}});
@@ -172,6 +179,20 @@ fn an_aborted_change_is_not_canceled_before_the_site_has_withdrawn_it() {
     pair.sync();
     eventually("it is canceled", || (status() == "canceled").then_some(()));
     assert_eq!(desired(site), Value::Null);
+
+    write(
+        cloud,
+        "PATCH",
+        &super::shadow("box"),
+        &json!({"desired": {"kept": true}}),
+    );
+    pair.sync();
+    let mut device = site.connect(Session::new("box").durable(3600));
+    let delta = device.message(PATIENCE).unwrap().payload;
+    assert!(
+        delta.contains("kept") && !delta.contains("night"),
+        "{delta}"
+    );
 }
 
 #[test]
