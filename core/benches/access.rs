@@ -14,7 +14,8 @@ use std::{
 
 use umbel_core::{
     access::{Area, Reach, Rights, Selector, Verb},
-    device::{DeviceRecord, Kind, Known},
+    device::{DeviceRecord, Kind},
+    query::Known,
     time::Timestamp,
 };
 

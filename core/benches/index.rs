@@ -14,11 +14,12 @@ use std::{
 };
 
 use umbel_core::{
-    alert::{Concern, Groups, Probe, Verdict},
-    device::{DeviceRecord, Kind, Known, Presence},
+    alerts::{Concern, Groups, Probe, Verdict},
+    device::{DeviceRecord, Kind, Presence},
     ids::{DeviceId, ShardId},
-    index::{Index, Tally},
-    query::Query,
+    index::Index,
+    query::Field,
+    query::{Known, Query},
     time::Timestamp,
 };
 
@@ -99,7 +100,7 @@ fn main() {
         let count = time(|| indexes.iter().map(count).sum::<u64>());
         println!("{what}: a page {page:?}, a count {count:?}");
     }
-    let site = Tally::field("site").unwrap();
+    let site = Field::parse_grouping("site").unwrap();
     let by_site = |index: &Index| index.all().tally(Some(&site)).0.count;
     let sites = time(|| indexes.iter().map(by_site).sum::<u64>());
     println!("all by site: {sites:?}");
@@ -115,7 +116,10 @@ fn survey(indexes: &[Index]) {
         concern: Concern::Offline,
     };
     for name in ["region", "site"] {
-        let (by, now) = (Tally::field(name).unwrap(), Timestamp::from_millis(2));
+        let (by, now) = (
+            Field::parse_grouping(name).unwrap(),
+            Timestamp::from_millis(2),
+        );
         let took = time(|| {
             let mut groups = Groups::default();
             for index in indexes {

@@ -4,43 +4,38 @@
 //! chance are arguments, so that every node decides the same and every test can replay.
 
 pub mod access;
-pub mod alert;
+pub mod alerts;
 pub mod audit;
-pub mod backoff;
-pub mod camera;
+mod base;
+pub mod cameras;
 pub mod catalog;
-pub mod certificate;
+pub mod certificates;
 pub mod cluster;
-pub mod configuration;
-pub mod controller;
+pub mod configurations;
+pub mod controllers;
 pub mod device;
-pub mod event;
-pub mod execution;
-pub mod geo;
-pub mod ids;
+pub mod escalation;
+pub mod events;
+pub mod groups;
 pub mod index;
-pub mod json;
-pub mod list_sync;
-pub mod message;
+pub mod lists;
 pub mod payload;
-pub mod people;
 pub mod placement;
 pub mod policy;
-pub mod profile;
+pub mod profiles;
 pub mod provisioning;
 pub mod query;
-pub mod quota;
-pub mod rollout;
+mod resource;
+pub mod rollouts;
 pub mod shadow;
 pub mod share;
-pub mod shared_map;
-pub mod sink;
-pub mod site_sync;
-pub mod spelling;
-pub mod spreadsheet;
-pub mod stream;
-pub mod text;
-pub mod time;
+pub mod sinks;
+pub mod sites;
+pub mod streams;
 pub mod topic;
-pub mod wheel;
-pub mod zone;
+pub mod users;
+
+pub use base::{
+    backoff, geo, ids, json, message, quota, shared_map, spelling, spreadsheet, text, time,
+    token_bucket, wheel, zone,
+};

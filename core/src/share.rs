@@ -15,6 +15,9 @@
 //!
 //! Pure: the broker asks, and tells what it was answered.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::VecDeque;
 
 use crate::{message::Qos, topic::mix};
@@ -177,6 +180,3 @@ pub const fn goes_on(qos: Qos, was_sent: bool) -> bool {
         Qos::ExactlyOnce => !was_sent, // MQTT-4.8.2-5
     }
 }
-
-#[cfg(test)]
-mod tests;

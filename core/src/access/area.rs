@@ -1,6 +1,6 @@
 //! What a right is about, and what it allows. The words stand in roles.
 
-use crate::catalog::Kind;
+use crate::resource::Kind;
 
 /// What somebody wants to get at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

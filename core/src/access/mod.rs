@@ -5,15 +5,13 @@
 //! table.
 
 mod area;
-mod grant;
-mod granted;
-mod policies;
-mod reach;
-mod rights;
+mod permissions;
+pub(crate) mod role;
+mod scope;
 #[cfg(test)]
 mod tests;
 
 pub use area::{Area, Audience, Verb};
-pub use grant::{Escalation, Grant};
-pub use reach::{Reach, Selector};
-pub use rights::{ROLES_MAX, Rights};
+pub use permissions::{ROLES_MAX, Rights};
+pub use role::policy_of_role;
+pub use scope::{Reach, Selector};

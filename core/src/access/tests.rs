@@ -2,9 +2,11 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    catalog::{Catalog, Change, Conditions, Kind, Name, Resource, Verb as ChangeVerb},
-    device::{self, DeviceRecord, Known},
-    query::{Facts, Field, Value},
+    catalog::{Change, Conditions, Verb as ChangeVerb},
+    device::{self, DeviceRecord},
+    ids::Name,
+    query::{Facts, Field, Known, Value},
+    resource::{Catalog, Kind, Resource},
     time::Timestamp,
 };
 

@@ -1,12 +1,12 @@
 //! Keeps the last administrator.
 
-use super::{
-    change::{Change, Decision, Rejected},
-    copy::Catalog,
-    kind::{Kind, Name},
-    user::User,
+use super::change::{Change, Decision};
+use crate::{
+    access::Rights,
+    ids::Name,
+    resource::{Catalog, Kind, Rejected},
+    users::User,
 };
-use crate::access::Rights;
 
 /// Rejects a change of a user or a role that leaves no enabled user with every permission. A forced deletion is no exception.
 pub(super) fn check(

@@ -1,13 +1,12 @@
 //! What goes together with a change of the catalog.
 
-use super::{
-    change::{Change, Decision},
-    copy::Catalog,
-    kind::{Kind, Name},
-    session::{self, Session},
-    user::{self, User},
+use super::change::{Change, Decision};
+use crate::{
+    ids::Name,
+    resource::{Catalog, Kind},
+    time::Timestamp,
+    users::{Session, User, session, user},
 };
-use crate::time::Timestamp;
 
 /// The resources that are taken away together with a change that was decided:
 ///

@@ -3,25 +3,16 @@
 //! Laws: a refused change changes nothing; the same change again is no change; what another resource needs stays.
 
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 
-use super::{
-    administrators, alert_rule,
-    authority::Authority,
-    built_in, configuration,
-    copy::{Catalog, Resource, members},
-    dependents, group,
-    kind::{Kind, Name},
-    merge::merged,
-    policy, rollout, room, secret,
-    spec::{Fault, Use},
-    status, template,
-    versions::{self, Revise},
-};
+use super::{administrators, dependents, limits, secret, status};
 use crate::{
-    json::{self, Json, Members},
-    policy::Subject,
-    rollout::Steer,
+    alerts, configurations, groups,
+    ids::Name,
+    json::{self, Json, Members, members, merged},
+    policy::{self, Revise, Subject, versions},
+    provisioning::{Authority, template_versions},
+    resource::{self, Catalog, Fault, Kind, Rejected, Resource, Use, built_in},
+    rollouts::{self, Steer},
     time::Timestamp,
 };
 
@@ -143,74 +134,6 @@ pub enum Decision {
     Delete,
 }
 
-/// Why a change must not be. The order is part of the format between nodes.
-#[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
-pub enum Rejected {
-    /// There is no such resource.
-    #[error("there is no {0} `{1}`")]
-    NotFound(Kind, Name),
-    /// It was to be made, and there is one.
-    #[error("the {0} `{1}` already exists")]
-    Exists(Kind, Name),
-    /// The condition does not hold for the resource there is, if there is one.
-    #[error("the precondition failed")]
-    Condition {
-        /// Its revision.
-        current: Option<u64>,
-    },
-    /// The resource cannot be so.
-    #[error("{}", .0.detail)]
-    Invalid(Fault),
-    /// Others need it.
-    #[error("{}", in_use(.by, *.all))]
-    InUse {
-        /// A few of them.
-        by: Vec<(Kind, Name)>,
-        /// How many there are.
-        all: usize,
-    },
-    /// A bound of one resource.
-    #[error("a resource can have at most {max} bytes, and this one would have {bytes}")]
-    TooLarge {
-        /// What it would have.
-        bytes: usize,
-        /// Most bytes.
-        max: usize,
-    },
-    /// A bound of the whole catalog.
-    #[error("the catalog is full: it holds at most {max} {what}")]
-    Full {
-        /// Of what.
-        what: std::borrow::Cow<'static, str>,
-        /// How many.
-        max: usize,
-    },
-    /// Not every node would understand it.
-    #[error(
-        "a node of the cluster runs release {oldest}, which has no catalog: upgrade it first; `umbel ctl nodes` shows which"
-    )]
-    TooOld {
-        /// The oldest release.
-        oldest: String,
-    },
-    /// The resource is in no state for it.
-    #[error("{0}")]
-    State(String),
-}
-
-fn in_use(by: &[(Kind, Name)], all: usize) -> String {
-    let shown: Vec<String> = by
-        .iter()
-        .take(5)
-        .map(|(kind, name)| format!("{kind} `{name}`"))
-        .collect();
-    let more = match all - shown.len() {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
-    format!("the resource is used by {}{more}", shown.join(", "))
-}
-
 /// Decides a change on all resources as of now. What is stored gets `revision` and `now`.
 pub fn decide(
     catalog: &Catalog,
@@ -253,7 +176,7 @@ fn propose(
         },
         Verb::Delete => return check_deletion(catalog, change, now).map(|()| Decision::Delete),
         Verb::Steer(steer) => {
-            let wanted = rollout::steered(catalog, change, steer, now)?;
+            let wanted = rollouts::spec::steered(catalog, (kind, name), &change.by, steer, now)?;
             return stored(catalog, change, wanted, (revision, now));
         },
         Verb::Mirror(spec) => {
@@ -266,9 +189,9 @@ fn propose(
         },
     };
     secret::keep(kind, before.as_ref(), &said, &mut wanted);
-    configuration::keep(kind, before.as_ref(), &said, &mut wanted)?;
-    template::keep_versions(kind, before.as_ref(), &said, &mut wanted);
-    rollout::keep(kind, &said, &mut wanted);
+    configurations::spec::keep(kind, before.as_ref(), &said, &mut wanted)?;
+    template_versions::keep(kind, before.as_ref(), &said, &mut wanted);
+    rollouts::spec::keep(kind, &said, &mut wanted);
     check(catalog, kind, name, &wanted)?;
     if kind == Kind::Policy {
         wanted = versions::replaced(current.map(AsRef::as_ref), wanted, now);
@@ -299,9 +222,9 @@ fn check(catalog: &Catalog, kind: Kind, name: &Name, wanted: &Members) -> Result
     dependents::check_queries(kind, stored, wanted).map_err(Rejected::Invalid)?;
     check_uses(catalog, kind, &uses)?;
     check_users(catalog, kind, name, wanted)?;
-    alert_rule::check_named(catalog, kind, wanted).map_err(Rejected::Invalid)?;
+    alerts::rule_spec::check_named(catalog, kind, wanted).map_err(Rejected::Invalid)?;
     if kind == Kind::Group {
-        group::check_place(catalog, name, wanted).map_err(Rejected::Invalid)?;
+        groups::spec::check_place(catalog, name, wanted).map_err(Rejected::Invalid)?;
     }
     Ok(())
 }
@@ -310,7 +233,7 @@ fn check(catalog: &Catalog, kind: Kind, name: &Name, wanted: &Members) -> Result
 fn mirrored(change: &Change, spec: &str) -> Result<Members, Rejected> {
     let wanted = read(spec)?;
     let mut said = wanted.clone();
-    said.remove(status::STATUS);
+    said.remove(resource::STATUS);
     let checked = change.kind.check(&change.name, &said);
     checked.map(|_uses| wanted).map_err(Rejected::Invalid)
 }
@@ -365,7 +288,7 @@ fn stored(
     };
     // A status has a bound of its own, and a full catalog must not keep anybody from stopping a rollout.
     if !matches!(change.verb, Verb::Steer(_)) {
-        room::check(catalog, kind, name, &resource)?;
+        limits::check(catalog, kind, name, &resource)?;
     }
     Ok(Decision::Put(resource))
 }
@@ -415,7 +338,7 @@ fn check_uses(catalog: &Catalog, kind: Kind, uses: &[Use]) -> Result<(), Rejecte
             return Err(invalid(detail));
         };
         if used.kind == Kind::Policy && kind == Kind::Role {
-            policy::check_for(Subject::App, &said_of(used.kind, found)).map_err(|fault| {
+            policy::spec::check_for(Subject::App, &said_of(used.kind, found)).map_err(|fault| {
                 let detail = format!(
                     "the policy `{}` is not valid for apps: {}",
                     used.name, fault.detail
@@ -438,7 +361,7 @@ fn check_users(
         .users(kind, name)
         .take_while(|_| kind == Kind::Policy);
     match users.find(|(kind, _)| *kind == Kind::Role) {
-        Some((user, whose)) => policy::check_for(Subject::App, wanted).map_err(|fault| {
+        Some((user, whose)) => policy::spec::check_for(Subject::App, wanted).map_err(|fault| {
             let detail = format!("{}; the {user} `{whose}` uses it for apps", fault.detail);
             Rejected::Invalid(Fault::new(fault.pointer, detail))
         }),

@@ -2,19 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use super::{
-    change::{Change, Rejected},
-    copy::{Catalog, Resource, members},
-    kind::{Kind, Name},
-    mirror,
-    spec::Fault,
-    user,
-};
+use super::{change::Change, mirror};
 use crate::{
-    alert::Silence,
-    json::{Json, Members},
+    alerts::Silence,
+    ids::Name,
+    json::{Json, Members, members},
     query::{Field, Query},
+    resource::{Catalog, Fault, Kind, Rejected, Resource},
     time::Timestamp,
+    users::user,
 };
 
 /// The most dependents that a refusal lists.

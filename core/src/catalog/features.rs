@@ -1,7 +1,11 @@
 //! Parts of specs that release 0.2 cannot read. A node of that release would ignore the whole resource.
 
-use super::{Change, Kind, Rejected, Revise, Verb};
-use crate::cluster::Release;
+use super::{Change, Verb};
+use crate::{
+    cluster::Release,
+    policy::Revise,
+    resource::{Kind, Rejected},
+};
 
 /// The kind, and a word that only the new part contains. Policies and templates may also be embedded in other kinds, as text.
 const SINCE_0_3: [(Option<Kind>, &str); 4] = [
@@ -43,7 +47,7 @@ impl Change {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Conditions, Name};
+    use crate::{catalog::Conditions, ids::Name};
 
     fn change(kind: Kind, verb: Verb) -> Change {
         Change {

@@ -2,10 +2,13 @@
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::{
-    Catalog, Change, Conditions, Configuration, Kind, Name, Resource, Verb, status::STATUS,
+use super::{Change, Conditions, Verb};
+use crate::{
+    configurations::Configuration,
+    ids::Name,
+    json::Json,
+    resource::{Catalog, Kind, Resource, STATUS},
 };
-use crate::json::Json;
 
 /// Who is said to have changed a resource that came from the cloud. No user can be called so.
 pub const BY: &str = "$cloud";
@@ -74,7 +77,7 @@ pub fn fingerprint(kind: Kind, resource: &Resource) -> u64 {
 pub fn change((kind, name): (Kind, Name), spec: String, current: Option<&Resource>) -> Change {
     let sinks = current.filter(|_| kind == Kind::Stream);
     let sinks = sinks.and_then(|current| current.members().remove("sinks"));
-    let verb = match (sinks, super::members(&spec)) {
+    let verb = match (sinks, crate::json::members(&spec)) {
         _ if kind == Kind::Policy => Verb::Replace(spec),
         (Some(sinks), Ok(mut members)) => {
             members.insert("sinks", sinks);
@@ -93,7 +96,7 @@ pub fn change((kind, name): (Kind, Name), spec: String, current: Option<&Resourc
 
 /// A spec as people would write it.
 pub fn said(spec: &str) -> String {
-    let mut members = super::members(spec).unwrap_or_default();
+    let mut members = crate::json::members(spec).unwrap_or_default();
     members.remove(STATUS);
     Json::Object(members).to_text()
 }

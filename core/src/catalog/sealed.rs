@@ -4,18 +4,14 @@
 //! Law: whoever cannot read a secret cannot have it sent elsewhere. A change of the destination is refused unless the secrets
 //! are given again, and a secret is sealed for its destination, so that two changes at once cannot move it either.
 
-use super::{
-    change::{Change, Rejected, Verb},
-    copy::{Resource, members},
-    kind::{Kind, Name},
-    merge::merged,
-    secret::{SEALED, SHOWN},
-    spec::{Fault, Spec},
+use super::change::{Change, Verb};
+use crate::{
+    ids::Name,
+    json::{Json, Members, members, merged},
+    resource::{Fault, Kind, Rejected, Resource, SHOWN},
 };
-use crate::json::{Json, Members};
 
-/// Longest secret, sealed: a key of RSA with 8,192 bits.
-const SECRET_BYTES_MAX: usize = 12 << 10;
+pub use crate::resource::is_plain;
 
 /// Seals texts for a context, and opens them in no other.
 pub trait Cipher {
@@ -31,23 +27,11 @@ impl Kind {
     pub fn destination(self) -> &'static [&'static str] {
         const KINDS: &[(Kind, &[&str])] = &[
             (Kind::Sink, &["type", "url", "brokers", "tls", "ca", "sasl"]),
-            (Kind::Channel, super::channel::DESTINATION),
+            (Kind::Channel, crate::alerts::channel_spec::DESTINATION),
         ];
         let found = KINDS.iter().find(|(kind, _)| *kind == self);
         found.map_or(&[], |(_, members)| members)
     }
-}
-
-impl Spec<'_> {
-    /// A secret, plain or sealed, if it is there. A fault must not quote it.
-    pub(super) fn secret(&self, member: &str) -> Result<Option<&str>, Fault> {
-        self.text_up_to(member, SECRET_BYTES_MAX)
-    }
-}
-
-/// Whether a secret is as people wrote it, and can be checked.
-pub fn is_plain(secret: &str) -> bool {
-    secret != SHOWN && !secret.starts_with(SEALED)
 }
 
 /// The change with its secrets sealed. A secret that is given as it is stored stays, so that the same change again is none.

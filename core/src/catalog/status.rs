@@ -1,29 +1,18 @@
 //! What the cluster keeps in a resource beside what people said. It is neither shown nor applied as a part of the spec.
 
-use super::{
-    change::{Change, Rejected},
-    configuration,
-    copy::{Catalog, Resource},
-    kind::Kind,
-    rollout,
+use super::change::Change;
+use crate::{
+    configurations,
+    json::Members,
+    resource::{Catalog, Kind, Rejected, STATUS},
+    rollouts,
+    sinks::Sink,
+    time::Timestamp,
 };
-use crate::{json::Members, sink::Sink, time::Timestamp};
-
-/// Its member in what is stored. No kind accepts it from people.
-pub(super) const STATUS: &str = "$status";
 
 impl Kind {
     pub(super) const fn has_status(self) -> bool {
         matches!(self, Self::Configuration | Self::Rollout | Self::Sink)
-    }
-}
-
-impl Resource {
-    /// The spec without the status.
-    pub(super) fn said(&self) -> Members {
-        let mut said = self.members();
-        said.remove(STATUS);
-        said
     }
 }
 
@@ -35,7 +24,8 @@ pub(super) fn attach(
     (revision, now): (u64, Timestamp),
 ) -> Result<(), Rejected> {
     if change.kind == Kind::Rollout {
-        let status = rollout::status(catalog, change, wanted, (revision, now))?;
+        let status =
+            rollouts::spec::status(catalog, (&change.name, &change.by), wanted, (revision, now))?;
         wanted.insert(STATUS, status);
     } else if change.kind == Kind::Sink {
         let current = catalog.get(change.kind, &change.name);
@@ -43,7 +33,9 @@ pub(super) fn attach(
         wanted.insert(STATUS, created.into());
     } else if change.kind == Kind::Configuration {
         let current = catalog.get(change.kind, &change.name);
-        if let Some(status) = configuration::status(current.map(AsRef::as_ref), wanted, revision) {
+        if let Some(status) =
+            configurations::spec::status(current.map(AsRef::as_ref), wanted, revision)
+        {
             wanted.insert(STATUS, status);
         }
     }

@@ -1,15 +1,16 @@
-use super::{
-    document::{Document, DocumentError, Format, read},
-    *,
-};
-use crate::time::Timestamp;
-
 mod dependents;
 mod groups;
-mod people;
 mod sinks;
+mod users;
 mod versions;
 mod yaml;
+
+use super::*;
+use crate::{
+    ids::Name,
+    resource::document::{Document, DocumentError, Format, read},
+    time::Timestamp,
+};
 
 const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 const OPEN: &str =

@@ -10,7 +10,7 @@ mod gossip_keys;
 mod join;
 mod map;
 mod node;
-mod refound;
+mod recovery;
 mod release;
 mod secret;
 mod shards;
@@ -24,6 +24,6 @@ pub use map::{
     Remembered, Row, Settings, Token, TokenHash, TokenUse,
 };
 pub use node::{Addresses, Node, NodeState, Profile, Roles};
-pub use refound::{Refounding, refound};
+pub use recovery::{Refounding, refound};
 pub use release::Release;
 pub use secret::Secret;

@@ -1,5 +1,5 @@
 mod gossip_keys;
-mod lives;
+mod lifecycle;
 
 use std::{collections::BTreeSet, time::Duration};
 

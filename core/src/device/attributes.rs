@@ -10,13 +10,13 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use thiserror::Error;
 
-pub use self::location::Location;
-use super::Derived;
-use super::ENROLMENT;
+use super::{Derived, ENROLMENT};
 use crate::{
-    catalog::{Name, NameError},
+    ids::{Name, NameError},
     json::{self, JsonError, JsonLimits},
 };
+
+pub use location::Location;
 
 /// Most bytes of type, site and region.
 pub const FACT_BYTES_MAX: usize = 128;

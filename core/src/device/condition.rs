@@ -1,19 +1,18 @@
 //! How a device is: the states and flags that every device has.
 
 use super::{DeviceRecord, Evidence, Presence, Reason};
-use crate::query::{Facts, Field, Value};
 
 /// How a device is. A fleet has few different ones.
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Condition {
-    presence: Presence,
-    reason: Reason,
-    is_connected: bool,
-    is_listed: bool,
-    is_flapping: bool,
-    is_in_maintenance: bool,
-    is_at_site: bool,
+    pub(crate) presence: Presence,
+    pub(crate) reason: Reason,
+    pub(crate) is_connected: bool,
+    pub(crate) is_listed: bool,
+    pub(crate) is_flapping: bool,
+    pub(crate) is_in_maintenance: bool,
+    pub(crate) is_at_site: bool,
 }
 
 impl Condition {
@@ -52,47 +51,4 @@ impl Condition {
     pub const fn is_flapping(self) -> bool {
         self.is_flapping
     }
-}
-
-impl Facts for Condition {
-    fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
-        let text = match field {
-            Field::State => self.presence.as_str(),
-            Field::Reason => self.reason.as_str(),
-            Field::Flapping => word(self.is_flapping),
-            Field::Listed => word(self.is_listed),
-            Field::Maintenance => word(self.is_in_maintenance),
-            Field::Connected => word(self.is_connected),
-            Field::DisconnectReason => match self.reason {
-                Reason::Disconnected(reason) => reason.as_str(),
-                Reason::NeverConnected
-                | Reason::Connected
-                | Reason::HeardAgain
-                | Reason::GatewayLost
-                | Reason::SiteAway
-                | Reason::HeartbeatLate => return Some(false),
-            },
-            Field::Any
-            | Field::Id
-            | Field::Type
-            | Field::Site
-            | Field::Region
-            | Field::Group
-            | Field::Tag(_)
-            | Field::Attribute(_)
-            | Field::ConfigVersion
-            | Field::Revision
-            | Field::Fact(_)
-            | Field::Position
-            | Field::ConnectionChanged
-            | Field::LastSeen
-            | Field::Metric(_)
-            | Field::NotKept(_) => return None,
-        };
-        Some(passes(Value::Text(text)))
-    }
-}
-
-const fn word(is_so: bool) -> &'static str {
-    if is_so { "true" } else { "false" }
 }

@@ -3,11 +3,15 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{DeviceRecord, Kind, Rules};
+use super::{
+    DeviceRecord, Kind, Rules,
+    config_shadow::{self, Issued},
+    config_version::Version,
+};
 use crate::{
-    configuration::{self, Issued, Version},
     json,
-    shadow::{Node, Object, Scalar, Section, Shadow, ShadowKind},
+    shadow::{Node, Object, Scalar, Section, Shadow},
+    topic::ShadowKind,
 };
 
 /// The shadow in which a device reports what it is.
@@ -198,12 +202,12 @@ impl DeviceRecord {
         }
         let (now, mut next) = (&self.attributes.derived, None);
         if rules.configuration.is_carrier(kind) {
-            let version = configuration::running(shadow).map_or(0, Version::number);
+            let version = config_shadow::running(shadow).map_or(0, Version::number);
             if version != self.config_version {
                 next.get_or_insert_with(|| self.clone()).config_version = version;
             }
             if let Some(issued) =
-                configuration::issued(&now.issued, shadow).filter(|_| rules.groups)
+                config_shadow::issued(&now.issued, shadow).filter(|_| rules.groups)
             {
                 next.get_or_insert_with(|| self.clone())
                     .attributes

@@ -8,7 +8,8 @@ use super::{AttributesError, DeviceRecord, Timer};
 use crate::{
     ids::{NodeId, SessionEpoch},
     message::Message,
-    shadow::{self, Shadow, ShadowKind, StoredShadow},
+    shadow::{self, Shadow, StoredShadow},
+    topic::ShadowKind,
 };
 
 /// The decision about one input.

@@ -5,8 +5,10 @@
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::DisconnectReason;
-use super::record::{Kind, Session};
+use super::{
+    DisconnectReason,
+    record::{Kind, Session},
+};
 use crate::{
     ids::{ClientId, SessionEpoch},
     json::{write_display, write_list, write_string},

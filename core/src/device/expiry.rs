@@ -5,10 +5,7 @@
 //! keeps its record: that it has not been seen for long is what its operator wants to know.
 
 use super::{Change, DeviceRecord, Effect, Kind, RecordChange, RecordWrite, Rules, machine::Scene};
-use crate::{
-    shadow::{Shadow, ShadowKind},
-    time::Timestamp,
-};
+use crate::{shadow::Shadow, time::Timestamp, topic::ShadowKind};
 
 impl DeviceRecord {
     /// Whether the record can go, if its device has no shadows: its device never proved who it is and was last seen long

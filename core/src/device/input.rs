@@ -7,16 +7,17 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Announcement, ShadowFields,
+    config_shadow::Terms,
     heartbeat::{Heartbeat, HeartbeatRule},
     mirror::Mirror,
     ownership::Proofs,
     record::{DeviceRecord, Kind, Will},
 };
 use crate::{
-    configuration::Terms,
     ids::{NodeId, SessionEpoch},
-    shadow::{self, Shadow, ShadowKind},
+    shadow::{self, Shadow},
     time::Timestamp,
+    topic::ShadowKind,
 };
 
 /// Something that happened. Epochs name the connection it happened to; an epoch that is over is ignored.

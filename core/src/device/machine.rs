@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use super::{
     Change, DeviceRecord, Disconnect, Effect, Input, Kind, RecordChange, RecordWrite, Reply, Rules,
-    Timer, announcement, expiry, heartbeat, mirror, registry,
+    Timer, announcement, config_failure, expiry, heartbeat, mirror, registry,
 };
 use crate::{
-    configuration::failure,
     ids::{ClientId, SessionEpoch},
     message::Message,
-    shadow::{self, Origin, Shadow, ShadowError, ShadowKind, Verb},
+    shadow::{self, Origin, Shadow, ShadowError},
     time::Timestamp,
+    topic::{ShadowKind, Verb},
 };
 
 /// Decides what an input means for a client. `record` is what is known of it, if anything.
@@ -189,7 +189,9 @@ impl<'a> Scene<'a> {
         let mut effects = Vec::with_capacity(2 + outcome.messages.len());
         let mut adopt = None;
         if let Some(next) = outcome.next {
-            if self.rules.configuration.is_carrier(&kind) && failure::is_given_up(current, &next) {
+            if self.rules.configuration.is_carrier(&kind)
+                && config_failure::is_given_up(current, &next)
+            {
                 outcome
                     .messages
                     .retain(|one| !one.topic.ends_with("/delta"));

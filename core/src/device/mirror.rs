@@ -1,4 +1,4 @@
-//! What the other end of a site's link has of a device is made so here. Who wins was decided before: see [`crate::site_sync`].
+//! What the other end of a site's link has of a device is made so here. Who wins was decided before: see [`crate::sites`].
 
 use std::sync::Arc;
 
@@ -10,8 +10,9 @@ use super::{
     machine::{Scene, Turn, answer},
 };
 use crate::{
-    shadow::{self, Shadow, ShadowKind},
+    shadow::{self, Shadow},
     time::Timestamp,
+    topic::ShadowKind,
 };
 
 /// What a site says of whether a device is there. Its form is part of what is stored and sent.

@@ -9,12 +9,14 @@
 mod announcement;
 mod attributes;
 mod condition;
+pub(crate) mod config_failure;
+pub(crate) mod config_shadow;
+mod config_version;
 mod derived;
 mod effect;
 mod enrolment;
 pub mod events;
 mod expiry;
-mod facts;
 mod health;
 mod heartbeat;
 mod input;
@@ -22,15 +24,14 @@ mod machine;
 mod mirror;
 mod ownership;
 mod presence;
+#[cfg(test)]
+mod properties;
 mod record;
 mod registry;
 mod session;
-mod will;
-
-#[cfg(test)]
-mod laws;
 #[cfg(test)]
 mod tests;
+mod will;
 
 pub use announcement::Announcement;
 pub use attributes::{
@@ -38,12 +39,13 @@ pub use attributes::{
     Location, NAME_BYTES_MAX, TAG_BYTES_MAX,
 };
 pub use condition::Condition;
+pub use config_shadow::{Held, Issued, REMINDER, Terms, VERSION, issued, running};
+pub use config_version::{Label, NoVersion, Version};
 pub use derived::{Derived, REGISTRATION, ShadowFields};
 pub use effect::{Change, Effect, EvictReason, Opened, RecordChange, RecordWrite, Reply};
 pub use enrolment::{
     ENROLMENT, ENROLMENT_ALLOWED, NotEnrolled, enrolled_with, enrolment_note, may_enrol,
 };
-pub use facts::Known;
 pub use health::Health;
 pub use heartbeat::{Heartbeat, HeartbeatRule, MISSED_HEARTBEATS, Speaker};
 pub use input::{
@@ -51,7 +53,7 @@ pub use input::{
 };
 pub use machine::handle;
 pub use mirror::{Mirror, Seen};
-pub use ownership::{Proof, Proofs, SHARED_MARK};
+pub use ownership::{ATTRIBUTE as PROFILE_ATTRIBUTE, Proof, Proofs, SHARED_MARK};
 pub use record::{
     DeviceRecord, Evidence, Flaps, Kind, LastError, Link, NEVER_EXPIRES, PendingWill, Presence,
     Reason, Session, VersionNumber, Will,

@@ -15,7 +15,6 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{Connect, ENTRIES_MAX, Kind, Rules, Session, machine::Turn};
-use crate::profile::ATTRIBUTE;
 
 /// What a listener has its clients prove about their names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,3 +98,6 @@ impl Turn<'_> {
         are_devices || session.kind == connect.kind && session.principal == connect.principal
     }
 }
+
+/// The attribute of a device that names its profile.
+pub const ATTRIBUTE: &str = "profile";

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Index;
 use crate::{
-    device::{Known, Presence},
+    device::Presence,
     geo::{Geofence, Position},
     ids::DeviceId,
-    query::{Field, Value},
+    query::{Field, Known, Value},
 };
 
 /// Parts of a degree, as positions have them, around the earth.

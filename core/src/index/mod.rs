@@ -10,8 +10,8 @@
 
 mod bits;
 mod find;
-mod holders;
 mod map;
+mod postings;
 mod sort;
 mod survey;
 mod tally;
@@ -21,23 +21,21 @@ mod values;
 
 use std::num::NonZeroU64;
 
+use crate::{
+    device::Condition,
+    geo::Position,
+    ids::DeviceId,
+    query::{Facts, Field, Known, Value},
+    time::Timestamp,
+};
+use bits::Bits;
+use find::{Answer, Ask};
+use values::Values;
+
 pub use find::{Found, Metrics};
 pub use map::{Cluster, DeviceMap, MapView};
 pub use sort::{Sort, SortField, SortKey, SortValue};
 pub use tally::Tally;
-
-use self::{
-    bits::Bits,
-    find::{Answer, Ask},
-    values::Values,
-};
-use crate::{
-    device::{Condition, Known},
-    geo::Position,
-    ids::DeviceId,
-    query::{Facts, Field, Value},
-    time::Timestamp,
-};
 
 /// Tags and free attributes of a device that are kept.
 const ENTRIES_MAX: usize = 32;

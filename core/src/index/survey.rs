@@ -1,9 +1,9 @@
 //! Counts for alert rules: the devices of each group, and those of them that are concerned. Presence and queries are answered
 //! from sets; only what is judged by a value is asked for device by device.
 
-use super::{Index, bits::Bits, find::Answer, holders::Holders};
+use super::{Index, bits::Bits, find::Answer, postings::Holders};
 use crate::{
-    alert::{Concern, EXAMPLES_MAX, GroupCount, Groups, Probe, Verdict},
+    alerts::{Concern, EXAMPLES_MAX, GroupCount, Groups, Probe, Verdict},
     device::Presence,
     ids::DeviceId,
     query::{Field, Value},

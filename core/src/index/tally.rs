@@ -25,41 +25,6 @@ impl Tally {
     /// Most bytes of them: a message between nodes has to hold them.
     const BYTES_MAX: usize = 2 << 20;
 
-    /// The field of this name, if devices can be counted by it.
-    pub fn field(name: &str) -> Result<Field, String> {
-        let field = Field::parse(name)?;
-        match &field {
-            Field::Tag(name) | Field::Attribute(name) if name.is_empty() => {
-                Err("specify a key, like `tags.floor` or `attributes.model`".to_owned())
-            },
-            Field::Any
-            | Field::Id
-            | Field::ConnectionChanged
-            | Field::LastSeen
-            | Field::Position
-            | Field::Metric(_) => Err(format!(
-                "devices cannot be counted by `{name}`: almost every device has a different value"
-            )),
-            Field::NotKept(name) => Err(format!("devices cannot be queried by `{name}` yet")),
-            Field::State
-            | Field::Reason
-            | Field::Flapping
-            | Field::Listed
-            | Field::Maintenance
-            | Field::Fact(_)
-            | Field::Type
-            | Field::Site
-            | Field::Region
-            | Field::Group
-            | Field::Tag(_)
-            | Field::Attribute(_)
-            | Field::ConfigVersion
-            | Field::Revision
-            | Field::Connected
-            | Field::DisconnectReason => Ok(field),
-        }
-    }
-
     /// Counts one more device.
     pub fn add(&mut self, device: &dyn Facts, by: Option<&Field>) {
         self.count += 1;

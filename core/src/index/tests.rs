@@ -4,8 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    catalog::Name,
     device::{Attributes, DeviceRecord, DisconnectReason, Kind, Presence, Reason},
+    ids::Name,
     query::Query,
     time::Timestamp,
 };
@@ -269,7 +269,7 @@ proptest! {
     ) {
         let (index, fleet) = indexed(changes);
         let query = Query::try_from(text).expect("a query");
-        let by = Tally::field(by).expect("a field");
+        let by = Field::parse_grouping(by).expect("a field");
         let mut expected = Tally::default();
         for (id, device) in &fleet {
             let known = known(id, device);
@@ -339,7 +339,7 @@ fn a_field_that_tells_no_groups_is_refused() {
         ("thingId", "yet"),
         ("sit", "did you mean `site`?"),
     ] {
-        let error = Tally::field(name).expect_err(name);
+        let error = Field::parse_grouping(name).expect_err(name);
         assert!(error.contains(cause), "{error}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
-use super::{Answer, Ask, holders::Holders};
+use super::{Answer, Ask, postings::Holders};
 use crate::query::{Field, Value, lower};
 
 /// Longer texts are not kept.

@@ -11,13 +11,13 @@
 
 mod balance;
 mod group;
-mod majority;
 mod owners;
+mod quorum;
 mod steps;
 mod target;
 #[cfg(test)]
 mod tests;
 
-pub use majority::needs;
+pub use quorum::needs;
 pub use steps::{GroupSeen, Limits, NodeSeen, Observed, Step, moving, next_steps};
 pub use target::{REPLICAS, Target, VOTERS_MAX, target};

@@ -1,6 +1,6 @@
 //! The laws of placement, on random clusters and in a small simulated world.
 
-mod laws;
+mod properties;
 mod world;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,13 +1,11 @@
 //! A policy, and a policy bound to a client.
 
+#[cfg(test)]
+mod tests;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, LazyLock},
-};
-
-use crate::{
-    ids::{ClientId, DeviceId, ShadowName},
-    topic::Filter,
 };
 
 use super::{
@@ -16,6 +14,10 @@ use super::{
     document::{PolicyError, Statement, Subject, parse},
     pattern::{Pattern, Patterns, Values, behind_prefix, tokens},
     reserved::client_may_publish,
+};
+use crate::{
+    ids::{ClientId, DeviceId, ShadowName},
+    topic::Filter,
 };
 
 /// Characters that would turn a value into a pattern or a filter.
@@ -360,6 +362,3 @@ fn rank(variables: &mut Vec<Arc<str>>, name: &Arc<str>) -> u16 {
 fn built_in(json: &str) -> Policy {
     Policy::parse(json).expect("the policies that come with the server are tested")
 }
-
-#[cfg(test)]
-mod tests;

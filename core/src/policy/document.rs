@@ -3,6 +3,9 @@
 //! What cannot mean what its author thought is refused with its place: a `Deny` that denies nothing is a hole that
 //! nobody sees.
 
+#[cfg(test)]
+mod tests;
+
 use std::fmt;
 
 use thiserror::Error;
@@ -373,6 +376,3 @@ fn value(place: Place, element: &'static str, json: &Json, cause: String) -> Pol
         cause,
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -21,14 +21,17 @@ mod extent;
 mod pattern;
 mod reserved;
 mod resource;
-
-/// What the policy of the catalog is called that holds for all devices whose certificates have no others.
-pub const OF_DEVICES: &str = "device";
+pub(crate) mod spec;
+pub(crate) mod versions;
 
 pub use action::Action;
 pub use compiled::{Compiled, Context, Policy};
 pub use document::{PATTERNS_MAX, POLICY_BYTES_MAX, Place, PolicyError, Subject};
 pub use extent::Holder;
 pub use reserved::client_may_publish;
+pub use versions::{Revise, VERSIONS_MAX, Version, Versions};
 
 pub(crate) use pattern::LEVEL;
+
+/// What the policy of the catalog is called that holds for all devices whose certificates have no others.
+pub const OF_DEVICES: &str = "device";

@@ -1,5 +1,8 @@
 //! Resource patterns: text with `*`, `?` and variables.
 
+#[cfg(test)]
+mod tests;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 /// In place of a variable: one level of a topic. Only policies that profiles make have it.
@@ -299,6 +302,3 @@ fn skip_one(text: &str) -> Option<&str> {
     characters.next()?;
     Some(characters.as_str())
 }
-
-#[cfg(test)]
-mod tests;

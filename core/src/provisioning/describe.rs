@@ -7,9 +7,8 @@ use super::{
     template::{Overrides, PolicyPart, SourcePart, Template, document_text},
 };
 use crate::{
-    catalog::Name,
-    certificate::Status,
-    ids::DeviceId,
+    certificates::Status,
+    ids::{DeviceId, Name},
     json::{self, Json},
     policy::Policy,
 };

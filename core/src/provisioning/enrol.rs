@@ -11,9 +11,8 @@ use super::{
     template::{Override, Overrides},
 };
 use crate::{
-    catalog::Name,
     device::{Admission, Attributes, DeviceRecord, ENROLMENT, NotEnrolled, may_enrol},
-    ids::DeviceId,
+    ids::{DeviceId, Name},
 };
 
 /// What somebody has shown who wants a certificate for a device.

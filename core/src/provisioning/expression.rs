@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use thiserror::Error;
 
-use super::place::{At, Mistake};
+use super::reader::{At, Mistake};
 use crate::json::{Json, Members};
 
 /// Longest text that a function makes.

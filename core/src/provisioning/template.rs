@@ -4,11 +4,11 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     expression::{Expression, Names, With},
-    place::{At, Mistake},
+    reader::{At, Mistake},
 };
 use crate::{
-    catalog::Name,
-    certificate::Status,
+    certificates::Status,
+    ids::Name,
     json::{self, Json, JsonLimits, Members},
     policy::{OF_DEVICES, Policy},
 };
@@ -20,7 +20,7 @@ pub const PARAMETERS_MAX: usize = 100;
 /// Longest value of one: a signing request has to fit.
 pub const PARAMETER_BYTES_MAX: usize = 4096;
 /// Most policies of one template.
-const POLICIES_MAX: usize = crate::certificate::POLICIES_MAX;
+const POLICIES_MAX: usize = crate::certificates::POLICIES_MAX;
 
 /// What a device gets that is provisioned by it. It was checked as a whole: what can still go wrong depends on the parameters.
 #[derive(Clone, Debug, PartialEq)]

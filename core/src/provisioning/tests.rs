@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::{
-    catalog::Name,
-    certificate::Status,
+    certificates::Status,
     device::{Admission, DeviceRecord, ENROLMENT, Kind, NotEnrolled, VersionNumber},
-    ids::DeviceId,
+    ids::{DeviceId, Name},
     time::Timestamp,
 };
 

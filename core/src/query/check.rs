@@ -2,8 +2,7 @@
 
 use super::{Field, token::plain, value::number};
 use crate::{
-    configuration::Version,
-    device::Reason,
+    device::{Reason, Version},
     json::shown,
     spelling::nearest,
     time::{Timestamp, parse_span},

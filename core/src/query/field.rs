@@ -90,6 +90,41 @@ const WORDS: [&str; 32] = [
 ];
 
 impl Field {
+    /// Parses a field by which devices can be grouped and counted.
+    pub fn parse_grouping(name: &str) -> Result<Self, String> {
+        let field = Self::parse(name)?;
+        match &field {
+            Self::Tag(name) | Self::Attribute(name) if name.is_empty() => {
+                Err("specify a key, like `tags.floor` or `attributes.model`".to_owned())
+            },
+            Self::Any
+            | Self::Id
+            | Self::ConnectionChanged
+            | Self::LastSeen
+            | Self::Position
+            | Self::Metric(_) => Err(format!(
+                "devices cannot be counted by `{name}`: almost every device has a different value"
+            )),
+            Self::NotKept(name) => Err(format!("devices cannot be queried by `{name}` yet")),
+            Self::State
+            | Self::Reason
+            | Self::Flapping
+            | Self::Listed
+            | Self::Maintenance
+            | Self::Fact(_)
+            | Self::Type
+            | Self::Site
+            | Self::Region
+            | Self::Group
+            | Self::Tag(_)
+            | Self::Attribute(_)
+            | Self::ConfigVersion
+            | Self::Revision
+            | Self::Connected
+            | Self::DisconnectReason => Ok(field),
+        }
+    }
+
     /// Whether its values are versions: 2.10 is after 2.9.
     pub(super) fn holds_versions(&self) -> bool {
         matches!(self, Self::Fact(name) if &**name == "firmware" || name.starts_with("models."))

@@ -7,7 +7,7 @@ use super::{
     token::{Token, plain, tokens},
     value::{Test, Value, Word},
 };
-use crate::catalog::Name;
+use crate::ids::Name;
 
 impl Query {
     /// The same question, where groups that have a query are asked for with it. `groups` are these, and are only looked for
@@ -125,7 +125,8 @@ pub(super) fn written(token: Token<'_>) -> String {
 mod tests {
     use super::*;
     use crate::{
-        device::{DeviceRecord, Kind, Known},
+        device::{DeviceRecord, Kind},
+        query::Known,
         time::Timestamp,
     };
 

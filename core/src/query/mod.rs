@@ -11,12 +11,14 @@
 //! [`Query::matches`] compares it with one record, of which it knows only what [`Facts`] tell.
 
 mod check;
+mod device_facts;
 mod field;
 mod groups;
 mod parser;
 mod rewrite;
 mod search;
 mod sites;
+pub(crate) mod spec;
 #[cfg(test)]
 mod tests;
 mod token;
@@ -32,6 +34,7 @@ use thiserror::Error;
 use crate::{device::ShadowFields, time::Timestamp};
 use token::Token;
 
+pub use device_facts::Known;
 pub use field::Field;
 pub use value::Value;
 

@@ -7,8 +7,8 @@ use super::{
     token::{Token, tokens},
 };
 use crate::{
-    catalog::Name,
     geo::{Polygon, Position},
+    ids::Name,
 };
 
 impl Query {
@@ -64,7 +64,8 @@ fn polygon<'a>(tokens: &[Token<'a>]) -> Option<(&'a str, Polygon)> {
 mod tests {
     use super::*;
     use crate::{
-        device::{DeviceRecord, Kind, Known},
+        device::{DeviceRecord, Kind},
+        query::Known,
         time::Timestamp,
     };
 

@@ -1,9 +1,9 @@
 use proptest::prelude::*;
 
-use super::*;
+use super::{device_facts::Known, *};
 use crate::{
-    catalog::Name,
-    device::{Attributes, DeviceRecord, Kind, Known, Presence},
+    device::{Attributes, DeviceRecord, Kind, Presence},
+    ids::Name,
     time::Timestamp,
 };
 

@@ -9,7 +9,7 @@ use super::{
     version_order,
 };
 use crate::{
-    configuration::Version,
+    device::Version,
     geo::{Geofence, Polygon, Position},
 };
 

@@ -9,16 +9,18 @@ mod document;
 mod error;
 mod merge;
 mod pending;
+#[cfg(test)]
+mod properties;
 mod reply;
 mod request;
 mod service;
-mod tree;
-
-#[cfg(test)]
-mod laws;
 #[cfg(test)]
 mod tests;
+mod tree;
 
+use crate::json::JsonLimits;
+
+pub use crate::topic::{ShadowKind, Verb};
 pub use delta::delta;
 pub use document::{
     Document, Section, Shadow, StoredDocument, StoredError, StoredSection, StoredShadow,
@@ -28,12 +30,11 @@ pub use error::ShadowError;
 pub use merge::{Patch, merge};
 pub use pending::pending_delta;
 pub use reply::{Rejection, Reply};
-pub use request::{Origin, Request, ShadowKind, TOKEN_BYTES_MAX, Verb};
-pub(crate) use service::adopt;
+pub use request::{Origin, Request, TOKEN_BYTES_MAX};
 pub use service::{Outcome, again, handle, reject};
 pub use tree::{Node, Object, Scalar};
 
-use crate::json::JsonLimits;
+pub(crate) use service::adopt;
 
 /// What a shadow may hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,43 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{Limits, error::ShadowError};
 use crate::{
-    ids::{ClientId, SessionEpoch, ShadowName},
+    ids::{ClientId, SessionEpoch},
     json::{self, Json, Members},
+    topic::{ShadowKind, Verb},
 };
 
 /// Most bytes of a client token.
 pub const TOKEN_BYTES_MAX: usize = 64;
-
-/// Which shadow of a device.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum ShadowKind {
-    /// The one without a name.
-    #[default]
-    Classic,
-    /// One of any number of named ones.
-    Named(ShadowName),
-}
-
-impl ShadowKind {
-    /// The name, if it has one.
-    pub fn name(&self) -> Option<&str> {
-        match self {
-            Self::Classic => None,
-            Self::Named(name) => Some(name.as_str()),
-        }
-    }
-}
-
-/// What to do with a shadow.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Verb {
-    /// Read it.
-    Get,
-    /// Make it, or merge into it.
-    Update,
-    /// Delete it.
-    Delete,
-}
 
 /// How a request came in. Only MQTT requests are refused by message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,18 +8,18 @@ use super::{
     error::ShadowError,
     reply::{self, Reply},
     request::{
-        Origin, Request, ShadowKind, Update, Verb, parse_token, parse_update, salvage_token,
-        version_to_delete,
+        Origin, Request, Update, parse_token, parse_update, salvage_token, version_to_delete,
     },
 };
 use crate::{
-    catalog::members,
-    configuration::difference,
     ids::DeviceId,
-    json::{Json, Members},
+    json::{Json, Members, difference, members},
     message::{Message, Qos},
     time::Timestamp,
-    topic::aws::{Operation, ShadowTopic},
+    topic::{
+        ShadowKind, Verb,
+        aws::{Operation, ShadowTopic},
+    },
 };
 
 /// What a request comes to.

@@ -2,11 +2,9 @@
 
 use std::fmt;
 
-use crate::{
-    catalog::Name,
-    ids::{ClientId, DeviceId, ShadowName},
-    shadow::{ShadowKind, Verb},
-};
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{ClientId, DeviceId, Name, ShadowName};
 
 /// First level of every reserved topic.
 const ROOT: &str = "$aws";
@@ -274,6 +272,37 @@ impl LifecycleEvent {
         };
         Some(format!("{ROOT}/events/{family}/{}/{client}", self.name()))
     }
+}
+
+/// Which shadow of a device.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum ShadowKind {
+    /// The one without a name.
+    #[default]
+    Classic,
+    /// One of any number of named ones.
+    Named(ShadowName),
+}
+
+impl ShadowKind {
+    /// The name, if it has one.
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Self::Classic => None,
+            Self::Named(name) => Some(name.as_str()),
+        }
+    }
+}
+
+/// What to do with a shadow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Verb {
+    /// Read it.
+    Get,
+    /// Make it, or merge into it.
+    Update,
+    /// Delete it.
+    Delete,
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ mod subscribers;
 mod sys;
 mod trie;
 
+pub use aws::{ShadowKind, Verb};
 pub use filter::{Filter, matches};
 pub use group::{Group, mix};
 pub use name::{LEVELS_MAX, Limits, TopicError, TopicName, check_name};

@@ -1,5 +1,8 @@
 //! The topics that hold a retained message, and which of them a new subscription gets.
 
+#[cfg(test)]
+mod tests;
+
 use std::{collections::BTreeMap, ops::Bound};
 
 use super::filter::{Filter, matches};
@@ -212,6 +215,3 @@ fn leap_over(topic: &str, at: usize, key: &mut String) -> Leap {
     key.push(BEHIND_SLASH);
     Leap::To
 }
-
-#[cfg(test)]
-mod tests;

@@ -10,6 +10,9 @@
 //! the cost is bounded by the nodes those filters created, levels × filters, and the bounds on levels
 //! ([`LEVELS_MAX`](super::LEVELS_MAX)) and on filters per session keep one client's share small.
 
+#[cfg(test)]
+mod tests;
+
 use super::{
     children::Children,
     filter::Filter,
@@ -328,6 +331,3 @@ impl<K: Ord, V> Node<K, V> {
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,7 +1,10 @@
 //! Deleting resources that are in use, and the last administrator.
 
 use super::*;
-use crate::rollout::{Cancel, Order};
+use crate::{
+    groups::Group,
+    rollouts::{Cancel, Order},
+};
 
 fn forced(kind: Kind, of: &str) -> Change {
     Change {

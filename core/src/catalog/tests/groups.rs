@@ -3,8 +3,8 @@
 use super::*;
 use crate::{
     access::{Area, Reach, Rights, Verb as Right},
-    device::{Attributes, DeviceRecord, Kind as Client, Known},
-    query::Query,
+    device::{Attributes, DeviceRecord, Kind as Client},
+    query::{Known, Query},
 };
 
 fn below(parent: &str) -> String {

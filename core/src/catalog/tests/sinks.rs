@@ -2,7 +2,8 @@ use super::*;
 use crate::{
     access::{Area, Reach, Rights},
     catalog::sealed::{self, Cipher},
-    sink::{SINKS_MAX, Sink, Target},
+    quota::SINKS_MAX,
+    sinks::{Sink, Target},
 };
 
 fn sink(spec: &str) -> Sink {

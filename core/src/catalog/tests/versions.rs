@@ -1,7 +1,7 @@
 //! Versions of policies, and what people change beside them.
 
 use super::*;
-use crate::policy::Policy;
+use crate::policy::{Policy, Revise, Versions};
 
 fn allowing(topic: &str) -> String {
     format!(

@@ -1,6 +1,7 @@
 //! Anchors and numbers in YAML files.
 
-use super::{document::respelled_numbers, *};
+use super::document::respelled_numbers;
+use super::*;
 
 #[test]
 fn one_anchor_can_be_shared_by_thousands_of_resources() {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize, Serializer, ser::SerializeMap};
 
 use super::Attributes;
-use crate::catalog::Name;
+use crate::ids::Name;
 
 /// How the name of a hidden tag begins. No tag that people name holds a control character.
 const HIDDEN: char = '\u{1}';

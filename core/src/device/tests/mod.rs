@@ -1,16 +1,16 @@
 //! Behaviour of the device machine: the lifecycle events of AWS, and what MQTT says of sessions and wills.
 
-mod announced;
 mod connecting;
-mod ending;
+mod disconnecting;
 mod expiry;
 mod heartbeats;
+mod lifecycle_events;
 mod listed;
 mod names;
 mod online;
+mod presence_messages;
 mod shadows;
 mod wills;
-mod words;
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,8 +21,9 @@ use super::*;
 use crate::{
     ids::{ClientId, NodeId, SessionEpoch},
     message::{Message, Qos},
-    shadow::{Origin, Request, Shadow, ShadowKind, Verb},
+    shadow::{Origin, Request, Shadow},
     time::Timestamp,
+    topic::{ShadowKind, Verb},
 };
 
 const START: u64 = 1_000_000_000;

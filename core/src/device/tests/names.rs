@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use Outcome::{Anew, GoesOn, Refused};
+
 use super::*;
 
 const HOLDERS: [&str; 4] = ["own", "fleet", "account", "claim"];
@@ -41,7 +43,6 @@ enum Outcome {
     Anew,
     GoesOn,
 }
-use Outcome::{Anew, GoesOn, Refused};
 
 /// What a client gets, and whether who was there stays if it is refused.
 fn outcome(bench: &mut Bench, connect: Connect) -> Outcome {

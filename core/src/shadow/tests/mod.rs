@@ -1,8 +1,8 @@
 //! Behaviour of the shadow service, as clients of AWS expect it.
 
-mod answers;
+mod errors;
 mod merging;
-mod refusals;
+mod responses;
 mod tokens;
 mod versions;
 

@@ -1,0 +1,385 @@
+//! A channel as a resource. A fault never quotes a secret.
+
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+
+use super::{
+    channel::{Channel, Destination, Endpoint, Smtp, SmtpTls},
+    rule::Severity,
+    rule_spec::severity,
+};
+use crate::{
+    cameras::Occasion,
+    ids::Name,
+    json::Json,
+    resource::{Catalog, Fault, Kind, Resource, Spec, is_plain},
+    topic::{Limits, check_name},
+};
+
+/// Most channels: an alert remembers what each has been told.
+pub(crate) const ALL_MAX: usize = 50;
+const RECIPIENTS_MAX: usize = 50;
+const PEM_BYTES_MAX: usize = 16 << 10;
+const TELEGRAM: &str = "https://api.telegram.org";
+
+/// The members that are secret.
+pub(crate) const SECRETS: &[&str] = &[
+    "secret",
+    "authorization",
+    "webhook_url",
+    "token",
+    "password",
+];
+/// Those that say where the secrets go.
+pub(crate) const DESTINATION: &[&str] = &[
+    "type",
+    "url",
+    "webhook_url",
+    "base_url",
+    "host",
+    "port",
+    "tls",
+    "ca",
+];
+
+const OF_ALL: [&str; 10] = [
+    "type",
+    "description",
+    "console_url",
+    "min_severity",
+    "only_named",
+    "group_wait",
+    "repeat",
+    "max_per_hour",
+    "send_resolved",
+    "disabled",
+];
+
+type Read = fn(&Spec<'_>) -> Result<Destination, Fault>;
+/// The members of a type, and what reads them.
+type Type = (&'static [&'static str], Read);
+
+const TYPES: [(&str, Type); 5] = [
+    (
+        "webhook",
+        (
+            &[
+                "url",
+                "webhook_url",
+                "secret",
+                "authorization",
+                "ca",
+                "allow_http",
+            ],
+            webhook,
+        ),
+    ),
+    ("slack", (&["webhook_url", "ca", "allow_http"], slack)),
+    (
+        "telegram",
+        (
+            &[
+                "token",
+                "chat_id",
+                "base_url",
+                "ca",
+                "allow_http",
+                "cameras",
+            ],
+            telegram,
+        ),
+    ),
+    (
+        "email",
+        (
+            &[
+                "host", "port", "tls", "ca", "username", "password", "from", "to",
+            ],
+            email,
+        ),
+    ),
+    ("mqtt", (&["topic"], mqtt)),
+];
+
+impl Catalog {
+    /// The channels that are switched on, with their secrets sealed.
+    pub fn channels(&self) -> BTreeMap<Name, Channel> {
+        let all = self.list(Kind::Channel, None);
+        let read = all.filter_map(|(name, resource)| Channel::of(name, resource).ok());
+        let on = read.filter(|channel| !channel.is_disabled);
+        on.map(|channel| (channel.name.clone(), channel)).collect()
+    }
+}
+
+impl Channel {
+    /// The channel that a resource is.
+    pub fn of(name: &Name, resource: &Resource) -> Result<Self, Fault> {
+        Ok(Self {
+            revision: resource.revision,
+            ..read(name, &Spec::new(&resource.members()))?
+        })
+    }
+}
+
+pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Channel, Fault> {
+    let mut known: Vec<_> = TYPES
+        .iter()
+        .flat_map(|(_, (members, _))| *members)
+        .copied()
+        .collect();
+    known.sort_unstable();
+    known.dedup();
+    spec.only(&[&OF_ALL, known.as_slice()].concat())?;
+    let (members, destination) = spec.needed("type", |spec, member| spec.choice(member, &TYPES))?;
+    spec.only_of_type(&OF_ALL, members)?;
+    spec.text("description")?;
+    let console_url = spec.text("console_url")?;
+    console_url
+        .map(|url| host_of(spec, "console_url", url))
+        .transpose()?;
+    let repeat = match spec.members().get("repeat").and_then(Json::text) {
+        Some("never") => None,
+        Some(_) | None => Some(spec.span("repeat")?.unwrap_or(Duration::from_hours(4))),
+    };
+    let destination = destination(spec)?;
+    Ok(Channel {
+        name: name.clone(),
+        revision: 0,
+        cameras: cameras(spec, &destination)?,
+        destination,
+        console_url: console_url.map(|url| url.trim_end_matches('/').to_owned()),
+        min_severity: severity(spec, "min_severity")?.unwrap_or(Severity::Info),
+        is_only_named: spec.flag("only_named")?,
+        group_wait: spec
+            .span_or_zero("group_wait")?
+            .unwrap_or(Duration::from_secs(1)),
+        repeat,
+        max_per_hour: spec.whole("max_per_hour", 1..=3_600)?.unwrap_or(30),
+        sends_resolved: spec.members().get("send_resolved").is_none()
+            || spec.flag("send_resolved")?,
+        is_disabled: spec.flag("disabled")?,
+    })
+}
+
+/// What a chat is told of cameras. One that takes only what names it has to ask for them.
+fn cameras(spec: &Spec<'_>, destination: &Destination) -> Result<Vec<Occasion>, Fault> {
+    let usual = Occasion::ALL.into_iter().filter(|one| one.is_usual());
+    let switches = match spec.members().get("cameras") {
+        _ if !matches!(destination, Destination::Telegram { .. }) => return Ok(Vec::new()),
+        None if spec.flag("only_named")? => return Ok(Vec::new()),
+        Some(Json::Bool(false)) => return Ok(Vec::new()),
+        None | Some(Json::Bool(true)) => return Ok(usual.collect()),
+        Some(_) => spec.needed("cameras", Spec::object)?,
+    };
+    switches.only(&Occasion::ALL.map(Occasion::word))?;
+    let mut wanted = Vec::new();
+    for occasion in Occasion::ALL {
+        let is_said = switches.members().get(occasion.word()).is_some();
+        if switches.flag(occasion.word())? || (!is_said && occasion.is_usual()) {
+            wanted.push(occasion);
+        }
+    }
+    Ok(wanted)
+}
+
+fn webhook(spec: &Spec<'_>) -> Result<Destination, Fault> {
+    let authorization = secret(spec, "authorization")?;
+    let is_header = |text: &String| {
+        text.bytes()
+            .all(|byte| byte == b' ' || byte.is_ascii_graphic())
+    };
+    if !authorization.as_ref().is_none_or(is_header) {
+        return Err(spec.fault(
+            "authorization",
+            "must be one line of ASCII, like `Bearer …`",
+        ));
+    }
+    let endpoint = match (text(spec, "url")?, secret(spec, "webhook_url")?) {
+        (Some(url), None) => endpoint(spec, "url", url)?,
+        (None, Some(url)) => endpoint(spec, "webhook_url", url)?,
+        (None, None) => {
+            return Err(spec.fault(
+                "url",
+                "is required; use `webhook_url` instead if the URL is a secret",
+            ));
+        },
+        (Some(_), Some(_)) => {
+            return Err(spec.fault(
+                "url",
+                "cannot be combined with `webhook_url`; set that field to `null` to remove it",
+            ));
+        },
+    };
+    Ok(Destination::Webhook {
+        endpoint,
+        secret: secret(spec, "secret")?,
+        authorization,
+    })
+}
+
+fn slack(spec: &Spec<'_>) -> Result<Destination, Fault> {
+    let url = spec.needed("webhook_url", secret)?;
+    endpoint(spec, "webhook_url", url).map(Destination::Slack)
+}
+
+fn telegram(spec: &Spec<'_>) -> Result<Destination, Fault> {
+    let token = spec.needed("token", secret)?;
+    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b":_-".contains(&byte);
+    if is_plain(&token) && !(token.bytes().all(fits) && token.contains(':')) {
+        return Err(spec.fault(
+            "token",
+            "must be a bot token from @BotFather, like `123456:ABC-def`",
+        ));
+    }
+    let chat = match spec.members().get("chat_id") {
+        Some(number @ Json::Number(_)) => number.to_text(),
+        Some(_) | None => spec.needed("chat_id", text)?,
+    };
+    let base = spec.text("base_url")?.unwrap_or(TELEGRAM);
+    Ok(Destination::Telegram {
+        endpoint: endpoint(
+            spec,
+            "base_url",
+            base.trim().trim_end_matches('/').to_owned(),
+        )?,
+        token,
+        chat,
+    })
+}
+
+fn email(spec: &Spec<'_>) -> Result<Destination, Fault> {
+    let ways = [
+        ("starttls", (SmtpTls::StartTls, 587)),
+        ("implicit", (SmtpTls::Implicit, 465)),
+        ("none", (SmtpTls::None, 25)),
+    ];
+    let (tls, port) = spec
+        .choice("tls", &ways)?
+        .unwrap_or((SmtpTls::StartTls, 587));
+    let host = spec.needed("host", text)?;
+    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if !host.bytes().all(fits) && host.parse::<IpAddr>().is_err() {
+        return Err(spec.fault(
+            "host",
+            "must be a host name or an IP address; put the port in `port`",
+        ));
+    }
+    let login = match (text(spec, "username")?, spec.secret("password")?) {
+        (Some(_), Some(_)) if tls == SmtpTls::None && !is_here(&host) => {
+            return Err(spec.fault("tls", "is required: the password would be sent unencrypted"));
+        },
+        (Some(user), Some(password)) => Some((user, password.to_owned())),
+        (None, None) => None,
+        (Some(_), None) => return Err(spec.fault("password", "is required with `username`")),
+        (None, Some(_)) => return Err(spec.fault("username", "is required with `password`")),
+    };
+    let to = spec.members().get("to").map_or(&[][..], Json::one_or_more);
+    if !(1..=RECIPIENTS_MAX).contains(&to.len()) {
+        return Err(spec.fault("to", format!("must be 1 to {RECIPIENTS_MAX} addresses")));
+    }
+    let to = to
+        .iter()
+        .map(|one| mailbox(spec, "to", one.text().unwrap_or_default()));
+    Ok(Destination::Email(Smtp {
+        host,
+        port: spec.whole("port", 1..=u16::MAX)?.unwrap_or(port),
+        tls,
+        ca: ca(spec)?,
+        login,
+        from: mailbox(spec, "from", &spec.needed("from", text)?)?,
+        to: to.collect::<Result<_, _>>()?,
+    }))
+}
+
+fn mqtt(spec: &Spec<'_>) -> Result<Destination, Fault> {
+    let topic = spec.needed("topic", text)?;
+    check_name(&topic, &Limits::default()).map_err(|why| spec.fault("topic", why.to_string()))?;
+    if topic.starts_with('$') || topic.starts_with("umbel/devices/") {
+        return Err(spec.fault("topic", "is reserved: choose one like `alerts/ops`"));
+    }
+    Ok(Destination::Mqtt(topic))
+}
+
+fn endpoint(spec: &Spec<'_>, member: &str, url: String) -> Result<Endpoint, Fault> {
+    let allows_http = spec.flag("allow_http")?;
+    // Only a secret is ever sealed.
+    if is_plain(&url) || !SECRETS.contains(&member) {
+        let host = host_of(spec, member, &url)?;
+        if url.starts_with("http://") && !allows_http && !is_here(host) {
+            let detail = "is not encrypted: use `https://`, or set `allow_http: true`";
+            return Err(spec.fault(member, detail));
+        }
+    }
+    Ok(Endpoint {
+        url,
+        ca: ca(spec)?,
+        allows_http,
+    })
+}
+
+/// The host of an address of the web.
+fn host_of<'a>(spec: &Spec<'_>, member: &str, url: &'a str) -> Result<&'a str, Fault> {
+    let rest = url
+        .strip_prefix("https://")
+        .or_else(|| url.strip_prefix("http://"));
+    let authority = rest.and_then(|rest| rest.split(['/', '?', '#']).next());
+    let fits = |byte: u8| byte.is_ascii_graphic() && !b"<>\"|\\".contains(&byte);
+    let Some(authority) = authority.filter(|one| !one.is_empty() && url.bytes().all(fits)) else {
+        return Err(spec.fault(
+            member,
+            "must be a URL like `https://example.com/path`, in ASCII",
+        ));
+    };
+    if authority.contains('@') {
+        return Err(spec.fault(member, "must contain no user name and no password"));
+    }
+    let host = match authority.rsplit_once(':') {
+        Some((host, port)) if !port.contains(']') => port.parse::<u16>().ok().map(|_| host),
+        Some(_) | None => Some(authority),
+    };
+    let host =
+        host.ok_or_else(|| spec.fault(member, "must have a port number of at most 65535"))?;
+    Ok(host.trim_matches(['[', ']']))
+}
+
+fn is_here(host: &str) -> bool {
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
+/// `anna@example.com`, or `Anna <anna@example.com>`.
+fn mailbox(spec: &Spec<'_>, member: &str, said: &str) -> Result<String, Fault> {
+    let said = said.trim();
+    let named = said
+        .strip_suffix('>')
+        .and_then(|rest| rest.rsplit_once('<'));
+    let address = named.map_or(said, |(_, address)| address);
+    let is_part = |part: &str| {
+        !part.is_empty() && !part.contains(|c: char| c.is_whitespace() || "<>@,;\"".contains(c))
+    };
+    let parts = address.split_once('@');
+    if said.contains(char::is_control)
+        || !parts.is_some_and(|(user, host)| is_part(user) && is_part(host))
+    {
+        let detail = "must be like `ops@example.com` or `Ops <ops@example.com>`; use a list for several addresses";
+        return Err(spec.fault(member, detail));
+    }
+    Ok(said.to_owned())
+}
+
+fn ca(spec: &Spec<'_>) -> Result<Option<String>, Fault> {
+    match spec.text_up_to("ca", PEM_BYTES_MAX)? {
+        Some(pem) if !pem.contains("-----BEGIN CERTIFICATE-----") => Err(spec.fault(
+            "ca",
+            "must be the text of a certificate (PEM), not a file name",
+        )),
+        pem => Ok(pem.map(str::to_owned)),
+    }
+}
+
+/// Without the line end that a file or a block of YAML leaves.
+fn text(spec: &Spec<'_>, member: &str) -> Result<Option<String>, Fault> {
+    Ok(spec.text(member)?.map(|text| text.trim().to_owned()))
+}
+
+fn secret(spec: &Spec<'_>, member: &str) -> Result<Option<String>, Fault> {
+    Ok(spec.secret(member)?.map(|text| text.trim().to_owned()))
+}

@@ -1,0 +1,583 @@
+//! Rules as people write them, over a real index, with a clock that the test moves.
+
+mod members;
+mod notifications;
+mod specs;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::{
+    access::Reach,
+    catalog::{Change, Conditions, Decision, Verb, decide},
+    device::{self, DeviceRecord, DisconnectReason, Presence, Reason},
+    ids::{DeviceId, Name},
+    index::Index,
+    query::Field,
+    query::{Known, Query},
+    resource::{Catalog, Kind, Rejected},
+    streams::Latest,
+    time::Timestamp,
+};
+
+const START: Timestamp = Timestamp::from_millis(1_800_000_000_000);
+const BROKEN: Reason = Reason::Disconnected(DisconnectReason::ConnectionLost);
+
+fn name(text: &str) -> Name {
+    Name::parse(text).expect("a name")
+}
+
+/// Two shards, a catalog, and an evaluator whose channels answer as the test says.
+#[derive(Default)]
+struct World {
+    catalog: Catalog,
+    revision: u64,
+    seconds: u64,
+    shards: [Index; 2],
+    is_second_shard_missing: bool,
+    latest: BTreeMap<String, Latest>,
+    alerts: Alerts,
+    stored: BTreeMap<Key, Row>,
+    populations: BTreeMap<Name, Populations>,
+    failure: Option<Failure>,
+    /// Second and title of each attempt.
+    sent: Vec<(u64, String)>,
+}
+
+impl World {
+    /// With a channel, and so many devices online in `eu-north`.
+    fn of(devices: usize) -> Self {
+        let mut world = Self::default();
+        world.define(Kind::Channel, "ops", r#"{"type":"mqtt","topic":"ops"}"#);
+        for rule in ["fleet-offline", "site-offline"] {
+            world.define(
+                Kind::AlertRule,
+                rule,
+                r#"{"type":"offline","disabled":true}"#,
+            );
+        }
+        world.set(0..devices, Presence::Online, Reason::Connected);
+        world
+    }
+
+    fn now(&self) -> Timestamp {
+        START + Duration::from_secs(self.seconds)
+    }
+
+    fn change(&mut self, kind: Kind, called: &str, verb: Verb) -> Result<(), Rejected> {
+        let change = Change {
+            kind,
+            name: name(called),
+            verb,
+            conditions: Conditions::default(),
+            by: "anna".to_owned(),
+        };
+        self.revision += 1;
+        match decide(&self.catalog, &change, self.revision, self.now())? {
+            Decision::Put(made) => self.catalog.put(kind, &change.name, Some(made)),
+            Decision::Delete => self.catalog.put(kind, &change.name, None),
+            Decision::Keep(_) => {},
+        }
+        Ok(())
+    }
+
+    fn define(&mut self, kind: Kind, called: &str, spec: &str) {
+        let verb = Verb::Replace(spec.to_owned());
+        self.change(kind, called, verb).expect(spec);
+    }
+
+    fn silence(&mut self, members: &str, seconds: u64) {
+        let end = (self.now() + Duration::from_secs(seconds)).rfc3339();
+        let spec = format!(r#"{{{members},"ends_at":"{end}"}}"#);
+        self.define(Kind::Silence, "works", &spec);
+    }
+
+    fn put(&mut self, number: usize, flapping: bool, edit: impl Fn(&mut DeviceRecord)) {
+        let mut record = DeviceRecord::new(device::Kind::Device, self.now());
+        record.attributes.region = Some("eu-north".to_owned());
+        edit(&mut record);
+        let id = DeviceId::parse(&format!("d{number:04}")).expect("an id");
+        let known = Known {
+            id: id.as_str(),
+            record: &record,
+            flapping,
+        };
+        self.shards[number % 2].put(&id, &known);
+    }
+
+    fn set(&mut self, numbers: std::ops::Range<usize>, presence: Presence, reason: Reason) {
+        for number in numbers {
+            self.put(number, false, |one| {
+                (one.presence, one.reason) = (presence, reason);
+            });
+        }
+    }
+
+    fn evaluate(&mut self, rule: &Rule, devices: &DeviceRule) {
+        let (now, silences) = (self.now(), self.catalog.silences());
+        let probe = devices
+            .probe(&rule.name, &self.catalog, &silences, now)
+            .expect("a probe");
+        let by = probe
+            .by
+            .as_deref()
+            .map(|by| Field::parse_grouping(by).expect("a field"));
+        let tracked = std::sync::Arc::new(self.alerts.tracked(&rule.name));
+        let by_value = |id: &DeviceId, was_online| {
+            let history = History {
+                listened: Duration::from_secs(self.seconds),
+                is_tracked: tracked.contains(id.as_str()),
+                was_online,
+            };
+            probe
+                .concern
+                .judge_latest(self.latest.get(id.as_str()).copied(), history, now)
+        };
+        let mut groups = Groups::tracking(std::sync::Arc::clone(&tracked));
+        let missing = usize::from(self.is_second_shard_missing);
+        for shard in &self.shards[..2 - missing] {
+            assert_eq!(
+                shard.survey(&probe, (by.as_ref(), now), &by_value, &mut groups),
+                []
+            );
+        }
+        let open = self.alerts.open().filter(|alert| alert.rule == rule.name);
+        let open: BTreeSet<_> = open.map(|alert| alert.group.clone()).collect();
+        let populations = self.populations.entry(rule.name.clone()).or_default();
+        let evaluation = devices.judge(groups, missing, populations, &open);
+        self.alerts.evaluate(rule, evaluation, now);
+    }
+
+    /// A turn of the evaluator each second.
+    fn run(&mut self, seconds: u64) {
+        let (rules, channels) = (self.catalog.alert_rules(), self.catalog.channels());
+        for _ in 0..seconds {
+            for rule in rules.values() {
+                if let Condition::Devices(devices) = &rule.condition {
+                    self.evaluate(rule, devices);
+                }
+            }
+            let now = self.now();
+            self.alerts.reconcile(&rules, &self.catalog.silences(), now);
+            for due in self.alerts.dispatch((&rules, &channels), |_| false, now) {
+                self.sent.push((self.seconds, due.delivery.title));
+                let outcome = self.failure.clone().map_or(Ok(()), Err);
+                self.alerts.attempted(due.delivery.id, outcome, now);
+            }
+            for (key, row) in self.alerts.take_changes() {
+                match row {
+                    Some(row) => self.stored.insert(key, row),
+                    None => self.stored.remove(&key),
+                };
+            }
+            self.seconds += 1;
+        }
+    }
+
+    /// Another node goes on with what was stored.
+    fn fail_over(&mut self) {
+        self.alerts = self.stored.values().cloned().collect();
+        self.populations.clear();
+    }
+
+    fn all(&self) -> Vec<Alert> {
+        self.alerts.list(&Listing {
+            limit: u32::MAX,
+            ..Listing::default()
+        })
+    }
+
+    fn states(&self) -> Vec<State> {
+        self.all().iter().map(Alert::state).collect()
+    }
+
+    fn titles(&self) -> Vec<&str> {
+        self.sent.iter().map(|(_, title)| title.as_str()).collect()
+    }
+}
+
+#[test]
+fn a_region_fires_above_ten_percent_after_a_minute_and_resolves_at_eight() {
+    let mut world = World::of(100);
+    world.set(0..10, Presence::Offline, BROKEN);
+    world.run(100);
+    assert_eq!(world.states(), []);
+
+    world.set(10..11, Presence::Offline, BROKEN);
+    world.run(60);
+    assert_eq!(world.states(), [State::Pending]);
+    world.run(1);
+    assert_eq!(world.states(), [State::Firing]);
+    let evidence = &world.all()[0].evidence;
+    assert_eq!(evidence.cause.as_ref().expect("a cause").0, Cause::Theirs);
+    assert_eq!(evidence.examples.len(), EXAMPLES_MAX);
+    let query = Query::parse(evidence.query.as_ref().expect("a query")).expect("a query");
+    let found = world
+        .shards
+        .iter()
+        .map(|shard| shard.find(&query).tally(None).0.count);
+    assert_eq!(found.sum::<u64>(), 11);
+    world.run(1);
+
+    world.set(0..2, Presence::Online, Reason::Connected);
+    world.run(100);
+    assert_eq!(world.states(), [State::Firing]);
+    world.set(2..3, Presence::Online, Reason::Connected);
+    world.run(10);
+    assert_eq!(world.states(), [State::Resolved]);
+    let told = [
+        "[FIRING] 11 of 100 devices (11%) in region eu-north are offline",
+        "[RESOLVED] 8 of 100 devices (8%) in region eu-north are offline",
+    ];
+    assert_eq!(world.titles(), told);
+}
+
+#[test]
+fn a_breach_shorter_than_the_hold_leaves_no_trace() {
+    let mut world = World::of(100);
+    for _ in 0..3 {
+        world.set(0..50, Presence::Offline, BROKEN);
+        world.run(59);
+        world.set(0..41, Presence::Online, Reason::Connected);
+        world.run(1);
+    }
+    assert_eq!((world.states(), world.titles()), (vec![], vec![]));
+}
+
+#[test]
+fn time_that_nobody_watched_fires_nothing_and_does_not_begin_a_long_hold_anew() {
+    let gaps: [fn(&mut World); 3] = [
+        |world| world.seconds += 600,
+        |world| {
+            world.seconds += 600;
+            world.fail_over();
+        },
+        |world| {
+            world.is_second_shard_missing = true;
+            world.run(600);
+            world.is_second_shard_missing = false;
+        },
+    ];
+    for gap in gaps {
+        let mut world = World::of(20);
+        world.define(
+            Kind::AlertRule,
+            "region-offline",
+            r#"{"type":"offline","for":"5m"}"#,
+        );
+        world.set(1..2, Presence::Offline, BROKEN);
+        world.run(2);
+        gap(&mut world);
+        world.run(60);
+        assert_eq!(world.states(), [State::Pending]);
+        world.run(1);
+        assert_eq!(world.states(), [State::Firing]);
+    }
+}
+
+#[test]
+fn a_region_that_shrinks_below_the_minimum_resolves_only_when_its_devices_are_back() {
+    let mut world = World::of(25);
+    world.set(0..25, Presence::Offline, BROKEN);
+    world.run(61);
+    world.silence(r#""devices":"id:d000*""#, 100);
+    world.run(10);
+    assert_eq!(world.states(), [State::Firing]);
+    world.set(10..25, Presence::Online, Reason::Connected);
+    world.run(1);
+    assert_eq!(world.states(), [State::Resolved]);
+}
+
+#[test]
+fn small_regions_new_devices_and_maintenance_do_not_count() {
+    let mut world = World::of(19);
+    world.set(0..19, Presence::Offline, BROKEN);
+    world.set(19..40, Presence::Never, Reason::NeverConnected);
+    for (number, presence) in [(40, Presence::Online), (41, Presence::Offline)] {
+        world.put(number, false, |one| {
+            (one.presence, one.attributes.maintenance) = (presence, true);
+        });
+    }
+    world.run(100);
+    assert_eq!(world.states(), []);
+    world.set(19..20, Presence::Online, Reason::Connected);
+    world.run(1);
+    let evidence = &world.all()[0].evidence;
+    assert_eq!((evidence.count, evidence.population), (Some(19), Some(20)));
+}
+
+#[test]
+fn a_flapping_device_counts_only_after_a_minute_at_a_stretch() {
+    let mut world = World::of(100);
+    for _ in 0..5 {
+        (0..60).for_each(|number| world.put(number, true, |one| one.presence = Presence::Offline));
+        world.run(60);
+        assert_eq!(world.states(), []);
+    }
+    world.run(1);
+    assert_eq!(world.states(), [State::Pending]);
+}
+
+#[test]
+fn devices_of_a_lost_gateway_decide_nothing_in_their_grace_and_are_ours_after_it() {
+    let mut world = World::of(100);
+    world.set(0..30, Presence::Stale, Reason::GatewayLost);
+    world.run(100);
+    assert_eq!(world.states(), []);
+    world.set(0..30, Presence::Offline, Reason::GatewayLost);
+    world.run(61);
+    assert_eq!(
+        world.all()[0].evidence.cause.as_ref().expect("a cause").0,
+        Cause::Ours
+    );
+    world.set(0..30, Presence::Stale, Reason::GatewayLost);
+    world.run(10);
+    assert_eq!(world.states(), [State::Firing]);
+}
+
+#[test]
+fn counts_of_a_part_fire_only_what_is_certain_and_resolve_nothing() {
+    let mut world = World::of(100);
+    let offline = |world: &mut World, count: usize| {
+        (0..count).for_each(|half| world.set(2 * half..2 * half + 1, Presence::Offline, BROKEN));
+    };
+    world.run(1);
+    world.is_second_shard_missing = true;
+    // A fifth of what can be seen, and a tenth of the region.
+    offline(&mut world, 10);
+    world.run(100);
+    assert_eq!(world.states(), []);
+    assert_eq!(world.alerts.problems().count(), 1);
+    offline(&mut world, 11);
+    world.run(61);
+    assert_eq!(world.states(), [State::Firing]);
+
+    world.set(0..100, Presence::Online, Reason::Connected);
+    world.fail_over();
+    world.run(100);
+    assert!(world.all()[0].is_incomplete && world.all()[0].is_open());
+    world.is_second_shard_missing = false;
+    world.run(1);
+    assert_eq!(world.states(), [State::Resolved]);
+}
+
+#[test]
+fn a_metric_has_hysteresis_and_an_owner_that_has_heard_nothing_yet_decides_nothing() {
+    let mut world = World::of(2);
+    let hot = r#"{"type":"metric","metric":"t","value_above":80,"value_clear":75,"max_age":"10s"}"#;
+    world.define(Kind::AlertRule, "hot", hot);
+    let report = |world: &mut World, value| {
+        let at = world.now();
+        world
+            .latest
+            .insert("d0000".to_owned(), Latest { value, at });
+        world.run(1);
+        world.states()
+    };
+    assert_eq!(report(&mut world, 80.0), []);
+    assert_eq!(report(&mut world, 80.5), [State::Firing]);
+    assert_eq!(
+        world.all()[0].evidence.summary,
+        "1 of 2 devices (50%) has t above 80"
+    );
+    world.latest.clear();
+    world.run(8);
+    assert!(
+        world.all()[0]
+            .evidence
+            .summary
+            .ends_with("; no data from d0000")
+    );
+    assert_eq!(report(&mut world, 76.0), [State::Firing]);
+    assert_eq!(report(&mut world, 75.0), [State::Resolved]);
+}
+
+#[test]
+fn absence_is_one_alert_for_all_devices_that_are_silent() {
+    let mut world = World::of(30);
+    world.define(
+        Kind::AlertRule,
+        "mute",
+        r#"{"type":"absent","metric":"t","silent_for":"1m"}"#,
+    );
+    world.run(60);
+    assert_eq!(world.states(), []);
+    let at = world.now();
+    world
+        .latest
+        .insert("d0000".to_owned(), Latest { value: 1.0, at });
+    world.run(5);
+    assert_eq!(
+        world.titles(),
+        ["[FIRING] 29 of 30 devices (96.7%) have sent no t for 1m"]
+    );
+}
+
+#[test]
+fn a_window_of_maintenance_takes_its_devices_out_of_the_count() {
+    let mut world = World::of(100);
+    world.silence(r#""devices":"id:d000* OR id:d001*""#, 100);
+    world.set(0..20, Presence::Offline, BROKEN);
+    world.run(100);
+    assert_eq!(world.states(), []);
+    world.run(1);
+    assert_eq!(world.states(), [State::Pending]);
+}
+
+#[test]
+fn a_rule_that_is_switched_off_resolves_its_alerts_and_comes_back_when_that_is_deleted() {
+    let mut world = World::of(20);
+    world.set(0..20, Presence::Offline, BROKEN);
+    world.run(65);
+    let off = Verb::Merge(r#"{"disabled":true}"#.to_owned());
+    world
+        .change(Kind::AlertRule, "region-offline", off)
+        .expect("a change");
+    world.run(100);
+    assert!(world.titles()[1].starts_with("[RESOLVED] the rule was disabled"));
+    world
+        .change(Kind::AlertRule, "region-offline", Verb::Delete)
+        .expect("a change");
+    world.run(1);
+    assert_eq!(world.states(), [State::Pending, State::Resolved]);
+    let again = world.change(Kind::AlertRule, "region-offline", Verb::Delete);
+    assert!(matches!(again, Err(Rejected::State(why)) if why.contains("disabled")));
+}
+
+#[test]
+fn more_groups_than_alerts_may_be_open_are_a_problem_of_the_rule() {
+    let mut world = World::of(0);
+    world.define(
+        Kind::AlertRule,
+        "sites",
+        r#"{"type":"offline","by":"site"}"#,
+    );
+    for number in 0..203 {
+        world.put(number, false, |one| {
+            (one.presence, one.attributes.site) = (Presence::Offline, Some(format!("s{number}")));
+            one.attributes.region = None;
+        });
+    }
+    world.run(5);
+    assert_eq!((world.all().len(), world.sent.len()), (200, 1));
+    assert!(
+        world
+            .alerts
+            .problems()
+            .any(|(_, why)| why.starts_with("3 more groups"))
+    );
+}
+
+#[test]
+fn a_right_for_some_devices_reaches_to_alerts_that_count_no_others() {
+    let mut world = World::of(20);
+    world.put(0, false, |one| {
+        one.presence = Presence::Offline;
+        one.attributes.site = Some("hq".to_owned());
+        one.attributes.groups = [name("a")].into();
+    });
+    for (rule, members) in [
+        ("by-group", r#""by":"group""#),
+        ("by-region", r#""by":"region""#),
+        ("by-site", r#""by":"site""#),
+        ("of-all", r#""above":0"#),
+        ("of-hq", r#""devices":"site:hq""#),
+    ] {
+        world.define(
+            Kind::AlertRule,
+            rule,
+            &format!(r#"{{"type":"offline",{members}}}"#),
+        );
+    }
+    world.run(1);
+    for (theirs, seen) in [
+        ("site:hq", &["of-hq", "by-site"][..]),
+        ("site:hq AND type:camera", &[]),
+        ("region:eu-* OR site:lab", &["by-region"]),
+        ("group:a", &["by-group"]),
+        ("NOT group:b", &[]),
+    ] {
+        let reach = Reach::Devices(Query::parse(theirs).expect(theirs));
+        let within = world
+            .all()
+            .into_iter()
+            .filter(|alert| alert.is_within(&reach, true));
+        assert_eq!(
+            within
+                .map(|alert| alert.rule.to_string())
+                .collect::<Vec<_>>(),
+            seen,
+            "{theirs}"
+        );
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn each_alert_is_told_once_and_its_end_once_whenever_the_evaluator_dies(
+        steps in prop::collection::vec((0..8_usize, 3..8_u64, any::<bool>()), 1..20),
+    ) {
+        let mut world = World::of(20);
+        world.define(Kind::Channel, "ops", r#"{"type":"mqtt","topic":"ops","group_wait":"0s","max_per_hour":3600}"#);
+        world.define(Kind::AlertRule, "region-offline", r#"{"type":"offline","above":4,"clear":2,"for":"4s"}"#);
+        for (offline, seconds, dies) in steps.into_iter().chain([(0, 3, true)]) {
+            world.set(0..offline, Presence::Offline, BROKEN);
+            world.set(offline..20, Presence::Online, Reason::Connected);
+            world.run(seconds);
+            if dies {
+                world.fail_over();
+            }
+            prop_assert!(world.alerts.open().count() <= 1);
+        }
+        let mut words: Vec<_> = world.titles().iter().map(|title| title.starts_with("[FIRING]")).collect();
+        let steps = world.all().into_iter().flat_map(|alert| alert.timeline);
+        let fired = steps.filter(|step| step.state == State::Firing).count();
+        prop_assert_eq!(words.len(), fired + world.all().len());
+        words.dedup();
+        prop_assert_eq!(words, [true, false].repeat(world.all().len()));
+    }
+
+    #[test]
+    fn the_index_counts_as_the_records_do(
+        devices in prop::collection::vec((0..4_usize, 0..4_usize, any::<[bool; 4]>()), 0..60),
+        is_by_query: bool,
+    ) {
+        let probe = Probe {
+            among: Some(Query::parse("NOT id:d*7").expect("a query")),
+            by: None,
+            concern: if is_by_query { Concern::Matches(Query::parse("flapping:true").expect("a query")) } else { Concern::Offline },
+        };
+        let (by, now) = (Field::parse_grouping("site").expect("a field"), START + Duration::from_secs(90));
+        let (mut index, mut expected, mut found) = (Index::default(), Groups::default(), Groups::default());
+        let mut all = BTreeMap::new();
+        for (number, (presence, site, [flapping, maintenance, is_ours, is_recent])) in devices.into_iter().enumerate() {
+            let mut record = DeviceRecord::new(device::Kind::Device, if is_recent { now } else { START });
+            (record.presence, record.attributes.maintenance) = (Presence::ALL[presence], maintenance);
+            record.reason = if is_ours { Reason::GatewayLost } else { BROKEN };
+            record.attributes.site = [None, Some("a".to_owned()), Some("b".to_owned()), Some("c".repeat(500))][site].clone();
+            all.insert(DeviceId::parse(&format!("d{number}")).expect("an id"), (record, flapping));
+        }
+        let known = |id: &DeviceId| {
+            let (id, (record, flapping)) = all.get_key_value(id).expect("a device");
+            Known { id: id.as_str(), record, flapping: *flapping }
+        };
+        for id in all.keys() {
+            index.put(id, &known(id));
+            probe.count(&known(id), (Some(&by), now), |_| Verdict::Fine, &mut expected);
+        }
+        for id in index.survey(&probe, (Some(&by), now), &|_, _| Verdict::Fine, &mut found) {
+            probe.count(&known(&id), (Some(&by), now), |_| Verdict::Fine, &mut found);
+        }
+        for count in expected.counts.values_mut().chain(found.counts.values_mut()) {
+            prop_assert_eq!(std::mem::take(&mut count.examples).len() as u64, count.affected.min(10));
+        }
+        prop_assert_eq!(found, expected);
+    }
+}

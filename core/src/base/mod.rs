@@ -1,0 +1,16 @@
+//! Value types and utilities that import no feature. The crate root exports them.
+
+pub mod backoff;
+pub mod geo;
+pub mod ids;
+pub mod json;
+pub mod message;
+pub mod quota;
+pub mod shared_map;
+pub mod spelling;
+pub mod spreadsheet;
+pub mod text;
+pub mod time;
+pub mod token_bucket;
+pub mod wheel;
+pub mod zone;

@@ -1,0 +1,84 @@
+//! Stores resources, and maintains the indexes that are derived from their specs.
+
+use std::sync::Arc;
+
+use crate::{
+    configurations,
+    groups::Group,
+    ids::Name,
+    policy::{Versions, versions::MEMBER},
+    provisioning::TemplateSpec as Template,
+    resource::{Catalog, Key, Kind, Resource, weight},
+};
+
+/// Whether certificates may have policies at all: one was attached, or a template or group names some. Otherwise, nobody has to
+/// ask what a certificate has. A policy stays marked until it is deleted, which nobody can while a certificate has it.
+pub fn may_attach(catalog: &Catalog) -> bool {
+    catalog.attaching > 0 || catalog.has_group_policies()
+}
+
+/// Whether a resource is a policy that a certificate may have, or a template that gives policies to certificates.
+pub(super) fn attaches(kind: Kind, resource: &Resource) -> bool {
+    if kind == Kind::Template {
+        return Template::of(resource).is_some_and(|template| template.has_policies());
+    }
+    kind == Kind::Policy && resource.spec.contains(MEMBER) && Versions::of(resource).is_attached
+}
+
+/// What a resource needs. What an earlier release let in may not fit the rules of today, and then protects nothing.
+fn uses(kind: Kind, name: &Name, resource: &Resource) -> Vec<Key> {
+    if kind.needs().is_empty() {
+        return Vec::new();
+    }
+    let uses = kind.check(name, &resource.members()).unwrap_or_default();
+    uses.into_iter()
+        .map(|used| (used.kind, used.name))
+        .collect()
+}
+
+impl Catalog {
+    /// Takes a resource as it is from now on; `None` if there is none any more.
+    pub fn put(&mut self, kind: Kind, name: &Name, resource: Option<Resource>) {
+        let resource = resource.map(Arc::new);
+        let entries = self.kinds.entry(kind).or_default();
+        if let Some(before) = entries.set(name, resource.clone()) {
+            self.index((kind, name), &before, false);
+        }
+        if let Some(resource) = resource {
+            self.index((kind, name), &resource, true);
+        }
+    }
+
+    /// Adds a resource to the counters and indexes, or removes it from them.
+    fn index(&mut self, (kind, name): (Kind, &Name), resource: &Arc<Resource>, is_added: bool) {
+        let count = |counter: &mut usize, by: usize| {
+            *counter = if is_added {
+                *counter + by
+            } else {
+                *counter - by
+            };
+        };
+        count(&mut self.resources, 1);
+        count(&mut self.bytes, weight(name, resource));
+        count(&mut self.attaching, attaches(kind, resource).into());
+        for used in uses(kind, name, resource) {
+            let pair = (used, Some((kind, name.clone())));
+            self.needed_by.set(&pair, is_added.then_some(()));
+        }
+        if kind == Kind::Group {
+            let group = Group::of(resource);
+            let has_policies = !group.policies.is_empty();
+            count(&mut self.groups_with_policies, has_policies.into());
+            if let Some(parent) = &group.parent {
+                let pair = (parent.clone(), Some(name.clone()));
+                self.children.set(&pair, is_added.then_some(()));
+            }
+            let is_dynamic = is_added && group.query.is_some();
+            self.dynamic_groups
+                .set(name, is_dynamic.then(|| Arc::clone(resource)));
+        } else if kind == Kind::Configuration {
+            let reach = is_added.then(|| configurations::spec::reach(&resource.members()));
+            self.reaches.set(name, reach);
+        }
+    }
+}

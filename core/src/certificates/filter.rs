@@ -1,0 +1,73 @@
+//! Which certificates somebody wants to see, and when they end.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Certificate, CertificateId, Status};
+use crate::{
+    ids::{DeviceId, Name},
+    time::Timestamp,
+};
+
+/// All of these have to hold; none means every certificate.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Filter {
+    /// Only these; an empty list means all.
+    pub statuses: Vec<Status>,
+    /// Signed by this one.
+    pub issuer: Option<CertificateId>,
+    /// Of this device.
+    pub device: Option<DeviceId>,
+    /// Ends at this time or later.
+    pub ends_from: Option<Timestamp>,
+    /// Ends before this time.
+    pub ends_before: Option<Timestamp>,
+    /// Has this policy.
+    pub policy: Option<Name>,
+}
+
+impl Filter {
+    /// Whether a certificate is wanted.
+    pub fn matches(&self, certificate: &Certificate) -> bool {
+        let end = certificate.not_after;
+        (self.statuses.is_empty() || self.statuses.contains(&certificate.status))
+            && (self.issuer.is_none() || self.issuer == certificate.issuer)
+            && (self.device.is_none() || self.device == certificate.device)
+            && self.ends_from.is_none_or(|from| end >= from)
+            && self.ends_before.is_none_or(|before| end < before)
+            && (self.policy.as_ref()).is_none_or(|policy| certificate.policies.contains(policy))
+    }
+}
+
+/// A month of the calendar, in UTC.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Month {
+    year: i32,
+    month: u8,
+}
+
+impl Month {
+    /// In which a time lies.
+    pub fn of(at: Timestamp) -> Self {
+        let seconds = i64::try_from(at.seconds()).unwrap_or(i64::MAX);
+        // No certificate ends after the year 9999.
+        let day = time::OffsetDateTime::from_unix_timestamp(seconds).ok();
+        day.map_or(
+            Self {
+                year: 9999,
+                month: 12,
+            },
+            |day| Self {
+                year: day.year(),
+                month: day.month().into(),
+            },
+        )
+    }
+}
+
+impl fmt::Display for Month {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:04}-{:02}", self.year, self.month)
+    }
+}

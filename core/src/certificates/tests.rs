@@ -1,0 +1,396 @@
+//! Laws of what becomes of certificates, and of who is refused.
+
+use std::time::Duration;
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::{
+    ids::{DeviceId, Name},
+    time::Timestamp,
+};
+
+const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
+const DAY: Duration = Duration::from_hours(24);
+
+fn id(number: u8) -> CertificateId {
+    CertificateId::new([number; 32])
+}
+
+fn device(number: u8) -> DeviceId {
+    DeviceId::parse(&format!("cam-{number}")).unwrap()
+}
+
+fn certificate(status: Status) -> Certificate {
+    Certificate {
+        common_name: "cam-1".to_owned(),
+        not_before: NOW,
+        not_after: NOW + 365 * DAY,
+        device: Some(device(1)),
+        ..Certificate::unseen(id(1), status)
+    }
+}
+
+#[test]
+fn an_id_is_read_as_it_is_written_and_in_capitals() {
+    let id = CertificateId::new(std::array::from_fn(|place| {
+        u8::try_from(place * 8).unwrap()
+    }));
+    let text = id.to_string();
+    assert!(text.starts_with("000810") && text.len() == 64);
+    for text in [text.clone(), text.to_uppercase()] {
+        assert_eq!(text.parse(), Ok(id));
+    }
+    for foreign in [
+        "",
+        "00",
+        &text[1..],
+        &format!("{text}0"),
+        &text.replace('8', "g"),
+    ] {
+        assert_eq!(foreign.parse::<CertificateId>(), Err(CertificateIdError));
+    }
+}
+
+#[test]
+fn what_is_revoked_stays_so_and_nothing_waits_for_its_activation_twice() {
+    let ways = Status::ALL.map(|from| Status::ALL.map(|to| from.may_become(to)));
+    assert_eq!(
+        ways,
+        [
+            [true, true, true, true],
+            [false, true, true, true],
+            [false, true, true, true],
+            [false, false, false, true],
+        ]
+    );
+    for status in Status::ALL {
+        assert_eq!(status.word().to_uppercase().parse(), Ok(status));
+    }
+    assert_eq!("REGISTER_INACTIVE".parse(), Ok(Status::Inactive));
+    assert_eq!("".parse::<Status>(), Err(StatusError));
+}
+
+#[test]
+fn the_same_again_is_no_change_also_if_the_first_answer_was_lost() {
+    let wanted = certificate(Status::Active);
+    let Ok(Kept::New(first)) = keep(None, wanted.clone(), Expect::Nothing, NOW) else {
+        panic!("not kept");
+    };
+    assert_eq!((first.revision, first.made_at), (1, NOW));
+    let later = NOW + DAY;
+    let again = keep(Some(&first), wanted, Expect::Nothing, later);
+    assert_eq!(again, Ok(Kept::As(first.clone())));
+    let revoked = Certificate {
+        status: Status::Revoked,
+        ..first.as_ref().clone()
+    };
+    let expected = Expect::Revision(1);
+    let Ok(Kept::New(second)) = keep(Some(&first), revoked.clone(), expected, later) else {
+        panic!("not kept");
+    };
+    assert_eq!(
+        (second.revision, second.made_at, second.changed_at),
+        (2, NOW, later)
+    );
+    let again = keep(Some(&second), revoked, expected, later + DAY);
+    assert_eq!(again, Ok(Kept::As(second)));
+}
+
+#[test]
+fn a_change_that_does_not_fit_says_why() {
+    let active = certificate(Status::Active);
+    let revoked = certificate(Status::Revoked);
+    let kept = |current: Option<&Certificate>, wanted: &Certificate, expect| {
+        keep(current, wanted.clone(), expect, NOW)
+            .unwrap_err()
+            .to_string()
+    };
+    let known = kept(Some(&active), &revoked, Expect::Nothing);
+    assert_eq!(
+        known,
+        "the certificate is already registered, with revision 0"
+    );
+    let unknown = kept(None, &active, Expect::Revision(3));
+    assert_eq!(unknown, "the certificate is not registered");
+    let over = kept(Some(&revoked), &active, Expect::Anything);
+    assert_eq!(over, "a certificate that is revoked cannot become active");
+    let long = Certificate {
+        pem: " ".repeat(PEM_BYTES_MAX + 1),
+        ..active
+    };
+    assert!(kept(None, &long, Expect::Anything).contains("4 KiB"));
+}
+
+#[test]
+fn the_last_use_is_known_to_the_hour_and_never_goes_back() {
+    let minute = Duration::from_mins(1);
+    let hour = hour(NOW);
+    let mut known = certificate(Status::Active);
+    let mut noted = Vec::new();
+    for minutes in [0, 1, 59, 60, 61, 30, 200] {
+        if let Some(next) = known.used(hour + minutes * minute) {
+            noted.push(minutes);
+            known = next;
+        }
+    }
+    assert_eq!(noted, [0, 60, 200]);
+    assert_eq!(known.last_used, Some(hour + 180 * minute));
+    let said = Certificate {
+        last_used: None,
+        status: Status::Inactive,
+        ..known.clone()
+    };
+    let Ok(Kept::New(kept)) = keep(Some(&known), said, Expect::Anything, NOW) else {
+        panic!("not kept");
+    };
+    assert_eq!(
+        kept.last_used, known.last_used,
+        "whoever changes it does not know"
+    );
+}
+
+#[test]
+fn a_certificate_that_ends_soon_is_told_of_at_thirty_days_and_at_seven() {
+    let told = |known: &Certificate| {
+        let mut known = known.clone();
+        let (mut told, begin) = (Vec::new(), known.not_before);
+        for day in 0..400 {
+            if let Some(within) = known.warning(begin + day * DAY) {
+                told.push((day, within));
+                known.warned = Some(within);
+            }
+        }
+        told
+    };
+    let year = certificate(Status::Active);
+    assert_eq!(told(&year), [(335, Within::Month), (358, Within::Week)]);
+    // Its device has no reason to renew it before two thirds of its life are over.
+    let short = Certificate {
+        not_after: year.not_before + 60 * DAY,
+        ..year.clone()
+    };
+    assert_eq!(told(&short), [(40, Within::Month), (53, Within::Week)]);
+    for silent in [
+        certificate(Status::Inactive),
+        Certificate {
+            device: None,
+            ..year.clone()
+        },
+    ] {
+        assert_eq!(told(&silent), []);
+    }
+    assert_eq!(year.ends_within(year.not_after), None, "it has ended");
+    let event = expiring(&device(1), &id(1), NOW, NOW);
+    assert_eq!(event.topic, "$aws/events/certificates/expiring/cam-1");
+    let body: serde_json::Value = serde_json::from_slice(&event.payload).unwrap();
+    assert_eq!(
+        (&body["thingName"], &body["expiresAt"]),
+        (&"cam-1".into(), &NOW.millis().into())
+    );
+}
+
+#[test]
+fn every_condition_of_a_filter_has_to_hold() {
+    let policy = |name| Name::parse(name).unwrap();
+    let certificate = Certificate {
+        policies: vec![policy("a"), policy("b")],
+        ..certificate(Status::Active)
+    };
+    let end = certificate.not_after;
+    let all = Filter {
+        statuses: vec![Status::Active, Status::Inactive],
+        issuer: None,
+        device: Some(device(1)),
+        ends_from: Some(end),
+        ends_before: Some(end + DAY),
+        policy: Some(policy("b")),
+    };
+    assert!(all.matches(&certificate) && Filter::default().matches(&certificate));
+    for other in [
+        Filter {
+            statuses: vec![Status::Revoked],
+            ..all.clone()
+        },
+        Filter {
+            issuer: Some(id(9)),
+            ..all.clone()
+        },
+        Filter {
+            device: Some(device(2)),
+            ..all.clone()
+        },
+        Filter {
+            ends_from: Some(end + DAY),
+            ..all.clone()
+        },
+        Filter {
+            ends_before: Some(end),
+            ..all.clone()
+        },
+        Filter {
+            policy: Some(policy("c")),
+            ..all
+        },
+    ] {
+        assert!(!other.matches(&certificate), "{other:?}");
+    }
+    assert_eq!(Month::of(NOW).to_string(), "2026-09");
+    assert_eq!(
+        Month::of(Timestamp::from_millis(u64::MAX)).to_string(),
+        "9999-12"
+    );
+}
+
+#[test]
+fn a_device_is_refused_with_all_it_had_and_let_in_with_what_it_gets() {
+    let stolen = device(1);
+    let mut refused = Revocations::default();
+    refused.obey(Order::RefuseDevice {
+        device: stolen.clone(),
+        made_before: NOW,
+        until: NOW + DAY,
+    });
+    let why = |device: &DeviceId, made: Timestamp, now| {
+        // Dated back by an hour, as authorities do.
+        let not_before = Timestamp::from_millis(made.millis() - 3_600_000);
+        let shown = Shown {
+            id: id(3),
+            not_before,
+            device,
+        };
+        refused.refusal(shown, now)
+    };
+    let second = Duration::from_secs(1);
+    let before = Timestamp::from_millis(NOW.millis() - 1000);
+    assert_eq!(why(&stolen, before, NOW), Some(Refusal::Device(NOW)));
+    assert_eq!(why(&stolen, NOW, NOW), None, "what it gets at once is good");
+    assert_eq!(why(&stolen, NOW + second, NOW + second), None);
+    assert_eq!(why(&stolen, before, NOW + DAY), None);
+    assert_eq!(why(&device(2), NOW, NOW), None);
+}
+
+#[test]
+fn a_certificate_of_the_very_second_of_the_order_is_refused_too() {
+    let (stolen, ordered) = (device(1), NOW + Duration::from_millis(900));
+    let made_before = Order::all_made_until(ordered);
+    let mut refused = Revocations::default();
+    refused.obey(Order::RefuseDevice {
+        device: stolen.clone(),
+        made_before,
+        until: NOW + DAY,
+    });
+    let is_refused = |made: Timestamp| {
+        let shown = Shown {
+            id: id(3),
+            not_before: Timestamp::from_millis((made.seconds() - 3600) * 1000),
+            device: &stolen,
+        };
+        refused.refusal(shown, made_before).is_some()
+    };
+    assert!(is_refused(ordered));
+    assert!(!is_refused(made_before));
+    assert!(made_before.since(ordered) <= Duration::from_secs(1));
+}
+
+fn order() -> impl Strategy<Value = Order> {
+    let days = |days: u64| NOW + Duration::from_hours(24 * days);
+    prop_oneof![
+        (0..4_u8, 0..9_u64).prop_map(move |(number, until)| Order::Refuse {
+            id: id(number),
+            until: days(until)
+        }),
+        (0..4_u8).prop_map(move |number| Order::Admit {
+            id: id(number),
+            until: NOW
+        }),
+        (0..2_u8, 0..3_u64, 0..9_u64).prop_map(move |(number, before, until)| {
+            Order::RefuseDevice {
+                device: device(number),
+                made_before: days(before),
+                until: days(until),
+            }
+        }),
+        (0..2_u8).prop_map(move |number| Order::AdmitDevice {
+            device: device(number),
+            until: NOW
+        }),
+    ]
+}
+
+proptest! {
+    /// Whoever begins late, with the orders that are not over, knows the same as whoever heard all.
+    #[test]
+    fn what_is_left_of_the_orders_comes_to_the_same(
+        orders in prop::collection::vec((order(), 0..2_u64), 0..40),
+    ) {
+        let (mut known, mut kept, mut now) = (Revocations::default(), Vec::new(), NOW);
+        for (order, days) in orders {
+            for order in known.settled(order) {
+                prop_assert!(kept.last() != Some(&order), "nothing is kept twice");
+                known.obey(order.clone());
+                kept.push(order);
+            }
+            now = now + Duration::from_hours(24 * days);
+            kept.retain(|order| !order.is_over(now));
+            known.forget(now);
+            let mut late = Revocations::default();
+            kept.iter().cloned().for_each(|order| late.obey(order));
+            prop_assert!(late.same(&known), "{late:?} {known:?}");
+        }
+    }
+
+    #[test]
+    fn an_order_that_was_obeyed_is_settled(orders in prop::collection::vec(order(), 1..20)) {
+        let mut known = Revocations::default();
+        for order in orders {
+            for one in known.settled(order.clone()) {
+                known.obey(one);
+            }
+            prop_assert_eq!(known.settled(order), []);
+        }
+    }
+}
+
+/// What a node pays for those that are refused, and a connect for being compared with them.
+#[test]
+fn a_hundred_thousand_revoked_certificates_take_ten_megabytes_at_most() {
+    // Like digests: in no order.
+    let id = |number: u32| {
+        let mut digest = [0; 32];
+        for (place, byte) in digest.iter_mut().enumerate() {
+            let turn = u32::try_from(place / 4 + 1).unwrap();
+            let word = number.wrapping_mul(0x9e37_79b1).rotate_left(turn * 7) ^ turn;
+            *byte = word.to_be_bytes()[place % 4];
+        }
+        CertificateId::new(digest)
+    };
+    let mut refused = Revocations::default();
+    let used = allocation_counter::measure(|| {
+        for number in 0..100_000 {
+            let until = NOW + DAY;
+            refused.obey(Order::Refuse {
+                id: id(number),
+                until,
+            });
+        }
+    });
+    assert_eq!(refused.certificates(), 100_000);
+    let bytes = used.bytes_current;
+    assert!((3_600_000..10_000_000).contains(&bytes), "{bytes} bytes");
+}
+
+#[test]
+fn what_renews_by_itself_does_so_when_two_thirds_of_its_life_are_over() {
+    assert_eq!(renewal_due(NOW, NOW + 90 * DAY), NOW + 60 * DAY);
+    assert_eq!(renewal_due(NOW, NOW), NOW);
+}
+
+#[test]
+fn a_kind_of_key_is_read_as_it_is_written() {
+    for kind in KeyKind::ALL {
+        assert_eq!(kind.to_string().parse(), Ok(kind));
+        assert_eq!(kind.word().to_uppercase().parse(), Ok(kind));
+    }
+    assert_eq!("rsa".parse::<KeyKind>(), Err(KeyKindError));
+}

@@ -1,0 +1,241 @@
+//! The part of JSON Schema that configurations are checked with. A keyword that would not be obeyed is refused, so that nobody
+//! relies on it.
+
+use crate::{
+    json::{self, Json, Members, Number, escape_token},
+    spelling::nearest,
+};
+
+/// Keywords that say something to people only.
+const NOTES: [&str; 10] = [
+    "$comment",
+    "$id",
+    "$schema",
+    "default",
+    "deprecated",
+    "description",
+    "examples",
+    "format",
+    "readOnly",
+    "title",
+];
+/// Keywords with a number.
+const BOUNDS: [&str; 8] = [
+    "minimum",
+    "maximum",
+    "exclusiveMinimum",
+    "exclusiveMaximum",
+    "minLength",
+    "maxLength",
+    "minItems",
+    "maxItems",
+];
+/// The other keywords.
+const RULES: [&str; 7] = [
+    "type",
+    "enum",
+    "const",
+    "properties",
+    "required",
+    "additionalProperties",
+    "items",
+];
+const TYPES: [&str; 7] = [
+    "null", "boolean", "object", "array", "number", "string", "integer",
+];
+
+/// Something wrong at a place.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Mistake {
+    /// A JSON pointer.
+    pub(crate) pointer: String,
+    pub(crate) detail: String,
+}
+
+fn wrong<T>(pointer: &str, detail: impl Into<String>) -> Result<T, Mistake> {
+    Err(Mistake {
+        pointer: pointer.to_owned(),
+        detail: detail.into(),
+    })
+}
+
+/// Whether everything in a schema is obeyed.
+pub(crate) fn check(schema: &Json, at: &str) -> Result<(), Mistake> {
+    let members = match schema {
+        Json::Bool(_) => return Ok(()),
+        Json::Object(members) => members,
+        Json::Null | Json::Number(_) | Json::Text(_) | Json::Array(_) => {
+            return wrong(at, "a schema must be an object, `true` or `false`");
+        },
+    };
+    for (keyword, value) in members.iter() {
+        let keyword = keyword.as_ref();
+        check_keyword(keyword, value, &format!("{at}/{}", escape_token(keyword)))?;
+    }
+    Ok(())
+}
+
+fn check_keyword(keyword: &str, value: &Json, at: &str) -> Result<(), Mistake> {
+    let is_text = |value: &Json| value.text().is_some();
+    match (keyword, value) {
+        ("items" | "additionalProperties", schema) => check(schema, at),
+        ("properties", Json::Object(properties)) => {
+            let mut properties = properties.iter();
+            properties
+                .try_for_each(|(name, one)| check(one, &format!("{at}/{}", escape_token(name))))
+        },
+        ("type", types) if types.one_or_more().iter().all(is_type) => Ok(()),
+        ("type", _) => wrong(at, format!("must be one of {}", TYPES.join(", "))),
+        ("required", Json::Array(names)) if names.iter().all(is_text) => Ok(()),
+        ("enum", Json::Array(_)) | ("const", _) => Ok(()),
+        (bound, Json::Number(_)) if BOUNDS.contains(&bound) => Ok(()),
+        (note, _) if NOTES.contains(&note) => Ok(()),
+        (known, _) if RULES.contains(&known) || BOUNDS.contains(&known) => {
+            wrong(at, format!("is not a valid value for `{known}`"))
+        },
+        (foreign, _) => {
+            let known = || RULES.into_iter().chain(BOUNDS);
+            let meant = match nearest(foreign, known()) {
+                Some(word) => format!("did you mean `{word}`?"),
+                None => format!("expected one of {}", known().collect::<Vec<_>>().join(", ")),
+            };
+            let shown = json::shown(foreign);
+            wrong(
+                at,
+                format!("the keyword `{shown}` is not supported; {meant}"),
+            )
+        },
+    }
+}
+
+fn is_type(word: &Json) -> bool {
+    word.text().is_some_and(|word| TYPES.contains(&word))
+}
+
+/// Whether a value is as a schema wants it. What is null in an object is to be taken away, and counts as absent.
+pub(crate) fn judge(schema: &Json, value: &Json, at: &str) -> Result<(), Mistake> {
+    let schema = match schema {
+        Json::Bool(false) => return wrong(at, "the schema allows no value here"),
+        Json::Object(schema) => schema,
+        Json::Null | Json::Bool(true) | Json::Number(_) | Json::Text(_) | Json::Array(_) => {
+            return Ok(());
+        },
+    };
+    if let Some(types) = schema.get("type") {
+        let types: Vec<_> = types.one_or_more().iter().filter_map(Json::text).collect();
+        if !types.iter().any(|word| is_of(word, value)) {
+            return wrong(at, format!("must be of type {}", types.join(" or ")));
+        }
+    }
+    if let Some(Json::Array(allowed)) = schema.get("enum")
+        && !allowed.iter().any(|one| is_same(one, value))
+    {
+        let allowed = written(&Json::Array(allowed.clone()));
+        return wrong(at, format!("must be one of {allowed}"));
+    }
+    if let Some(only) = schema.get("const")
+        && !is_same(only, value)
+    {
+        return wrong(at, format!("must be {}", written(only)));
+    }
+    match value {
+        Json::Object(members) => judge_members(schema, members, at),
+        Json::Array(items) => judge_items(schema, items, at),
+        Json::Text(text) => judge_length(schema, ["minLength", "maxLength"], text.chars().count())
+            .or_else(|detail| wrong(at, format!("{detail} characters"))),
+        Json::Number(number) => judge_number(schema, number, at),
+        Json::Null | Json::Bool(_) => Ok(()),
+    }
+}
+
+fn judge_members(schema: &Members, members: &Members, at: &str) -> Result<(), Mistake> {
+    let required = schema.get("required").map_or(&[][..], Json::one_or_more);
+    let is_there = |name: &str| !matches!(members.get(name), None | Some(Json::Null));
+    let mut required = required.iter().filter_map(Json::text);
+    if let Some(missing) = required.find(|name| !is_there(name)) {
+        return wrong(at, format!("`{}` is missing", json::shown(missing)));
+    }
+    let described = schema.get("properties").and_then(Json::members);
+    for (name, value) in members.iter().filter(|(_, value)| **value != Json::Null) {
+        let at = format!("{at}/{}", escape_token(name));
+        let own = described.and_then(|described| described.get(name));
+        match own.or_else(|| schema.get("additionalProperties")) {
+            Some(Json::Bool(false)) if own.is_none() => {
+                return wrong(&at, "the schema does not allow this field");
+            },
+            Some(schema) => judge(schema, value, &at)?,
+            None => {},
+        }
+    }
+    Ok(())
+}
+
+fn judge_items(schema: &Members, items: &[Json], at: &str) -> Result<(), Mistake> {
+    judge_length(schema, ["minItems", "maxItems"], items.len())
+        .or_else(|detail| wrong(at, format!("{detail} items")))?;
+    let Some(schema) = schema.get("items") else {
+        return Ok(());
+    };
+    let mut items = items.iter().enumerate();
+    items.try_for_each(|(index, item)| judge(schema, item, &format!("{at}/{index}")))
+}
+
+/// Says how many there must be.
+fn judge_length(schema: &Members, [min, max]: [&str; 2], count: usize) -> Result<(), String> {
+    let bound = |name: &str| match schema.get(name) {
+        Some(Json::Number(number)) => number.as_u64(),
+        _ => None,
+    };
+    let count = u64::try_from(count).unwrap_or(u64::MAX);
+    if let Some(min) = bound(min).filter(|min| count < *min) {
+        return Err(format!("must have at least {min}"));
+    }
+    if let Some(max) = bound(max).filter(|max| count > *max) {
+        return Err(format!("must have at most {max}"));
+    }
+    Ok(())
+}
+
+fn judge_number(schema: &Members, number: &Number, at: &str) -> Result<(), Mistake> {
+    type Holds = fn(&f64, &f64) -> bool;
+    let rules: [(&str, &str, Holds); 4] = [
+        ("minimum", "at least", f64::ge),
+        ("maximum", "at most", f64::le),
+        ("exclusiveMinimum", "more than", f64::gt),
+        ("exclusiveMaximum", "less than", f64::lt),
+    ];
+    for (keyword, words, holds) in rules {
+        if let Some(bound @ Json::Number(limit)) = schema.get(keyword)
+            && !holds(&number.as_f64(), &limit.as_f64())
+        {
+            return wrong(at, format!("must be {words} {}", written(bound)));
+        }
+    }
+    Ok(())
+}
+
+fn is_of(word: &str, value: &Json) -> bool {
+    match value {
+        Json::Null => word == "null",
+        Json::Bool(_) => word == "boolean",
+        Json::Object(_) => word == "object",
+        Json::Array(_) => word == "array",
+        Json::Text(_) => word == "string",
+        Json::Number(number) => {
+            word == "number" || (word == "integer" && number.as_f64().fract() == 0.0)
+        },
+    }
+}
+
+fn is_same(one: &Json, other: &Json) -> bool {
+    match (one, other) {
+        (Json::Number(one), Json::Number(other)) => one.same_value(other),
+        (one, other) => one == other,
+    }
+}
+
+fn written(value: &Json) -> String {
+    let mut text = String::new();
+    json::write_value(&mut text, value);
+    json::shown(&text)
+}

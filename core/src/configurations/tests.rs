@@ -1,0 +1,454 @@
+use super::*;
+use crate::{
+    catalog,
+    device::Attributes,
+    ids::Name,
+    json::{self, Json, Members},
+    resource::{Catalog, Kind, Resource},
+    time::Timestamp,
+};
+
+fn name(text: &str) -> Name {
+    Name::parse(text).expect(text)
+}
+
+fn plan(configurations: &[(&str, &str)]) -> Plan {
+    let mut catalog = Catalog::default();
+    for (revision, (of, spec)) in (1..).zip(configurations) {
+        let resource = Resource {
+            spec: (*spec).to_owned(),
+            revision,
+            changed_at: Timestamp::from_millis(1),
+            changed_by: "test".to_owned(),
+        };
+        catalog.put(Kind::Configuration, &name(of), Some(resource));
+    }
+    let next = Plan::new(Terms::default()).next(&resources(&catalog));
+    next.expect("a change")
+}
+
+fn said(device_type: &str, site: &str, free: &[(&str, &str)]) -> Attributes {
+    let fact = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    let free = free.iter();
+    Attributes {
+        device_type: fact(device_type),
+        site: fact(site),
+        free: free
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect(),
+        ..Attributes::default()
+    }
+}
+
+fn text(members: &Members) -> String {
+    let mut text = String::new();
+    json::write_value(&mut text, &Json::Object(members.clone()));
+    text
+}
+
+/// What a device has: its version and its content.
+fn has(plan: &Plan, said: &Attributes) -> Option<(String, String)> {
+    let wanted = plan.wanted(said).expect("it fits")?;
+    Some((wanted.version.to_string(), text(&wanted.body)))
+}
+
+const LAYERS: [(&str, &str); 5] = [
+    (
+        "all",
+        r#"{"versions":{"v1.0":{"a":1,"from":"all","gone":true}}}"#,
+    ),
+    (
+        "at-hq",
+        r#"{"site":"hq","type":"*","versions":{"v3.0":{"from":"hq","gone":null}}}"#,
+    ),
+    (
+        "cameras",
+        r#"{"active":"v2.9","type":"camera","versions":{"v2.10":{"new":1},"v2.9":{"b":2,"from":"camera"}}}"#,
+    ),
+    (
+        "cameras-at-hq",
+        r#"{"site":"hq","type":"camera","versions":{"v0.1":{"from":"both"}}}"#,
+    ),
+    ("doors", r#"{"type":"door","versions":{"v1.0":{"d":1}}}"#),
+];
+
+#[test]
+fn the_more_special_configuration_wins() {
+    let plan = plan(&LAYERS);
+    for (device_type, site, version, body) in [
+        ("", "", "v1.0", r#"{"a":1,"from":"all","gone":true}"#),
+        (
+            "camera",
+            "",
+            "v2.9",
+            r#"{"a":1,"b":2,"from":"camera","gone":true}"#,
+        ),
+        ("lamp", "hq", "v3.0", r#"{"a":1,"from":"hq"}"#),
+        ("camera", "hq", "v0.1", r#"{"a":1,"b":2,"from":"both"}"#),
+    ] {
+        let wanted = has(&plan, &said(device_type, site, &[]));
+        assert_eq!(wanted, Some((version.to_owned(), body.to_owned())));
+    }
+    let wanted = plan.wanted(&said("camera", "hq", &[])).unwrap().unwrap();
+    let origins = wanted.origins.iter();
+    let origins: Vec<_> = origins
+        .map(|(place, origin)| format!("{place} {origin}"))
+        .collect();
+    let expected = ["/a all v1.0", "/b cameras v2.9", "/from cameras-at-hq v0.1"];
+    assert_eq!(origins, expected);
+}
+
+#[test]
+fn a_device_can_be_pinned_left_out_and_have_something_of_its_own() {
+    let plan = plan(&LAYERS);
+    let body = |free: &[(&str, &str)]| {
+        let wanted = plan.wanted(&said("camera", "", free));
+        wanted.map(|wanted| wanted.map(|wanted| text(&wanted.body)))
+    };
+    let pinned = r#"{"a":1,"from":"all","gone":true,"new":1}"#.to_owned();
+    for pin in ["v2.10", "cameras/v2.10", "all/v1.0, cameras/v2.10"] {
+        assert_eq!(body(&[(PIN, pin)]), Ok(Some(pinned.clone())), "{pin}");
+    }
+    let own = body(&[(OWN, r#"{"a":null,"b":3}"#)]);
+    let expected = r#"{"b":3,"from":"camera","gone":true}"#;
+    assert_eq!(own, Ok(Some(expected.to_owned())));
+    let out = body(&[(LEFT_OUT, "all")]);
+    assert_eq!(out, Ok(Some(r#"{"b":2,"from":"camera"}"#.to_owned())));
+    assert_eq!(body(&[(LEFT_OUT, "*")]), Ok(None));
+    for (attribute, value, cause) in [
+        (PIN, "2.10", "must be like"),
+        (PIN, "v9.0", "names v9.0, which does not exist"),
+        (PIN, "doors/v1.0", "names doors/v1.0"),
+        (PIN, "cameras/v9.0", "names cameras/v9.0"),
+        (OWN, "[]", "must be a JSON object"),
+        (OWN, r#"{"version":1}"#, "`version` is reserved by Umbel"),
+    ] {
+        let misfit = body(&[(attribute, value)]).expect_err(value).to_string();
+        assert!(misfit.contains(cause), "{misfit}");
+    }
+}
+
+#[test]
+fn more_than_half_a_shadow_is_refused_for_whomever_it_would_reach() {
+    let large = |member: &str| {
+        let value = "x".repeat(2_500);
+        format!(r#"{{"{member}":"{value}"}}"#)
+    };
+    let all = format!(r#"{{"versions":{{"v1.0":{}}}}}"#, large("a"));
+    let cameras = format!(
+        r#"{{"type":"camera","versions":{{"v1.0":{}}}}}"#,
+        large("b")
+    );
+    let plan = plan(&[("all", &all), ("cameras", &cameras)]);
+    for of in ["all", "cameras"] {
+        let (whom, misfit) = plan.check(&name(of)).expect_err("too large together");
+        assert_eq!(whom, "type camera, site *");
+        assert!(matches!(misfit, Misfit::TooLarge { max: 4_096, .. }));
+    }
+    assert!(has(&plan, &said("door", "", &[])).is_some());
+}
+
+#[test]
+fn a_plan_follows_the_catalog_and_only_its_configurations() {
+    let before = plan(&LAYERS);
+    let mut catalog = Catalog::default();
+    let put = |catalog: &mut Catalog, kind, of, revision, spec: &str| {
+        let resource = Resource {
+            spec: spec.to_owned(),
+            revision,
+            changed_at: Timestamp::from_millis(1),
+            changed_by: "test".to_owned(),
+        };
+        catalog.put(kind, &name(of), Some(resource));
+    };
+    for (revision, (of, spec)) in (1..).zip(LAYERS) {
+        put(&mut catalog, Kind::Configuration, of, revision, spec);
+    }
+    put(&mut catalog, Kind::Site, "hq", 9, "{}");
+    assert!(before.next(&resources(&catalog)).is_none());
+    let active = LAYERS[2].1.replace("\"v2.9\",\"type", "\"v2.10\",\"type");
+    put(&mut catalog, Kind::Configuration, "cameras", 10, &active);
+    let after = before.next(&resources(&catalog)).expect("a change");
+    assert!(after.number() > before.number());
+    let version = has(&after, &said("camera", "", &[])).map(|(version, _)| version);
+    assert_eq!(version.as_deref(), Some("v2.10"));
+    let none = after
+        .next(&resources(&Catalog::default()))
+        .expect("a change");
+    assert!(none.is_empty());
+}
+
+#[test]
+fn a_shadow_that_umbel_did_not_make_is_left_alone() {
+    let plan = plan(&LAYERS);
+    let wanted = plan.wanted(&said("door", "", &[])).unwrap().unwrap();
+    let held = |answer: &str| Held::read(answer).expect(answer);
+    for theirs in [
+        r#"{"state":{"desired":{"interval":5}},"version":3}"#,
+        r#"{"state":{"desired":{"version":"1.0"}},"version":3}"#,
+    ] {
+        assert_eq!(step(&held(theirs), &wanted), Step::LeaveAlone, "{theirs}");
+    }
+    // A device that said first what it has is told all the same.
+    let reported = held(r#"{"state":{"reported":{"version":"v1.0"}},"version":3}"#);
+    let Step::Tell(label, request) = step(&reported, &wanted) else {
+        panic!("nothing is told")
+    };
+    assert_eq!(label.version, wanted.version);
+    assert!(label.mark.is_some(), "nobody knows what it means by that");
+    let request = std::str::from_utf8(&request).expect("text");
+    assert!(request.ends_with(r#","version":3}"#), "{request}");
+}
+
+/// The labels that one device is told for these versions and contents, one after the other. It never reports.
+fn labels(turns: &[(&str, u8)]) -> Vec<String> {
+    use crate::{
+        shadow::{self, Origin, Request, Shadow},
+        topic::{ShadowKind, Verb},
+    };
+    let device = crate::ids::DeviceId::parse("d").expect("an id");
+    let (mut said, mut current) = (Attributes::default(), Shadow::default());
+    let labels = turns.iter().map(|(version, content)| {
+        let spec = format!(r#"{{"versions":{{"{version}":{{"a":{content}}}}}}}"#);
+        let wanted = plan(&[("all", &spec)]).wanted(&said).unwrap().unwrap();
+        let Step::Tell(label, payload) = step(&Held::of(&current), &wanted) else {
+            panic!("there is something to tell");
+        };
+        let request = Request {
+            shadow: ShadowKind::Classic,
+            verb: Verb::Update,
+            payload,
+            origin: Origin::Http,
+        };
+        let (now, limits) = (Timestamp::default(), shadow::Limits::default());
+        current = shadow::handle(&device, &current, &request, now, &limits)
+            .next
+            .unwrap();
+        if let Some(more) = issued(&said.derived.issued, &current) {
+            said.derived.issued = more;
+        }
+        label.to_string()
+    });
+    labels.collect()
+}
+
+#[test]
+fn a_label_means_one_content_whatever_came_between() {
+    let told = labels(&[
+        ("v1.0", 1),
+        ("v1.1", 2),
+        ("v1.0", 3),
+        ("v1.1", 2),
+        ("v1.0", 3),
+        ("v1.0", 1),
+    ]);
+    let other = told[2].as_str();
+    assert!(other.starts_with("v1.0+"), "{told:?}");
+    assert_eq!(told, ["v1.0", "v1.1", other, "v1.1", other, "v1.0"]);
+}
+
+fn changed(specs: &[&str]) -> Result<String, (String, String)> {
+    use catalog::{Change, Conditions, Decision, Rejected, Verb};
+    let mut catalog = Catalog::default();
+    let mut last = String::new();
+    for (revision, spec) in (1..).zip(specs) {
+        let verb = if spec.starts_with("patch ") {
+            Verb::Merge(spec.replacen("patch ", "", 1))
+        } else {
+            Verb::Replace((*spec).to_owned())
+        };
+        let change = Change {
+            kind: Kind::Configuration,
+            name: name("c"),
+            verb,
+            conditions: Conditions::default(),
+            by: "test".to_owned(),
+        };
+        match catalog::decide(&catalog, &change, revision, Timestamp::from_millis(1)) {
+            Ok(Decision::Put(made)) => {
+                last = Kind::Configuration.shown(&made.spec).into_owned();
+                catalog.put(Kind::Configuration, &name("c"), Some(made));
+            },
+            Ok(_) => {},
+            Err(Rejected::Invalid(fault)) => return Err((fault.pointer, fault.detail)),
+            Err(other) => panic!("{other}"),
+        }
+    }
+    Ok(last)
+}
+
+#[test]
+fn a_version_never_changes_and_the_active_one_does() {
+    let first = r#"{"versions":{"v1.0":{"a":1,"b":null}}}"#;
+    assert_eq!(changed(&[first]), Ok(first.to_owned()), "nulls stay");
+    let next = r#"patch {"versions":{"v1.1":{"a":2}}}"#;
+    let both = r#"{"versions":{"v1.0":{"a":1,"b":null},"v1.1":{"a":2}}}"#;
+    assert_eq!(changed(&[first, next]), Ok(both.to_owned()));
+    let back = changed(&[first, next, r#"patch {"active":"v1.0"}"#]);
+    assert_eq!(back, Ok(both.replacen('{', r#"{"active":"v1.0","#, 1)));
+    for other in [
+        r#"{"versions":{"v1.0":{"a":2}}}"#,
+        r#"patch {"versions":{"v1.0":{"a":1}}}"#,
+    ] {
+        let (pointer, detail) = changed(&[first, other]).expect_err(other);
+        assert_eq!(pointer, "/spec/versions/v1.0");
+        assert!(detail.contains("cannot be changed"), "{detail}");
+    }
+    let gone = changed(&[first, next, r#"patch {"versions":{"v1.0":null}}"#]);
+    assert_eq!(gone, Ok(r#"{"versions":{"v1.1":{"a":2}}}"#.to_owned()));
+}
+
+#[test]
+fn what_is_wrong_with_a_configuration_is_named_by_its_place() {
+    for (spec, pointer, cause) in [
+        ("{}", "/spec/versions", "one version"),
+        (r#"{"versions":{}}"#, "/spec/versions", "one version"),
+        (
+            r#"{"versions":{"2.3":{}}}"#,
+            "/spec/versions/2.3",
+            "like `v2.3`",
+        ),
+        (
+            r#"{"versions":{"v1.0":1}}"#,
+            "/spec/versions/v1.0",
+            "an object",
+        ),
+        (
+            r#"{"versions":{"v1.0":{"version":1}}}"#,
+            "/spec/versions/v1.0/version",
+            "another name",
+        ),
+        (
+            r#"{"versions":{"v1.0":{"a":[null]}}}"#,
+            "/spec/versions/v1.0",
+            "null",
+        ),
+        (
+            r#"{"active":"v1.1","versions":{"v1.0":{}}}"#,
+            "/spec/active",
+            "the latest is v1.0",
+        ),
+        (
+            r#"{"schema":{"pattern":"a"},"versions":{"v1.0":{}}}"#,
+            "/spec/schema/pattern",
+            "not supported",
+        ),
+        (
+            r#"{"schema":{"properties":{"n":{"maximum":5}}},"versions":{"v1.0":{"n":5},"v1.1":{"n":6}}}"#,
+            "/spec/versions/v1.1/n",
+            "at most 5",
+        ),
+    ] {
+        let (at, detail) = changed(&[spec]).expect_err(spec);
+        assert_eq!(at, pointer, "{detail}");
+        assert!(detail.contains(cause), "{detail}");
+    }
+}
+
+#[test]
+fn a_schema_says_what_a_version_may_hold() {
+    let schema = r#"{
+        "type":"object","required":["name"],"additionalProperties":false,"title":"for people",
+        "properties":{
+            "name":{"type":"string","minLength":2,"maxLength":3},
+            "size":{"type":["integer","null"],"minimum":1,"exclusiveMaximum":10},
+            "mode":{"enum":["day",7]},
+            "tags":{"type":"array","maxItems":1,"items":{"type":"boolean"}}
+        }}"#;
+    let schema = Json::Object(json::members(schema).expect("JSON"));
+    schema::check(&schema, "").expect("a schema");
+    let judge = |value: &str| {
+        let value = Json::Object(json::members(value).expect(value));
+        let judged = schema::judge(&schema, &value, "");
+        judged.map_err(|mistake| format!("{} {}", mistake.pointer, mistake.detail))
+    };
+    for good in [
+        r#"{"name":"ab"}"#,
+        r#"{"name":"äöü","size":9,"mode":7.0,"tags":[true]}"#,
+        r#"{"name":"ab","size":1.0,"foreign":null}"#,
+    ] {
+        assert_eq!(judge(good), Ok(()), "{good}");
+    }
+    for (bad, mistake) in [
+        ("{}", " `name` is missing"),
+        (r#"{"name":null}"#, " `name` is missing"),
+        (r#"{"name":"a"}"#, "/name must have at least 2 characters"),
+        (r#"{"name":"ab","size":10}"#, "/size must be less than 10"),
+        (
+            r#"{"name":"ab","size":1.5}"#,
+            "/size must be of type integer or null",
+        ),
+        (
+            r#"{"name":"ab","mode":"night"}"#,
+            r#"/mode must be one of ["day",7]"#,
+        ),
+        (
+            r#"{"name":"ab","tags":[1]}"#,
+            "/tags/0 must be of type boolean",
+        ),
+        (
+            r#"{"name":"ab","tags":[true,true]}"#,
+            "/tags must have at most 1 items",
+        ),
+        (
+            r#"{"name":"ab","x":1}"#,
+            "/x the schema does not allow this field",
+        ),
+    ] {
+        assert_eq!(judge(bad), Err(mistake.to_owned()), "{bad}");
+    }
+}
+
+#[test]
+fn a_shadow_says_the_same_whoever_reads_it() {
+    use crate::{
+        ids::DeviceId,
+        shadow::{self, Origin, Reply, Request, Shadow},
+        topic::{ShadowKind, Verb},
+    };
+    let device = DeviceId::parse("d").expect("an id");
+    let ask = |shadow: &Shadow, verb, body: &'static str| {
+        let request = Request {
+            shadow: ShadowKind::Classic,
+            verb,
+            payload: body.into(),
+            origin: Origin::Http,
+        };
+        let now = Timestamp::from_millis(7_000);
+        shadow::handle(&device, shadow, &request, now, &shadow::Limits::default())
+    };
+    let update = r#"{"state":{"desired":{"a":{"b":[1.5]},"version":"v1.0"},"reported":{"version":"v0.9+00000001"}}}"#;
+    let made = ask(&Shadow::default(), Verb::Update, update);
+    let made = made.next.expect("a shadow");
+    let Reply::Accepted(answer) = ask(&made, Verb::Get, "").reply else {
+        panic!("refused")
+    };
+    let held = Held::read(std::str::from_utf8(&answer).expect("text")).expect("JSON");
+    assert_eq!(held, Held::of(&made));
+    assert_eq!(held.told_at, Some(Timestamp::from_millis(7_000)));
+    assert_eq!(running(&made), held.running().map(|label| label.version));
+    assert_eq!(text(&held.body()), r#"{"a":{"b":[1.5]}}"#);
+}
+
+#[test]
+fn a_plan_that_follows_changes_equals_one_that_is_read_at_once() {
+    let (mut catalog, mut followed) = (Catalog::default(), Plan::default());
+    let moved = r#"{"type":"door","versions":{"v1.0":{"moved":true}}}"#;
+    let changes = LAYERS.map(|(of, spec)| (of, Some(spec))).into_iter();
+    for (revision, (of, spec)) in
+        (1..).zip(changes.chain([("cameras", Some(moved)), ("all", None)]))
+    {
+        let resource = spec.map(|spec| Resource {
+            spec: spec.to_owned(),
+            revision,
+            changed_at: Timestamp::from_millis(1),
+            changed_by: "test".to_owned(),
+        });
+        catalog.put(Kind::Configuration, &name(of), resource);
+        followed = followed.next(&resources(&catalog)).expect("a change");
+        let fresh = Plan::default().next(&resources(&catalog)).expect("a plan");
+        for device in [said("camera", "hq", &[]), said("door", "", &[])] {
+            assert_eq!(followed.wanted(&device), fresh.wanted(&device), "{of}");
+        }
+    }
+}

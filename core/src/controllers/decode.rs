@@ -1,0 +1,197 @@
+//! From a controller's message to the values of the sensor at its pin.
+
+use serde_json::Value;
+use thiserror::Error;
+
+use super::{Datapoint, Id, Mac, Missing, Row, Snapshot, Table, sensor_device};
+use crate::{
+    message::Message,
+    streams::{
+        DecodeError, Decoded, Decoder, Encoding, Format, Readings, Report, RowIds, Scale, Stream,
+    },
+    time::Timestamp,
+};
+
+/// A frame has some dozen bytes.
+const PAYLOAD_BYTES_MAX: usize = 64 << 10;
+/// Where a payload without a frame has its value, in the order in which they count.
+const PLAIN: [&str; 4] = ["value", "voltage", "temperature", "current"];
+
+/// `{tele,stat}/f2-{mac}/sensor-mode/J{connector}/sensor-{position}`
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SensorTopic {
+    mac: Mac,
+    connector: u8,
+    position: u8,
+}
+
+impl SensorTopic {
+    /// A topic that is none mostly costs two short comparisons.
+    pub fn parse(topic: &str) -> Option<Self> {
+        let rest = topic.strip_prefix("tele/f2-");
+        let rest = rest.or_else(|| topic.strip_prefix("stat/f2-"))?;
+        let (mac, rest) = rest.split_once('/')?;
+        let (connector, position) = rest.strip_prefix("sensor-mode/")?.split_once("/sensor-")?;
+        let connector = connector.strip_prefix(['J', 'j']).unwrap_or(connector);
+        Some(Self {
+            // No spelling beyond those that policies speak of.
+            mac: Mac::with_colons(mac).or_else(|| Mac::parse(mac).filter(|_| mac.len() == 12))?,
+            connector: connector.parse().ok()?,
+            position: position.parse().ok()?,
+        })
+    }
+}
+
+/// What the metadata does not say.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum Unknown {
+    /// Whose address it is.
+    #[error("no row of `devices` has the MAC address {0}")]
+    Mac(Mac),
+    /// What is at the pin.
+    #[error("no device is at position {} of connector J{} of {}", .0.position, .0.connector, .0.mac)]
+    Pin(SensorTopic),
+    /// How to read its frames.
+    #[error("the device {0} has no template with data points")]
+    Datapoints(Id),
+}
+
+impl Unknown {
+    /// Every [label](Self::label).
+    pub const LABELS: [&str; 3] = ["mac", "pin", "datapoints"];
+
+    /// As a metric label.
+    pub const fn label(&self) -> &'static str {
+        match self {
+            Self::Mac(_) => "mac",
+            Self::Pin(_) => "pin",
+            Self::Datapoints(_) => "datapoints",
+        }
+    }
+}
+
+/// What a message came to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Frame {
+    /// One report at most.
+    pub decoded: Decoded,
+    /// What the pipeline's consumers call its device and readings.
+    pub ids: Option<RowIds>,
+}
+
+impl From<Unknown> for Frame {
+    fn from(unknown: Unknown) -> Self {
+        let mut frame = Self::default();
+        frame.decoded.error = Some(DecodeError::Metadata {
+            label: unknown.label(),
+            message: unknown.to_string(),
+        });
+        frame
+    }
+}
+
+/// Decodes a message. Its time is that of arrival: a controller's own has no zone.
+pub fn decode(
+    snapshot: &Snapshot,
+    stream: &Stream,
+    topic: SensorTopic,
+    message: &Message,
+) -> Result<Frame, Missing> {
+    let Some(controller) = snapshot.controller(topic.mac)? else {
+        return Ok(Unknown::Mac(topic.mac).into());
+    };
+    let is_at = |row: &Row, column, number: u8| row.whole(column) == Some(number.into());
+    let wired = controller
+        .rows(Table::Connectors)
+        .filter(|connector| is_at(connector, "connectornumber", topic.connector))
+        .flat_map(|connector| controller.pins(connector.id()))
+        .find(|pin| is_at(pin, "position", topic.position))
+        .and_then(|pin| pin.whole("deviceid"));
+    let Some(sensor) = wired.map_or(Ok(None), |id| snapshot.row(Table::Devices, id))? else {
+        return Ok(Unknown::Pin(topic).into());
+    };
+    let datapoints = snapshot.template(sensor)?.map(super::Group::datapoints);
+    let Some(datapoints) = datapoints.filter(|all| !all.is_empty()) else {
+        return Ok(Unknown::Datapoints(sensor.id()).into());
+    };
+    let (readings, error) = read(&datapoints, &message.payload, message.received_at);
+    let found = datapoints
+        .iter()
+        .filter(|one| readings.get(&one.metric).is_some());
+    let ids = RowIds {
+        controller: controller.id,
+        device: sensor.id(),
+        datapoints: found.map(|one| one.row.id()).collect(),
+    };
+    let report = (!readings.is_empty()).then(|| Report {
+        device: sensor_device(sensor.id()),
+        stream: std::sync::Arc::clone(&stream.name),
+        at: message.received_at,
+        received_at: message.received_at,
+        readings,
+        event: None,
+    });
+    let decoded = Decoded {
+        device: Some(sensor_device(sensor.id())),
+        reports: report.into_iter().collect(),
+        error,
+    };
+    let ids = Some(ids);
+    Ok(Frame { decoded, ids })
+}
+
+fn read(
+    datapoints: &[Datapoint<'_>],
+    payload: &[u8],
+    now: Timestamp,
+) -> (Readings, Option<DecodeError>) {
+    let mut readings = Readings::default();
+    let error = match format(datapoints, payload) {
+        Ok((format, text)) => Decoder(format).decode(text.as_bytes(), None, now, &mut |sample| {
+            readings = sample.readings;
+        }),
+        Err(error) => Some(error),
+    };
+    (readings, error)
+}
+
+/// The part of a payload that has the values, and how to read it.
+fn format(datapoints: &[Datapoint<'_>], payload: &[u8]) -> Result<(Format, String), DecodeError> {
+    let malformed = |cause: &dyn std::fmt::Display| DecodeError::malformed("a sensor's", cause);
+    if payload.len() > PAYLOAD_BYTES_MAX {
+        return Err(malformed(&"it has more than 64 KiB"));
+    }
+    let text = str::from_utf8(payload).map_err(|cause| malformed(&cause))?;
+    let text = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\0' | '\u{feff}'));
+    // A value that is decoded already: for the data point that is called as its member, or else the first.
+    let plain = |member: &str| {
+        let mut all = datapoints.iter();
+        let called = all.find(|one| one.metric.eq_ignore_ascii_case(member));
+        let metric = called
+            .or_else(|| datapoints.first())
+            .map(|one| one.metric.clone());
+        Format::Number(metric.unwrap_or_default(), Scale::ONE)
+    };
+    if !text.starts_with('{') {
+        return Ok((plain(""), text.to_owned()));
+    }
+    let object: Value = serde_json::from_str(text).map_err(|cause| malformed(&cause))?;
+    let member = |name: &str| object.get(name).filter(|value| !value.is_null());
+    if let Some(data) = member("data") {
+        let data = data
+            .as_str()
+            .ok_or_else(|| malformed(&"`data` is not a string"))?;
+        let fields = datapoints.iter().map(Datapoint::field).collect();
+        // Blanks mean nothing, also within a byte; before `0x` they are needed.
+        let data = if data.contains(['x', 'X']) {
+            data.to_owned()
+        } else {
+            data.replace(' ', "")
+        };
+        return Ok((Format::Frame(Some(Encoding::Hex), fields), data));
+    }
+    let mut found = PLAIN
+        .into_iter()
+        .filter_map(|name| Some((plain(name), member(name)?.to_string())));
+    found.next().ok_or(DecodeError::Empty)
+}

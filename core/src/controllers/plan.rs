@@ -1,0 +1,439 @@
+//! What an import or a deletion changes, or why it must not be.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use serde_json::json;
+
+use super::{
+    CONTROLLER_TYPE, Change, Fault, Group, Id, Import, Key, Missing, Record, Row, SENSOR_TYPE,
+    Snapshot, Table, batches::taken_address, import::FAULTS_MAX, sensor_device,
+};
+use crate::{device::DeviceRecord, ids::DeviceId, streams::READINGS_MAX};
+
+/// Rows of a table in one group, which is read for each frame.
+const ROWS_MAX: [(Table, usize); 3] = [
+    (Table::Datapoints, READINGS_MAX),
+    (Table::Connectors, 64),
+    (Table::Pins, 256),
+];
+/// Controllers that have one device at a pin.
+const SHARERS_MAX: usize = 64;
+
+/// What is wanted.
+#[derive(Clone, Copy, Debug)]
+pub enum Edit<'a> {
+    /// Each row takes the place of the one with its id. Others stay.
+    Import(&'a Import),
+    /// A row goes, and what belongs to it: data points, connectors, pins. Pins that a device was at become empty.
+    Delete(Table, Id),
+}
+
+/// What became of the rows of one table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// They are new.
+    pub created: u64,
+    /// They were different.
+    pub updated: u64,
+    /// They were so already.
+    pub unchanged: u64,
+}
+
+/// What the registry has to say of a device.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Registration {
+    /// Which.
+    pub device: DeviceId,
+    /// The `type` of one that has none.
+    pub device_type: &'static str,
+    /// Free attributes; `None` for those that it must not have.
+    pub attributes: BTreeMap<&'static str, Option<String>>,
+}
+
+impl Registration {
+    /// Without a row, the metadata no longer speaks of it.
+    fn new(device: DeviceId, device_type: &'static str, row: Option<&Row>) -> Self {
+        let text = |column| Some(row?.text(column)?.to_owned());
+        let attributes = BTreeMap::from([
+            ("deviceid", row.map(|row| row.id().to_string())),
+            ("devicename", text("devicename")),
+            ("serialnumber", text("serialnumber")),
+        ]);
+        Self {
+            device,
+            device_type,
+            attributes,
+        }
+    }
+
+    /// The merge patch that a record needs, if it needs any.
+    pub fn patch(&self, record: Option<&DeviceRecord>) -> Option<Bytes> {
+        if record.is_none() && self.attributes.values().all(Option::is_none) {
+            return None;
+        }
+        let is_typed = record.is_some_and(|record| record.attributes.device_type.is_some());
+        let is_so = |record: &DeviceRecord| {
+            let mut wanted = self.attributes.iter();
+            record.listed
+                && wanted.all(|(name, value)| record.attributes.free.get(*name) == value.as_ref())
+        };
+        if is_typed && record.is_some_and(is_so) {
+            return None;
+        }
+        let patch = if is_typed {
+            json!({ "attributes": self.attributes })
+        } else {
+            json!({ "attributes": self.attributes, "type": self.device_type })
+        };
+        Some(patch.to_string().into())
+    }
+}
+
+/// What has to be done.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// Each stage is durable before the next begins. Wherever that ends, no row is lost and the same edit finishes it: indexes
+    /// are widened, groups gain rows, groups lose rows, indexes are narrowed.
+    pub stages: [Vec<Change>; 4],
+    /// By table.
+    pub counts: BTreeMap<Table, Counts>,
+    /// Of every device that the edit speaks of, changed or not.
+    pub registrations: Vec<Registration>,
+    /// Of the first rows that lose values.
+    pub warnings: Vec<String>,
+}
+
+/// What looking at a snapshot came to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Planned {
+    /// Read these, and ask again.
+    Missing(BTreeSet<Key>),
+    /// Nothing is to be changed.
+    Invalid(Vec<Fault>),
+    /// It can be done.
+    Ready(Box<Plan>),
+}
+
+/// Works an edit out.
+pub fn plan(snapshot: &Snapshot, edit: Edit<'_>) -> Planned {
+    let mut draft = Draft {
+        snapshot,
+        missing: BTreeSet::new(),
+        groups: BTreeMap::new(),
+        added: BTreeMap::new(),
+        faults: Vec::new(),
+        plan: Plan::default(),
+    };
+    match edit {
+        Edit::Import(import) => draft.import(import),
+        Edit::Delete(table, id) => draft.delete(table, id),
+    }
+    draft.stage();
+    draft.faults.truncate(FAULTS_MAX);
+    if !draft.missing.is_empty() {
+        Planned::Missing(draft.missing)
+    } else if !draft.faults.is_empty() {
+        Planned::Invalid(draft.faults)
+    } else {
+        Planned::Ready(Box::new(draft.plan))
+    }
+}
+
+/// The groups as they will be. What was not read yet counts as empty, and is noted.
+struct Draft<'a> {
+    snapshot: &'a Snapshot,
+    missing: BTreeSet<Key>,
+    groups: BTreeMap<(Table, Id), Group>,
+    /// What this edit has put where, beside the stored indexes.
+    added: BTreeMap<Key, BTreeSet<Id>>,
+    faults: Vec<Fault>,
+    plan: Plan,
+}
+
+impl Draft<'_> {
+    fn import(&mut self, import: &Import) {
+        let mut placed = Vec::new();
+        for (number, row) in import.rows.values() {
+            match self.put(row) {
+                Ok(group) => placed.push((*number, row, group)),
+                Err((column, detail)) => self
+                    .faults
+                    .push(Fault::at(row.table, *number, column, detail)),
+            }
+        }
+        // Only now: two rows may swap what must be unique.
+        let mut devices = BTreeSet::new();
+        for (number, row, group) in placed {
+            let fault = self.check(number, row, group);
+            self.faults.extend(fault);
+            devices.extend(row.whole("deviceid"));
+        }
+        for device in devices {
+            self.register(device);
+        }
+    }
+
+    /// Tells the group that the row is in from now on.
+    fn put(&mut self, row: &Row) -> Result<Id, (&'static str, String)> {
+        let (table, id) = (row.table, row.id());
+        let group = self.place(row)?;
+        let taken = self.take(table, id);
+        let counts = self.plan.counts.entry(table).or_default();
+        match taken.first() {
+            None => counts.created += 1,
+            Some(before) if before == row => counts.unchanged += 1,
+            Some(before) => {
+                counts.updated += 1;
+                if self.plan.warnings.len() < FAULTS_MAX {
+                    self.plan.warnings.extend(loss(before, row));
+                }
+            },
+        }
+        // A connector takes its pins along.
+        let pins = taken.into_iter().filter(|one| one.table != table);
+        for row in pins.chain([row.clone()]) {
+            let sensor = row.whole("deviceid").filter(|_| row.table == Table::Pins);
+            let keys = [
+                Some(Key::Row(row.table, row.id())),
+                row.mac().map(Key::Mac),
+                sensor.map(Key::Sensor),
+            ];
+            for key in keys.into_iter().flatten() {
+                self.added.entry(key).or_default().insert(group);
+            }
+            self.group(table, group)
+                .rows
+                .insert((row.table, row.id()), row);
+        }
+        Ok(group)
+    }
+
+    fn place(&mut self, row: &Row) -> Result<Id, (&'static str, String)> {
+        let (column, parent) = match row.table {
+            Table::DeviceTypes | Table::DeviceTemplates | Table::Devices => return Ok(row.id()),
+            Table::Datapoints => return Ok(row.whole("devicetemplateid").unwrap_or_default()),
+            Table::Connectors => ("controllerid", Table::Devices),
+            Table::Pins => ("connectorid", Table::Connectors),
+        };
+        let id = row.whole(column).unwrap_or_default();
+        self.holder(parent, id)
+            .ok_or_else(|| (column, no_row(parent, id)))
+    }
+
+    fn check(&mut self, number: usize, row: &Row, group: Id) -> Option<Fault> {
+        let (table, id) = (row.table, row.id());
+        let fault = |column, detail| Some(Fault::at(table, number, column, detail));
+        if let Some(mac) = row.mac() {
+            let mut others = self
+                .index(Key::Mac(mac))
+                .into_iter()
+                .filter(|other| *other != id);
+            let other = others
+                .find(|other| self.group(table, *other).device().and_then(Row::mac) == Some(mac));
+            return other.map(|other| taken_address(number, row, other));
+        }
+        if let Some(sensor) = row.whole("deviceid").filter(|_| table == Table::Pins) {
+            if self.holder(Table::Devices, sensor).is_none() {
+                return fault("deviceid", no_row(Table::Devices, sensor));
+            }
+            if self.index(Key::Sensor(sensor)).len() > SHARERS_MAX {
+                return fault(
+                    "deviceid",
+                    format!("a device can be wired to at most {SHARERS_MAX} controllers"),
+                );
+            }
+        }
+        let (_, most) = ROWS_MAX.into_iter().find(|(of, _)| *of == table)?;
+        let group = self.group(table, group);
+        if group.rows(table).nth(most).is_some() {
+            return fault(
+                table.key(),
+                format!("a controller or template can have at most {most} {table}"),
+            );
+        }
+        let (parent, column) = match table {
+            Table::Connectors => ("controllerid", "connectornumber"),
+            Table::Pins => ("connectorid", "position"),
+            Table::DeviceTypes | Table::DeviceTemplates | Table::Datapoints | Table::Devices => {
+                return None;
+            },
+        };
+        let place = |row: &Row| (row.whole(parent), row.whole(column));
+        let other = group
+            .rows(table)
+            .find(|other| other.id() != id && place(other) == place(row))?;
+        fault(
+            column,
+            format!(
+                "the row with {} {} has the same position",
+                table.key(),
+                other.id()
+            ),
+        )
+    }
+
+    fn register(&mut self, id: Id) {
+        let group = self.group(Table::Devices, id);
+        let has_connectors = group.rows(Table::Connectors).next().is_some();
+        let Some(row) = group.device().cloned() else {
+            return;
+        };
+        let is_wired = !self.index(Key::Sensor(id)).is_empty();
+        let controller = row.mac().filter(|_| has_connectors || !is_wired);
+        let is_sensor = is_wired || (controller.is_none() && !has_connectors);
+        let names = [
+            controller.map(|mac| (mac.device(), CONTROLLER_TYPE)),
+            is_sensor.then(|| (sensor_device(id), SENSOR_TYPE)),
+        ];
+        for (device, device_type) in names.into_iter().flatten() {
+            self.plan
+                .registrations
+                .push(Registration::new(device, device_type, Some(&row)));
+        }
+    }
+
+    fn delete(&mut self, table: Table, id: Id) {
+        if table.root() == table {
+            self.group(table, id).rows.clear();
+        } else {
+            self.take(table, id);
+        }
+        if table != Table::Devices {
+            return;
+        }
+        for controller in self.index(Key::Sensor(id)) {
+            let rows = self.group(table, controller).rows.values_mut();
+            for pin in
+                rows.filter(|row| row.table == Table::Pins && row.whole("deviceid") == Some(id))
+            {
+                pin.clear("deviceid");
+            }
+        }
+    }
+
+    /// Takes a row out of wherever it is: itself first, then the pins of a connector.
+    fn take(&mut self, table: Table, id: Id) -> Vec<Row> {
+        let mut taken = Vec::new();
+        for group in self.candidates(table, id) {
+            let rows = &mut self.group(table, group).rows;
+            taken.extend(rows.remove(&(table, id)));
+            if table == Table::Connectors {
+                let pins = rows.extract_if(.., |_, row| row.whole("connectorid") == Some(id));
+                taken.extend(pins.map(|(_, pin)| pin));
+            }
+        }
+        taken
+    }
+
+    /// The group that has a row.
+    fn holder(&mut self, table: Table, id: Id) -> Option<Id> {
+        let mut groups = self.candidates(table, id).into_iter();
+        groups.find(|group| self.group(table, *group).get(table, id).is_some())
+    }
+
+    fn candidates(&mut self, table: Table, id: Id) -> BTreeSet<Id> {
+        if table.root() == table {
+            [id].into()
+        } else {
+            self.index(Key::Row(table, id))
+        }
+    }
+
+    fn index(&mut self, key: Key) -> BTreeSet<Id> {
+        let mut ids = self.read(self.snapshot.index(key));
+        ids.extend(self.added.get(&key).into_iter().flatten());
+        ids
+    }
+
+    fn group(&mut self, table: Table, id: Id) -> &mut Group {
+        let stored = self.read(self.snapshot.group(table.root(), id));
+        let rows = BTreeMap::new();
+        let entry = self.groups.entry((table.root(), id));
+        entry.or_insert_with(|| stored.cloned().unwrap_or(Group { id, rows }))
+    }
+
+    fn read<T: Default>(&mut self, read: Result<T, Missing>) -> T {
+        read.unwrap_or_else(|Missing(key)| {
+            self.missing.insert(key);
+            T::default()
+        })
+    }
+
+    /// Turns the groups into changes.
+    fn stage(&mut self) {
+        let [mut widen, mut gain, mut lose, mut narrow] = <[Vec<Change>; 4]>::default();
+        // Of each index: who belongs in it, and who does not any more.
+        let mut indexes = BTreeMap::<Key, [BTreeSet<Id>; 2]>::new();
+        for ((table, id), group) in std::mem::take(&mut self.groups) {
+            let before = self.read(self.snapshot.group(table, id));
+            let (had, has) = (
+                before.map(Group::index_keys).unwrap_or_default(),
+                group.index_keys(),
+            );
+            for key in had.union(&has) {
+                let [stays, goes] = indexes.entry(*key).or_default();
+                if has.contains(key) { stays } else { goes }.insert(id);
+            }
+            // A group may gain some rows and lose others, which their new group must have first.
+            let mut wide = before.cloned().unwrap_or_else(|| group.clone());
+            wide.rows.extend(group.rows.clone());
+            gain.extend(group_change(Key::Row(table, id), before, &wide));
+            lose.extend(group_change(Key::Row(table, id), Some(&wide), &group));
+        }
+        for (key, [stays, goes]) in indexes {
+            if let (Key::Mac(mac), true) = (key, stays.is_empty()) {
+                self.plan.registrations.push(Registration::new(
+                    mac.device(),
+                    CONTROLLER_TYPE,
+                    None,
+                ));
+            }
+            let before = self.read(self.snapshot.index(key));
+            let wide = &before | &stays;
+            widen.extend(index_change(key, &before, &wide));
+            narrow.extend(index_change(key, &wide, &(&wide - &goes)));
+        }
+        self.plan.stages = [widen, gain, lose, narrow];
+    }
+}
+
+fn group_change(key: Key, before: Option<&Group>, after: &Group) -> Option<Change> {
+    let has_rows = |group: &&Group| !group.rows.is_empty();
+    let (before, after) = (before.filter(has_rows), Some(after).filter(has_rows));
+    (before != after).then(|| Change {
+        key,
+        before: before.cloned().map(Record::Group),
+        after: after.cloned().map(Record::Group),
+    })
+}
+
+fn index_change(key: Key, before: &BTreeSet<Id>, after: &BTreeSet<Id>) -> Option<Change> {
+    let record = |ids: &BTreeSet<Id>| (!ids.is_empty()).then(|| Record::Index(ids.clone()));
+    (before != after).then(|| Change {
+        key,
+        before: record(before),
+        after: record(after),
+    })
+}
+
+/// A file that has only some of the columns empties the others, which is seldom meant.
+fn loss(before: &Row, after: &Row) -> Option<String> {
+    let (had, has) = (before.members(), after.members());
+    let names = after.table.columns().iter().map(|column| column.name);
+    let lost: Vec<_> = names
+        .filter(|name| had.contains_key(*name) && !has.contains_key(*name))
+        .collect();
+    (!lost.is_empty()).then(|| {
+        format!(
+            "table {}: the row with the id {} loses its {}, since a row is replaced as a whole",
+            after.table,
+            after.id(),
+            lost.join(", ")
+        )
+    })
+}
+
+fn no_row(table: Table, id: Id) -> String {
+    format!("{table} has no row with the id {id}, in this import or an earlier one")
+}

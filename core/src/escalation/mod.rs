@@ -1,0 +1,7 @@
+//! Prevention of privilege escalation through grants and catalog changes.
+
+mod catalog_changes;
+mod grant;
+mod policies;
+
+pub use grant::{Escalation, Grant};

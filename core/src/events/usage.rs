@@ -1,0 +1,105 @@
+//! The storage that the events of one device use.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Event, Invalid, Limits};
+
+/// Bytes that count towards the quotas of one device. Stored since release 0.3.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    /// The first revision that was counted. Deleting an older event must not subtract bytes that were never added.
+    since: u64,
+    event_bytes: u64,
+    media_bytes: u64,
+}
+
+impl Usage {
+    /// Counts events from this revision on.
+    pub const fn since(revision: u64) -> Self {
+        Self {
+            since: revision,
+            event_bytes: 0,
+            media_bytes: 0,
+        }
+    }
+
+    /// The usage after an event is created, changed or deleted.
+    #[must_use]
+    pub fn replacing(self, before: Option<&Event>, after: Option<&Event>) -> Self {
+        let ((old, old_media), (new, new_media)) = (self.size(before), self.size(after));
+        Self {
+            since: self.since,
+            event_bytes: self.event_bytes.saturating_sub(old) + new,
+            media_bytes: self.media_bytes.saturating_sub(old_media) + new_media,
+        }
+    }
+
+    /// Rejects a change that grows the usage beyond a quota. A device whose media quota is full can still send events without
+    /// attachments.
+    pub fn admit(
+        self,
+        before: Option<&Event>,
+        after: &Event,
+        limits: Limits,
+    ) -> Result<(), Invalid> {
+        let next = self.replacing(before, Some(after));
+        if next.event_bytes > self.event_bytes.max(limits.bytes_per_device) {
+            Err(Invalid::EventQuota(limits.bytes_per_device))
+        } else if next.media_bytes > self.media_bytes.max(limits.media_bytes_per_device) {
+            Err(Invalid::MediaQuota(limits.media_bytes_per_device))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn size(self, event: Option<&Event>) -> (u64, u64) {
+        let counted = event.filter(|event| event.revision >= self.since);
+        counted.map_or((0, 0), |Event { known, .. }| {
+            let media = known.attachments.values().map(|one| one.size).sum();
+            (known.variable_bytes() as u64, media)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Map, Value};
+
+    use super::*;
+    use crate::{
+        events::{Data, Part},
+        ids::{DeviceId, EventId},
+        time::Timestamp,
+    };
+
+    /// An event with 100 bytes of data.
+    fn event(revision: u64) -> Event {
+        let members = Map::from_iter([("a".to_owned(), Value::from("x".repeat(92)))]);
+        Event {
+            device: DeviceId::parse("door").unwrap(),
+            number: revision,
+            revision,
+            received_at: Timestamp::default(),
+            known: Part {
+                data: Data::of(&members).unwrap(),
+                ..Part::new(EventId::parse("e").unwrap())
+            },
+        }
+    }
+
+    #[test]
+    fn only_deleting_a_counted_event_frees_quota() {
+        let limits = Limits {
+            bytes_per_device: 150,
+            ..Limits::default()
+        };
+        let (older, first, second) = (event(5), event(10), event(11));
+        assert_eq!(Usage::since(10).admit(None, &first, limits), Ok(()));
+        let usage = Usage::since(10).replacing(None, Some(&first));
+        let usage = usage.replacing(Some(&older), None);
+        let full = Err(Invalid::EventQuota(150));
+        assert_eq!(usage.admit(None, &second, limits), full);
+        let usage = usage.replacing(Some(&first), None);
+        assert_eq!(usage.admit(None, &second, limits), Ok(()));
+    }
+}

@@ -1,0 +1,28 @@
+//! The profiles that come with the program.
+
+use super::Profile;
+use crate::{
+    json::members,
+    resource::document::{Format, read},
+};
+
+/// Their names and files.
+pub const SHIPPED: [(&str, &str); 3] = [
+    ("f2", include_str!("shipped/f2.yaml")),
+    ("faces", include_str!("shipped/faces.yaml")),
+    ("hive-cam", include_str!("shipped/hive-cam.yaml")),
+];
+
+/// The file of one of them.
+pub fn shipped(name: &str) -> Option<&'static str> {
+    let found = SHIPPED.into_iter().find(|(known, _)| *known == name);
+    found.map(|(_, file)| file)
+}
+
+impl Profile {
+    /// One of them, as it is run.
+    pub fn shipped(name: &str) -> Option<Self> {
+        let document = read(shipped(name)?.as_bytes(), Format::Yaml).ok()?.pop()?;
+        Self::of(&document.name, &members(&document.spec).ok()?).ok()
+    }
+}

@@ -1,0 +1,191 @@
+//! `messages` of a profile.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{each, object_template, text_template, words};
+use crate::{
+    ids::Name,
+    json::{Json, Members},
+    profiles::{
+        command::CommandRule,
+        message::{Condition, EventRule, MessageRule, PayloadKind, PresenceRule},
+        pattern::TopicPattern,
+        template::{TextTemplate, Vocabulary},
+    },
+    resource::{Fault, Spec},
+    streams::{self, Decoder},
+};
+
+pub(crate) const RULES_MAX: usize = 64;
+
+const MEMBERS: [&str; 16] = [
+    "description",
+    "topics",
+    "format",
+    "when",
+    "device",
+    "time",
+    "presence",
+    "shadow",
+    "registration",
+    "metrics",
+    "metric_prefix",
+    "frame_pointer",
+    "event",
+    "answers",
+    "failure",
+    "restore",
+];
+
+/// What every template may name beside the parts of topics, once the device is known.
+const NAMES: [&str; 3] = ["device", "time", "seconds"];
+
+/// Each with whether it is nothing but metrics.
+const FORMATS: [(&str, (PayloadKind, bool)); 8] = [
+    ("json", (PayloadKind::Json, false)),
+    ("text", (PayloadKind::Any, false)),
+    ("number", (PayloadKind::Any, true)),
+    ("bytes", (PayloadKind::Any, true)),
+    ("hex", (PayloadKind::Any, true)),
+    ("base64", (PayloadKind::Any, true)),
+    ("senml-json", (PayloadKind::Any, true)),
+    ("senml-cbor", (PayloadKind::Any, true)),
+];
+
+const STATES: [(&str, bool); 2] = [("online", true), ("offline", false)];
+
+pub(crate) fn read(
+    profile: &Spec<'_>,
+    commands: &BTreeMap<Name, CommandRule>,
+) -> Result<Vec<MessageRule>, Fault> {
+    let rules = profile.objects("messages", RULES_MAX)?;
+    rules.iter().map(|spec| rule(spec, commands)).collect()
+}
+
+fn rule(spec: &Spec<'_>, commands: &BTreeMap<Name, CommandRule>) -> Result<MessageRule, Fault> {
+    spec.only(&MEMBERS)?;
+    spec.text("description")?;
+    let topics = each(spec, "topics", TopicPattern::parse)?;
+    if topics.is_empty() {
+        return Err(spec.fault("topics", "is required"));
+    }
+    let before = vocabulary(&topics, &[]);
+    let known = &vocabulary(&topics, &NAMES);
+    let device = text_template(spec, "device", &before)?;
+    if device.is_some() && before.names.iter().any(|name| name == "device") {
+        return Err(spec.fault("device", "applies only to topics without `{device}`"));
+    }
+    let format = spec.choice("format", &FORMATS)?;
+    let (payload, is_metrics) = format.unwrap_or((PayloadKind::Json, false));
+    let when = spec.object("when")?.map(|when| condition(&when, &before));
+    let event = spec.object("event")?.map(|one| event(&one, known));
+    Ok(MessageRule {
+        payload,
+        when: when.transpose()?,
+        device,
+        time: text_template(spec, "time", &before)?,
+        presence: presence(spec, known)?,
+        shadow: object_template(spec, "shadow", known)?,
+        registration: object_template(spec, "registration", known)?,
+        metrics: metrics(spec, is_metrics)?,
+        metric_prefix: text_template(spec, "metric_prefix", known)?,
+        event: event.transpose()?,
+        answers: each(spec, "answers", |text| TextTemplate::parse(text, known))?,
+        failure: text_template(spec, "failure", known)?,
+        restore: restore(spec, commands)?,
+        topics,
+    })
+}
+
+fn vocabulary(topics: &[TopicPattern], more: &[&str]) -> Vocabulary {
+    let names = topics.iter().flat_map(TopicPattern::names);
+    let mut names: Vec<_> = names.map(str::to_owned).collect();
+    names.extend(more.iter().map(|name| (*name).to_owned()));
+    names.sort_unstable();
+    names.dedup();
+    Vocabulary {
+        names,
+        has_payload: true,
+    }
+}
+
+fn condition(spec: &Spec<'_>, known: &Vocabulary) -> Result<Condition, Fault> {
+    spec.only(&["value", "is"])?;
+    Ok(Condition {
+        value: spec.needed("value", |spec, member| text_template(spec, member, known))?,
+        words: words(spec, "is")?,
+    })
+}
+
+fn presence(rule: &Spec<'_>, known: &Vocabulary) -> Result<Option<PresenceRule>, Fault> {
+    if rule
+        .members()
+        .get("presence")
+        .and_then(Json::text)
+        .is_some()
+    {
+        return Ok(Some(PresenceRule {
+            value: None,
+            online: Vec::new(),
+            offline: Vec::new(),
+            otherwise: rule.choice("presence", &STATES)?,
+        }));
+    }
+    let Some(spec) = rule.object("presence")? else {
+        return Ok(None);
+    };
+    spec.only(&["value", "online", "offline", "otherwise"])?;
+    let value = spec.needed("value", |spec, member| text_template(spec, member, known))?;
+    let (online, offline) = (words(&spec, "online")?, words(&spec, "offline")?);
+    if online.is_empty() && offline.is_empty() {
+        return Err(spec.fault(
+            "online",
+            "`online` or `offline` is required: the values that indicate that state",
+        ));
+    }
+    Ok(Some(PresenceRule {
+        value: Some(value),
+        online,
+        offline,
+        otherwise: spec.choice("otherwise", &STATES)?,
+    }))
+}
+
+/// These members mean what they mean in a stream.
+fn metrics(spec: &Spec<'_>, is_metrics: bool) -> Result<Option<Decoder>, Fault> {
+    let said = |member: &str| Some((Arc::from(member), spec.members().get(member)?.clone()));
+    let format = said("format").filter(|_| is_metrics);
+    let members = [format, said("metrics"), said("frame_pointer")];
+    let members: Members = members.into_iter().flatten().collect();
+    if members.is_empty() {
+        return Ok(None);
+    }
+    streams::spec::format(&spec.with(&members)).map(|format| Some(Decoder(format)))
+}
+
+fn event(spec: &Spec<'_>, known: &Vocabulary) -> Result<EventRule, Fault> {
+    spec.only(&["id", "unique", "kind", "phase", "confidence", "data"])?;
+    let texts = |member| each(spec, member, |text| TextTemplate::parse(text, known));
+    let is_stop = spec.choice("phase", &[("start", false), ("stop", true)])?;
+    let rule = EventRule {
+        id: texts("id")?,
+        kind: texts("kind")?,
+        unique: text_template(spec, "unique", known)?,
+        is_stop: is_stop.unwrap_or(false),
+        confidence: text_template(spec, "confidence", known)?,
+        data: object_template(spec, "data", known)?,
+    };
+    if rule.is_stop && rule.id.is_empty() {
+        return Err(spec.fault("id", "is required to identify the event that ends"));
+    }
+    Ok(rule)
+}
+
+fn restore(spec: &Spec<'_>, commands: &BTreeMap<Name, CommandRule>) -> Result<Vec<Name>, Fault> {
+    each(spec, "restore", |name| {
+        let mut all = commands.iter();
+        let found = all.find(|(known, rule)| known.as_str() == name && rule.desired.is_some());
+        let missing = || "must be a command of this profile that has `desired`".to_owned();
+        found.map(|(name, _)| name.clone()).ok_or_else(missing)
+    })
+}

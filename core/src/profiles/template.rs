@@ -1,0 +1,324 @@
+//! Templates: JSON in whose texts `{…}` stands for a value, as in `{/status or payload | upper}`.
+//!
+//! Values are put into a tree and never into JSON text, so nothing that a device or a user says can change the shape of a result.
+
+use std::sync::Arc;
+
+use crate::{
+    json::{self, Json, JsonLimits, Members, escape_token, shown, unescape_token},
+    spelling::nearest,
+    streams::spelled,
+};
+
+/// The name of the whole payload.
+const PAYLOAD: &str = "payload";
+
+const FILTERS: [(&str, Filter); 6] = [
+    ("upper", Filter::Upper),
+    ("lower", Filter::Lower),
+    ("number", Filter::Number),
+    ("boolean", Filter::Boolean),
+    ("text", Filter::Text),
+    ("python_bytes", Filter::PythonBytes),
+];
+
+/// What templates in one place may refer to.
+#[derive(Clone, Debug)]
+pub(crate) struct Vocabulary {
+    pub(crate) names: Vec<String>,
+    pub(crate) has_payload: bool,
+}
+
+/// The values of these.
+#[derive(Clone, Copy)]
+pub(super) struct Scope<'a> {
+    pub(super) names: &'a Members,
+    pub(super) payload: &'a Json,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Source {
+    /// Keys down from the payload.
+    Pointer(Vec<String>),
+    Name(String),
+    Literal(Arc<str>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Filter {
+    Upper,
+    Lower,
+    Number,
+    Boolean,
+    Text,
+    PythonBytes,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Piece {
+    Literal(String),
+    /// The first source that has a value, through all filters.
+    Placeholder(Vec<Source>, Vec<Filter>),
+}
+
+/// One text with placeholders.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TextTemplate(Vec<Piece>);
+
+/// Any JSON with placeholders.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Template {
+    Constant(Json),
+    Text(TextTemplate),
+    List(Vec<Template>),
+    Object(Vec<(TextTemplate, Template)>),
+}
+
+impl TextTemplate {
+    /// `{{` and `}}` are the braces themselves.
+    pub(crate) fn parse(text: &str, known: &Vocabulary) -> Result<Self, String> {
+        let (mut pieces, mut rest) = (Vec::new(), text);
+        while let Some(at) = rest.find(['{', '}']) {
+            let (literal, braced) = rest.split_at(at);
+            pieces.extend((at > 0).then(|| Piece::Literal(literal.to_owned())));
+            if braced.starts_with("{{") || braced.starts_with("}}") {
+                let (brace, behind) = braced.split_at(1);
+                pieces.push(Piece::Literal(brace.to_owned()));
+                rest = behind.split_at(1).1;
+                continue;
+            }
+            let inner = braced
+                .strip_prefix('{')
+                .and_then(|open| open.split_once('}'));
+            let unpaired =
+                || "has an unmatched brace; write `{{` and `}}` for literal braces".to_owned();
+            let (inner, behind) = inner.ok_or_else(unpaired)?;
+            pieces.push(placeholder(inner, known)?);
+            rest = behind;
+        }
+        pieces.extend((!rest.is_empty()).then(|| Piece::Literal(rest.to_owned())));
+        Ok(Self(pieces))
+    }
+
+    /// A placeholder that stands alone keeps the type of its value. `None` if any has no value.
+    pub(super) fn value(&self, scope: Scope<'_>) -> Option<Json> {
+        if let [only] = self.0.as_slice() {
+            return only.value(scope);
+        }
+        let texts = self.0.iter().map(|piece| scalar(&piece.value(scope)?));
+        Some(Json::Text(texts.collect::<Option<String>>()?.into()))
+    }
+
+    /// `None` also for the empty text, an object and a list.
+    pub(super) fn text(&self, scope: Scope<'_>) -> Option<String> {
+        scalar(&self.value(scope)?).filter(|text| !text.is_empty())
+    }
+
+    /// A topic in which no value is more than a part of one level.
+    pub(super) fn topic(&self, scope: Scope<'_>) -> Result<String, String> {
+        let texts = self.0.iter().map(|piece| {
+            let text = piece.value(scope).as_ref().and_then(scalar);
+            let text = text.ok_or_else(|| "a parameter of the topic has no value".to_owned())?;
+            let is_odd = |c: char| c.is_control() || matches!(c, '/' | '+' | '#' | '$');
+            if matches!(piece, Piece::Placeholder(..)) && (text.is_empty() || text.contains(is_odd))
+            {
+                return Err(format!(
+                    "`{}` cannot be used in a topic: it is empty, or contains one of / + # $",
+                    shown(&text)
+                ));
+            }
+            Ok(text)
+        });
+        texts.collect()
+    }
+}
+
+fn placeholder(inner: &str, known: &Vocabulary) -> Result<Piece, String> {
+    let mut parts = inner.split('|').map(str::trim);
+    let sources = parts.next().unwrap_or_default().split(" or ");
+    let sources = sources.map(|text| source(text.trim(), known));
+    let filters = parts.map(|word| {
+        let found = FILTERS.iter().find(|(name, _)| *name == word);
+        found.map(|(_, filter)| *filter).ok_or_else(|| {
+            let all = FILTERS.map(|(name, _)| name).join(", ");
+            format!("unknown filter `{}`; expected one of {all}", shown(word))
+        })
+    });
+    Ok(Piece::Placeholder(
+        sources.collect::<Result<_, _>>()?,
+        filters.collect::<Result<_, _>>()?,
+    ))
+}
+
+fn source(text: &str, known: &Vocabulary) -> Result<Source, String> {
+    if let Some(literal) = text
+        .strip_prefix('\'')
+        .and_then(|rest| rest.strip_suffix('\''))
+    {
+        return Ok(Source::Literal(literal.into()));
+    }
+    if known.names.iter().any(|name| name == text) {
+        return Ok(Source::Name(text.to_owned()));
+    }
+    if known.has_payload && (text == PAYLOAD || text.starts_with('/')) {
+        let keys = text.split('/').skip(1);
+        let keys = keys.map(unescape_token);
+        return Ok(Source::Pointer(keys.collect()));
+    }
+    let meant = match nearest(text, known.names.iter().map(String::as_str)) {
+        Some(name) => format!("did you mean `{{{name}}}`?"),
+        None if known.has_payload => format!(
+            "expected one of {}, {PAYLOAD}, or a payload field, like `{{/battery/level}}`",
+            known.names.join(", ")
+        ),
+        None => format!("expected one of {}", known.names.join(", ")),
+    };
+    Err(format!(
+        "`{{{}}}` is not a valid placeholder here; {meant}",
+        shown(text)
+    ))
+}
+
+impl Piece {
+    fn value(&self, scope: Scope<'_>) -> Option<Json> {
+        let (sources, filters) = match self {
+            Self::Literal(text) => return Some(Json::Text(text.as_str().into())),
+            Self::Placeholder(sources, filters) => (sources, filters),
+        };
+        let values = || sources.iter().filter_map(|source| source.value(scope));
+        let value = values().find(|value| value.text() != Some(""));
+        let value = value.or_else(|| values().next())?;
+        filters
+            .iter()
+            .try_fold(value, |value, filter| filter.apply(&value))
+    }
+}
+
+impl Source {
+    fn value(&self, scope: Scope<'_>) -> Option<Json> {
+        let found = match self {
+            Self::Literal(text) => return Some(Json::Text(Arc::clone(text))),
+            Self::Name(name) => scope.names.get(name),
+            Self::Pointer(keys) => keys.iter().try_fold(scope.payload, |value, key| {
+                if let Json::Array(items) = value {
+                    return items.get(key.parse::<usize>().ok()?);
+                }
+                value.members()?.get(key)
+            }),
+        };
+        found.filter(|value| **value != Json::Null).cloned()
+    }
+}
+
+impl Filter {
+    fn apply(self, value: &Json) -> Option<Json> {
+        let text = scalar(value)?;
+        let text = match self {
+            Self::Upper => text.to_uppercase(),
+            Self::Lower => text.to_lowercase(),
+            Self::Text => text,
+            Self::PythonBytes => python_bytes(&text).unwrap_or(text),
+            Self::Number => return number(&text),
+            Self::Boolean => return spelled(&text).map(|number| Json::Bool(number != 0.0)),
+        };
+        Some(Json::Text(text.into()))
+    }
+}
+
+/// The number that a text spells.
+pub(super) fn number(text: &str) -> Option<Json> {
+    let read = json::read(text.trim().as_bytes(), &JsonLimits::default()).ok();
+    read.filter(|value| matches!(value, Json::Number(_)))
+}
+
+/// A text, a number or a switch, spelled out.
+pub(crate) fn scalar(value: &Json) -> Option<String> {
+    match value {
+        Json::Text(text) => Some(text.as_ref().to_owned()),
+        Json::Bool(_) | Json::Number(_) => Some(value.to_text()),
+        Json::Null | Json::Array(_) | Json::Object(_) => None,
+    }
+}
+
+/// The text of bytes that Python printed: `b'K\xc3\xb6ln'`.
+fn python_bytes(printed: &str) -> Option<String> {
+    let quoted = printed.strip_prefix('b')?;
+    let inner = |quote: char| quoted.strip_prefix(quote)?.strip_suffix(quote);
+    let mut rest = inner('\'').or_else(|| inner('"'))?.bytes();
+    let mut bytes = Vec::new();
+    while let Some(byte) = rest.next() {
+        if byte != b'\\' {
+            bytes.push(byte);
+            continue;
+        }
+        bytes.push(match rest.next()? {
+            b'n' => b'\n',
+            b'r' => b'\r',
+            b't' => b'\t',
+            b'x' => {
+                u8::from_str_radix(str::from_utf8(&[rest.next()?, rest.next()?]).ok()?, 16).ok()?
+            },
+            other => other,
+        });
+    }
+    // The id of a card may be any bytes, which are best read as they were printed.
+    String::from_utf8(bytes).ok()
+}
+
+impl Template {
+    /// A mistake comes with the pointer to its place.
+    pub(crate) fn parse(value: &Json, known: &Vocabulary) -> Result<Self, (String, String)> {
+        let below = |key: &str| {
+            let key = escape_token(key);
+            move |(place, why): (String, String)| (format!("/{key}{place}"), why)
+        };
+        let text =
+            |text: &str| TextTemplate::parse(text, known).map_err(|why| (String::new(), why));
+        Ok(match value {
+            Json::Text(said) => Self::Text(text(said)?),
+            Json::Array(items) => {
+                let items = items.iter().enumerate();
+                let items = items
+                    .map(|(at, item)| Self::parse(item, known).map_err(below(&at.to_string())));
+                Self::List(items.collect::<Result<_, _>>()?)
+            },
+            Json::Object(members) if !members.is_empty() => {
+                let members = members.iter().map(|(key, value)| {
+                    let both = text(key).and_then(|key| Ok((key, Self::parse(value, known)?)));
+                    both.map_err(below(key))
+                });
+                Self::Object(members.collect::<Result<_, _>>()?)
+            },
+            Json::Null | Json::Bool(_) | Json::Number(_) | Json::Object(_) => {
+                Self::Constant(value.clone())
+            },
+        })
+    }
+
+    /// What has no value is left out, and so is an object of which nothing is left.
+    pub(super) fn value(&self, scope: Scope<'_>) -> Option<Json> {
+        match self {
+            Self::Constant(value) => Some(value.clone()),
+            Self::Text(text) => text.value(scope),
+            Self::List(items) => {
+                let items = items.iter().filter_map(|item| item.value(scope));
+                Some(Json::Array(items.collect()))
+            },
+            Self::Object(members) => {
+                let members = members.iter().filter_map(|(key, value)| {
+                    Some((Arc::from(key.text(scope)?), value.value(scope)?))
+                });
+                let members: Members = members.collect();
+                (!members.is_empty()).then_some(Json::Object(members))
+            },
+        }
+    }
+
+    /// None unless it gives an object.
+    pub(super) fn members(template: Option<&Self>, scope: Scope<'_>) -> Members {
+        match template.and_then(|template| template.value(scope)) {
+            Some(Json::Object(members)) => members,
+            Some(_) | None => Members::default(),
+        }
+    }
+}

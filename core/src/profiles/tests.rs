@@ -1,0 +1,505 @@
+//! The shipped profiles on what their devices send, and specs with mistakes.
+
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::{
+    ids::{ClientId, DeviceId, Name},
+    json::{Members, members},
+    message::{Message, Qos},
+    policy::{Compiled, Context},
+    streams::Author,
+    time::Timestamp,
+    topic::{Filter, Limits},
+};
+
+const NOW: Timestamp = Timestamp::from_millis(1_800_000_000_000);
+const MAC: &str = "0a1b2c3d4e5f";
+
+fn cam() -> Profile {
+    Profile::shipped("hive-cam").unwrap()
+}
+
+fn f2() -> Profile {
+    Profile::shipped("f2").unwrap()
+}
+
+fn of(spec: &Value) -> Result<Profile, String> {
+    let read = Profile::of(&Name::parse("p").unwrap(), &object(spec));
+    read.map_err(|fault| format!("{}: {}", fault.pointer, fault.detail))
+}
+
+fn object(value: &Value) -> Members {
+    members(&value.to_string()).unwrap()
+}
+
+fn device(id: &str) -> DeviceId {
+    DeviceId::parse(id).unwrap()
+}
+
+fn tried(profile: &Profile, topic: &str, payload: &str) -> Value {
+    json!(profile.trial(topic, payload.to_owned().into(), None, NOW))
+}
+
+fn said_by(client: &str, topic: &str, payload: &str) -> Message {
+    Message {
+        publisher: Some(ClientId::parse(client).unwrap()),
+        ..Message::from_cluster(
+            topic.into(),
+            payload.to_owned().into(),
+            Qos::AtLeastOnce,
+            NOW,
+        )
+    }
+}
+
+fn rights(profile: &Profile, id: &str) -> std::sync::Arc<Compiled> {
+    let mut context = Context::new(device(id).into());
+    profile.name_in(&mut context, &device(id));
+    profile.policy().compile(&context)
+}
+
+fn sent(
+    profile: &Profile,
+    name: &str,
+    given: &Value,
+    desired: &Value,
+) -> Result<Published, String> {
+    let rule = profile.find_command(name)?;
+    let all = rule.complete(&rule.check(&object(given))?, &object(desired))?;
+    profile.render(
+        rule,
+        (&device(MAC), &crate::device::Attributes::default()),
+        &all,
+        "r-1",
+        NOW,
+    )
+}
+
+#[test]
+fn each_shipped_profile_is_one_of_its_name() {
+    for (name, file) in SHIPPED {
+        let document = &crate::resource::document::read(
+            file.as_bytes(),
+            crate::resource::document::Format::Yaml,
+        )
+        .unwrap()[0];
+        assert_eq!(document.name.as_str(), name);
+        Profile::of(&document.name, &members(&document.spec).unwrap()).unwrap();
+    }
+}
+
+#[test]
+fn only_connected_is_online_whatever_form_a_will_has() {
+    let (cam, topic) = (cam(), "prod/device/connection/hive-cam/cam1");
+    for online in [r#"{"status":"Connected"}"#, "connected\0"] {
+        let meant = tried(&cam, topic, online);
+        assert_eq!(
+            (&meant["device"], &meant["presence"]),
+            (&json!("CAM1"), &json!("online"))
+        );
+        assert_eq!(meant["restore"], json!(["mode", "settings"]));
+    }
+    for will in [
+        r#"{"status":"lost"}"#,
+        r#"{"eventType":"DISCONNECT"}"#,
+        "DISCONNECT",
+        "",
+        "{",
+        "[]",
+    ] {
+        let meant = tried(&cam, topic, will);
+        assert_eq!(meant["presence"], "offline", "{will}");
+        assert_eq!(
+            (&meant["error"], &meant["restore"]),
+            (&Value::Null, &json!([]))
+        );
+    }
+}
+
+#[test]
+fn a_status_gives_metrics_and_never_a_mode() {
+    let cam = cam();
+    let status = r#"{"mode":"privacy","uptime":7,"battery":{"level":80,"chargingStatus":"FULL"},"ethernet":{"ipAddress":"192.0.2.7"}}"#;
+    let meant = tried(&cam, "prod/device/status/hive-cam/C", status);
+    assert_eq!(
+        meant["metrics"],
+        json!({"uptime": 7.0, "battery.level": 80.0})
+    );
+    assert_eq!(
+        meant["shadow"],
+        json!({"reported": {"charging_status": "FULL"}})
+    );
+    assert_eq!(
+        meant["registration"],
+        json!({"network": {"ip_address": "192.0.2.7"}})
+    );
+    assert_eq!(meant["presence"], "online");
+    let state = "prod/device/message/hive-cam/C/camera/state";
+    assert_eq!(
+        tried(&cam, state, status)["shadow"],
+        json!({"reported": {"mode": "PRIVACY"}})
+    );
+    assert_eq!(
+        tried(&cam, state, r#"{"uptime":8}"#)["metrics"],
+        json!({"uptime": 8.0})
+    );
+}
+
+#[test]
+fn an_event_has_the_time_of_its_device_in_any_form_and_a_will_that_of_the_server() {
+    let (cam, start) = (cam(), "prod/device/message/hive-cam/C/activity/start");
+    for time in [
+        r#""timestamp":1700000000"#,
+        r#""timestamp":1700000000000"#,
+        r#""timestamp":"1700000000""#,
+        r#""timestamp":"2023-11-15T00:13:20+02:00""#,
+        r#""timestamp":null,"creationTimestamp":"2023-11-14 22:13:20""#,
+    ] {
+        let event = &tried(&cam, start, &format!("{{{time}}}"))["event"];
+        assert_eq!(event["at"], "2023-11-14T22:13:20Z", "{time}");
+        assert_eq!(event["id"], "activity_C_1700000000");
+    }
+    let odd = tried(
+        &cam,
+        start,
+        r#"{"eventId":7,"timestamp":"noon","confidence":3}"#,
+    );
+    assert_eq!(
+        (&odd["event"]["id"], &odd["event"]["at"]),
+        (&json!("7"), &json!(NOW.rfc3339()))
+    );
+    assert!(
+        odd["error"]
+            .as_str()
+            .unwrap()
+            .contains("`noon` is not a time")
+    );
+    let will = said_by("C", start, r#"{"timestamp":1700000000}"#);
+    let event = cam
+        .interpret(&will, Author::Unproven)
+        .unwrap()
+        .event
+        .unwrap();
+    assert_eq!(event.at, Some(NOW));
+    let stop = "prod/device/message/hive-cam/C/activity/end";
+    let event = &tried(&cam, stop, r#"{"eventId":"e"}"#)["event"];
+    assert_eq!(
+        (&event["at"], &event["ended_at"]),
+        (&Value::Null, &json!(NOW.rfc3339()))
+    );
+    for rubbish in ["{}", "[1]", "7", "\u{0}", "{\"eventId\":"] {
+        let meant = tried(&cam, stop, rubbish);
+        assert!(
+            meant["event"].is_null() && meant["error"].is_string(),
+            "{meant}"
+        );
+    }
+}
+
+#[test]
+fn a_clock_that_was_never_set_is_not_believed_and_one_in_another_zone_is() {
+    let (cam, start) = (cam(), "prod/device/message/hive-cam/C/activity/start");
+    let (now, ahead) = (NOW.seconds(), NOW.seconds() + 26 * 3600);
+    for (said, meant) in [
+        (37, now),
+        (946_684_800, now),
+        (ahead, ahead),
+        (ahead + 1, now),
+    ] {
+        let event = &tried(&cam, start, &json!({"timestamp": said}).to_string())["event"];
+        assert_eq!(event["at"], Timestamp::from_millis(meant * 1000).rfc3339());
+    }
+}
+
+#[test]
+fn only_a_status_that_says_so_makes_a_camera_offline() {
+    let cam = cam();
+    for (status, meant) in [
+        ("connected", Some("online")),
+        ("Offline", Some("offline")),
+        ("ARMED", None),
+    ] {
+        let payload = json!({"status": status}).to_string();
+        let trial = tried(&cam, "prod/device/status/hive-cam/C", &payload);
+        assert_eq!(trial["presence"].as_str(), meant, "{status}");
+    }
+}
+
+#[test]
+fn an_error_of_zero_is_no_failure() {
+    let rule = json!({"topics": "{device}", "answers": "a", "failure": "{/error}"});
+    let profile = of(&json!({"messages": [rule]})).unwrap();
+    let failure = |error: &str| {
+        let message = said_by("d", "d", &format!(r#"{{"error":{error}}}"#));
+        let meant = profile.interpret(&message, Author::Trusted).unwrap();
+        meant.answer.unwrap().failure
+    };
+    for error in ["0", "0.0", r#""0""#, "false", r#""""#, "null"] {
+        assert_eq!(failure(error), None, "{error}");
+    }
+    assert_eq!(failure("7").as_deref(), Some("7"));
+}
+
+#[test]
+fn a_topic_that_the_policy_shuts_is_a_mistake() {
+    let read = |topics: &[&str], order: &str| {
+        of(&json!({
+            "certificate": {"shared": "all"},
+            "policy": {"publish": "up/{device}/#", "subscribe": "down/x-{device}/+"},
+            "messages": [{"topics": topics}],
+            "commands": {"a": {"topic": order}},
+        }))
+    };
+    let order = "down/x-{device}/a";
+    read(&["up/{device}", "bridge/{device}"], order).unwrap();
+    read(&["bridge/all"], order).unwrap();
+    let refused = read(&["upp/{device}/a"], order).unwrap_err();
+    assert!(refused.starts_with("/spec/messages/0/topics"), "{refused}");
+    for shut in [
+        "down/x-{device}",
+        "down/x-{device}/a/b",
+        "down/y-{device}/a",
+    ] {
+        let refused = read(&["up/{device}/a"], shut).unwrap_err();
+        assert!(refused.starts_with("/spec/commands/a/topic"), "{refused}");
+    }
+}
+
+#[test]
+fn a_controller_is_one_device_however_its_address_is_spelled() {
+    let f2 = f2();
+    let meant = tried(
+        &f2,
+        "stat/f2-0A:1B:2C:3D:4E:5F/access-control-mode/2/strike-1",
+        r#"{"status":true}"#,
+    );
+    assert_eq!(
+        (&meant["device"], &meant["answers"]),
+        (&json!(MAC), &json!(["J2/strike-1 true", "J2/strike-1"]))
+    );
+    assert_eq!(
+        meant["shadow"],
+        json!({"reported": {"J2": {"strike-1": true}}})
+    );
+    assert_eq!(meant["metrics"], json!({"J2.strike-1.status": 1.0}));
+    let odd = tried(&f2, "stat/f2-0a1b/network", "{}");
+    assert!(
+        odd["error"]
+            .as_str()
+            .unwrap()
+            .contains("12 hexadecimal digits")
+    );
+    let reader = format!("tele/f2-{MAC}/access-control-mode/J1/reader-2");
+    for (printed, text) in [
+        (r"b'K\xc3\xb6ln \'1\''", "Köln '1'"),
+        (r"b'\xff'", r"b'\xff'"),
+        ("plain", "plain"),
+    ] {
+        let data = &tried(&f2, &reader, &json!({"data": printed}).to_string())["event"]["data"];
+        assert_eq!(
+            (&data["text"], &data["raw"]),
+            (&json!(text), &json!(printed))
+        );
+    }
+}
+
+#[test]
+fn a_client_id_makes_the_device_or_a_further_client_of_the_same_certificate() {
+    let f2 = f2();
+    let role = |id: &str| f2.role(&device(MAC), &ClientId::parse(id).unwrap(), false);
+    for own in [MAC, "f2-0a1b2c3d4e5f", "f2-0A:1b:2c:3d:4e:5f"] {
+        assert_eq!(role(own), Role::Device, "{own}");
+    }
+    for other in ["f2-ffffffffffff", "a/#", &"x".repeat(128)] {
+        let Role::Further(name) = role(other) else {
+            panic!("{other}")
+        };
+        assert!(is_further_client(&name, &device(MAC)) && name.as_device().is_none());
+    }
+    let all: Profiles = [f2.clone(), cam()].into_iter().collect();
+    assert!(all.naming(&device(MAC)).is_some() && all.sharing("camera_client").is_some());
+    for foreign in ["0A1B2C3D4E5F", "0a:1b:2c:3d:4e:5f", "lamp"] {
+        assert!(all.naming(&device(foreign)).is_none(), "{foreign}");
+    }
+    for wild in ["+", "#", "A/B", "A*", "${iot:ClientId}"] {
+        assert!(cam().claimed(wild).is_err(), "{wild}");
+    }
+}
+
+#[test]
+fn a_policy_opens_the_levels_that_it_names_and_no_others() {
+    let may = rights(&f2(), MAC);
+    for (topic, is_open) in [
+        ("stat/f2-0a1b2c3d4e5f/a/b/c", true),
+        ("tele/f2-0A:1B:2C:3D:4E:5F/a/b/c", true),
+        ("stat/f2-0a1b2c3d4e5f/network", true),
+        ("stat/f2-0a1b2c3d4e5f/a/b", false),
+        ("stat/f2-0a1b2c3d4e5f/a/b/c/d", false),
+        ("stat/f2-0a1b2c3d4e50/a/b/c", false),
+        ("cmnd/f2-0a1b2c3d4e5f/a/b/c", false),
+    ] {
+        assert_eq!(may.may_publish(topic, true), is_open, "{topic}");
+    }
+    let subscribes = |text| may.may_subscribe(&Filter::parse(text, &Limits::default()).unwrap());
+    assert!(subscribes("cmnd/f2-0a1b2c3d4e5f/+/+/+") && subscribes("cmnd/f2-0a1b2c3d4e5f/#"));
+    assert!(!subscribes("cmnd/+/+/+/+") && !subscribes("#"));
+    assert!(may.may_receive("cmnd/f2-0a1b2c3d4e5f/a/b/c/success"));
+    assert!(!may.may_receive("cmnd/f2-0a1b2c3d4e5f/a/b/c/d"));
+}
+
+#[test]
+fn a_payload_names_another_device_only_for_who_may_speak_for_it() {
+    let profile =
+        of(&json!({"messages": [{"topics": "up", "device": "{/id}", "shadow": "{/state}"}]}))
+            .unwrap();
+    let nothing = crate::policy::Policy::deny_all().compile(&Context::new(device("a").into()));
+    let meant = |client, author| {
+        let message = said_by(client, "up", r#"{"id":"a","state":{"on":1}}"#);
+        profile.interpret(&message, author).unwrap()
+    };
+    assert!(meant("a", Author::Client(&nothing)).is_durable());
+    assert!(meant("b", Author::Trusted).is_durable());
+    for forged in [
+        meant("b", Author::Client(&nothing)),
+        meant("b", Author::Unproven),
+    ] {
+        assert!(!forged.is_durable() && forged.decoded.device.is_none());
+    }
+}
+
+#[test]
+fn settings_are_merged_over_what_was_ordered_before() {
+    let desired = json!({"settings": {"volume": "HIGH", "wdr": true, "nightVision": "rubbish"}});
+    let published = sent(
+        &cam(),
+        "settings",
+        &json!({"resolution": "1080P", "wdr": "off"}),
+        &desired,
+    )
+    .unwrap();
+    let payload: Value = serde_json::from_str(&published.payload).unwrap();
+    assert_eq!(payload.as_object().unwrap().len(), 20 + 4);
+    let members = ["resolution", "volume", "wdr", "nightVision", "requestId"];
+    assert_eq!(
+        json!(members.map(|name| &payload[name])),
+        json!(["R_1080P", "HIGH", false, "AUTO", "r-1"])
+    );
+}
+
+#[test]
+fn payloads_are_json_bare_or_empty_and_parameters_are_checked() {
+    let (f2, none) = (f2(), json!({}));
+    let payload = |name, given: Value| sent(&f2, name, &given, &none).map(|one| one.payload);
+    let strike = json!({"connector": 2, "power-flag": "2", "period": 3.0});
+    let published = sent(&f2, "strike", &strike, &none).unwrap();
+    assert_eq!(
+        published.topic,
+        format!("cmnd/f2-{MAC}/access-control-mode/J2/strike-1")
+    );
+    assert_eq!(published.payload, r#"{"period":3,"power-flag":2}"#);
+    assert_eq!(
+        payload("siren", json!({"connector": "j1", "state": true})).unwrap(),
+        "1"
+    );
+    assert_eq!(
+        payload("strike-state", json!({"connector": "J1"})).unwrap(),
+        ""
+    );
+    for (name, given, why) in [
+        (
+            "strik",
+            json!({}),
+            "no command `strik`; expected one of reader-result",
+        ),
+        (
+            "strike",
+            json!({"power-flag": 1}),
+            "`connector` is required: one of J1",
+        ),
+        (
+            "strike",
+            json!({"connector": "J1", "power-flag": 2}),
+            "`period` is required",
+        ),
+        ("strike", json!({"period": 256}), "from 1 to 255, not 256"),
+        ("strike", json!({"period": 1.5}), "a whole number"),
+        ("strike", json!({"perod": 1}), "did you mean `period`?"),
+    ] {
+        let refused = payload(name, given).unwrap_err();
+        assert!(refused.contains(why), "{refused}");
+    }
+    let free = json!({"commands": {"say": {"topic": "d/{device}/{to}", "parameters": {"to": {}}, "payload": {"to": "<{to}>"}}}});
+    let say = |to| sent(&of(&free).unwrap(), "say", &json!({"to": to}), &none);
+    assert_eq!(say("\",\"a").unwrap().payload, r#"{"to":"<\",\"a>"}"#);
+    assert!(["../b", "#", ""].into_iter().all(|to| say(to).is_err()));
+}
+
+#[test]
+fn a_mistake_is_named_with_its_place() {
+    let rule = |mut rule: Value| {
+        rule["topics"] = json!(["a/{device}"]);
+        json!({"messages": [rule]})
+    };
+    let shared = json!({"shared": "all"});
+    for (spec, why) in [
+        (
+            json!({"certificate": {}}),
+            "/spec/certificate: would match every certificate",
+        ),
+        (json!({"policy": {}}), "requires `certificate`"),
+        (
+            json!({"certificate": shared, "policy": {"subscribe": ["a/+"]}}),
+            "/spec/policy/subscribe/0: has a wildcard",
+        ),
+        (
+            json!({"certificate": shared, "policy": {"publish": "$aws/{device}"}}),
+            "reserved for the server",
+        ),
+        (
+            json!({"messages": [{"topics": ["a/{x}{y}"]}]}),
+            "/spec/messages/0/topics/0",
+        ),
+        (
+            rule(json!({"shadow": {"a": {"b": "{devize}"}}})),
+            "/spec/messages/0/shadow/a/b: `{devize}` is not a valid placeholder",
+        ),
+        (rule(json!({"shadow": {"on": {}}})), "needs quotes"),
+        (rule(json!({"time": "{/t | date}"})), "filter `date`"),
+        (rule(json!({"time": "{/t"})), "unmatched brace"),
+        (
+            rule(json!({"restore": ["mode"]})),
+            "/spec/messages/0/restore/0",
+        ),
+        (
+            rule(json!({"metrics": [{"pointer": "t"}]})),
+            "/spec/messages/0/metrics/0/pointer",
+        ),
+        (
+            json!({"commands": {"a": {"topic": "all"}}}),
+            "/spec/commands/a/topic: must contain `{device}`",
+        ),
+        (
+            json!({"commands": {"a": {"topic": "{device}", "parameters": {"n": {"type": "integer", "default": "x"}}}}}),
+            "n/default",
+        ),
+    ] {
+        let refused = of(&spec).unwrap_err();
+        assert!(refused.contains(why), "{refused}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_camera_reaches_only_topics_that_are_about_itself(own in "[aAbB:-]{1,3}", other in "[aAbB:/-]{1,5}") {
+        static CAM: std::sync::LazyLock<Profile> = std::sync::LazyLock::new(cam);
+        let id = CAM.claimed(&own).unwrap();
+        let may = rights(&CAM, id.as_str());
+        let topic = format!("prod/device/status/hive-cam/{other}");
+        let about = CAM.device_id(other.split('/').next().unwrap()).ok();
+        if may.may_publish(&topic, false) || may.may_receive(&format!("prod/honeycomb/{other}")) {
+            prop_assert_eq!(about, Some(id));
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Resources that are there although nobody made them. They have revision 0, take no room, and come back when the resource
+//! that replaced one is deleted.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, LazyLock},
+};
+
+use super::{kind::Kind, store::Resource};
+use crate::{ids::Name, time::Timestamp};
+
+type Resources = BTreeMap<Name, Arc<Resource>>;
+
+static ALERT_RULES: LazyLock<Resources> = LazyLock::new(|| {
+    let all = BUILT_IN.map(|(name, spec)| {
+        let resource = Resource {
+            spec: spec.to_owned(),
+            revision: 0,
+            changed_at: Timestamp::default(),
+            changed_by: "$umbel".to_owned(),
+        };
+        (Name::parse(name).expect("we chose it"), Arc::new(resource))
+    });
+    all.into()
+});
+
+/// Those of a kind.
+pub(crate) fn of(kind: Kind) -> Option<&'static Resources> {
+    (kind == Kind::AlertRule).then(|| &*ALERT_RULES)
+}
+
+/// Two lists in the order of names as one; of the same name, that of the first.
+pub(crate) fn overlaid<'a, T>(
+    made: impl Iterator<Item = (&'a Name, T)>,
+    built_in: impl Iterator<Item = (&'a Name, T)>,
+) -> impl Iterator<Item = (&'a Name, T)> {
+    let (mut made, mut built_in) = (made.peekable(), built_in.peekable());
+    std::iter::from_fn(move || {
+        let next = made.peek().map(|(name, _)| *name);
+        built_in.next_if(|(name, _)| Some(*name) == next);
+        let earlier = built_in.next_if(|(name, _)| next.is_none_or(|next| *name < next));
+        earlier.or_else(|| made.next())
+    })
+}
+
+/// The rules that hold until a resource of the same name says otherwise: names and specs, each in the order of the alphabet.
+pub(crate) const BUILT_IN: [(&str, &str); 7] = [
+    (
+        "fleet-offline",
+        r#"{"above":"30%","clear":"20%","description":"A large part of the fleet is offline.","for":"1m","min_devices":5,"severity":"critical","type":"offline"}"#,
+    ),
+    (
+        "nodes-down",
+        r#"{"description":"A node is down or not well, or shards have no owner.","for":"1m","severity":"critical","type":"node"}"#,
+    ),
+    (
+        "region-offline",
+        r#"{"above":"10%","by":"region","clear":"8%","description":"Too many devices of a region are offline.","for":"1m","min_devices":20,"severity":"critical","type":"offline"}"#,
+    ),
+    (
+        "rollouts-stopped",
+        r#"{"description":"A gate or an abort rule has stopped a rollout.","type":"rollout"}"#,
+    ),
+    (
+        "sinks-failing",
+        r#"{"description":"A sink cannot deliver, is far behind, or drops what its spool has no room for.","for":"1m","type":"sink"}"#,
+    ),
+    (
+        "site-offline",
+        r#"{"above":"50%","by":"site","clear":"25%","description":"Most devices of a site are offline.","for":"1m","min_devices":3,"type":"offline"}"#,
+    ),
+    (
+        "sites-silent",
+        r#"{"description":"A site and the cloud have missed three exchanges, or changes have waited for an hour.","for":"1m","type":"site"}"#,
+    ),
+];

@@ -1,0 +1,24 @@
+//! The data model of the catalog: kinds, resources, their in-memory store and the spec reader.
+//!
+//! Features read their resources through this module. The `catalog` module lies above the
+//! features: it validates changes with their spec readers, and exports these types.
+
+pub(crate) mod built_in;
+pub mod document;
+mod kind;
+mod rejected;
+mod secret;
+pub(crate) mod setting;
+mod spec;
+mod store;
+
+pub use kind::Kind;
+pub use rejected::Rejected;
+pub use secret::{SHOWN, is_plain};
+pub use setting::{EVENTS_SETTING, EventType};
+pub use spec::Fault;
+pub use store::{BYTES_MAX, Catalog, RESOURCES_MAX, Resource, Resources, SPEC_BYTES_MAX};
+
+pub(crate) use secret::{SEALED, check_hash};
+pub(crate) use spec::{Spec, Use};
+pub(crate) use store::{Key, Reach, STATUS, weight};

@@ -1,0 +1,157 @@
+//! All resources, as a node holds them in memory.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+    sync::Arc,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{built_in, kind::Kind};
+use crate::{
+    ids::Name,
+    json::{Members, members},
+    shared_map::SharedMap,
+    time::Timestamp,
+};
+
+/// Longest spec, as JSON without blanks.
+pub const SPEC_BYTES_MAX: usize = 64 << 10;
+/// Most resources of all kinds together: every node holds them.
+pub const RESOURCES_MAX: usize = 20_000;
+/// Most bytes of all names and specs together.
+pub const BYTES_MAX: usize = 64 << 20;
+
+/// What is stored under a kind and a name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resource {
+    /// A JSON object without blanks, its members sorted.
+    pub spec: String,
+    /// The number of the change that made it. Numbers rise over the whole catalog, so that none is ever used again.
+    pub revision: u64,
+    /// When that was.
+    pub changed_at: Timestamp,
+    /// Who did it.
+    pub changed_by: String,
+}
+
+impl Resource {
+    /// The spec, to be read.
+    pub(crate) fn members(&self) -> Members {
+        members(&self.spec).unwrap_or_default()
+    }
+}
+
+/// The resources of one kind.
+pub type Resources = SharedMap<Name, Arc<Resource>>;
+
+pub(crate) type Key = (Kind, Name);
+
+/// A copy of all resources. A clone is a cheap snapshot.
+#[derive(Clone, Debug, Default)]
+pub struct Catalog {
+    pub(crate) kinds: BTreeMap<Kind, Resources>,
+    /// Pairs of a resource and another one that needs it. `None` is never stored: it is where a lookup starts.
+    pub(crate) needed_by: SharedMap<(Key, Option<Key>), ()>,
+    /// The groups that have a query.
+    pub(crate) dynamic_groups: Resources,
+    /// Pairs of a parent group, which may be missing, and its child. `None` is never stored: it is where a lookup starts.
+    pub(crate) children: SharedMap<(Name, Option<Name>), ()>,
+    /// The type and the site of each configuration.
+    pub(crate) reaches: SharedMap<Name, Reach>,
+    pub(crate) resources: usize,
+    /// Counted, because every change of a device asks whether there are any.
+    pub(crate) groups_with_policies: usize,
+    /// The policies and templates for which [`super::may_attach`] holds.
+    pub(crate) attaching: usize,
+    pub(crate) bytes: usize,
+}
+
+impl Catalog {
+    /// One resource, be it built in.
+    pub fn get(&self, kind: Kind, name: &Name) -> Option<&Arc<Resource>> {
+        self.made(kind, name)
+            .or_else(|| built_in::of(kind)?.get(name))
+    }
+
+    /// One resource that somebody made.
+    pub(crate) fn made(&self, kind: Kind, name: &Name) -> Option<&Arc<Resource>> {
+        self.kinds.get(&kind)?.get(name)
+    }
+
+    /// The resources of a kind in the order of their names, after one of them.
+    pub fn list(
+        &self,
+        kind: Kind,
+        after: Option<&Name>,
+    ) -> impl Iterator<Item = (&Name, &Arc<Resource>)> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let made = self.kinds.get(&kind).map(|made| made.after(after));
+        let made = made.into_iter().flatten();
+        let built_in = built_in::of(kind).into_iter();
+        let built_in = built_in.flat_map(move |all| all.range::<Name, _>((from, Bound::Unbounded)));
+        built_in::overlaid(made, built_in)
+    }
+
+    /// A snapshot of the resources of a kind, without those that are built in.
+    pub fn snapshot(&self, kind: Kind) -> Resources {
+        self.kinds.get(&kind).cloned().unwrap_or_default()
+    }
+
+    /// The names of the resources of a kind that were created, changed or deleted since an earlier clone of the catalog.
+    pub fn changed_since(&self, earlier: &Self, kind: Kind) -> BTreeSet<Name> {
+        self.snapshot(kind).changed_since(&earlier.snapshot(kind))
+    }
+
+    /// How many resources there are.
+    pub fn len(&self) -> usize {
+        self.resources
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.resources == 0
+    }
+
+    /// Bytes of all names and specs.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The groups whose parent is this group.
+    pub(crate) fn children_of(&self, group: &Name) -> Vec<Name> {
+        let start = (group.clone(), None);
+        let pairs = self.children.after(Some(&start));
+        let pairs = pairs.take_while(|((parent, _), ())| parent == group);
+        pairs.filter_map(|((_, child), ())| child.clone()).collect()
+    }
+
+    /// The resources that are invalid without this one.
+    pub fn users(&self, kind: Kind, name: &Name) -> impl Iterator<Item = (Kind, &Name)> {
+        let start = ((kind, name.clone()), None);
+        let pairs = self.needed_by.after(Some(&start));
+        let pairs = pairs.take_while(move |((used, _), ())| *used == start.0);
+        pairs.filter_map(|((_, user), ())| user.as_ref().map(|(kind, name)| (*kind, name)))
+    }
+}
+
+/// What a resource counts for in [`BYTES_MAX`].
+pub(crate) fn weight(name: &Name, resource: &Resource) -> usize {
+    name.as_str().len() + resource.spec.len()
+}
+
+/// The type and the site of the devices that a configuration is for. `None` stands for any.
+pub(crate) type Reach = [Option<Arc<str>>; 2];
+
+/// Its member in what is stored. No kind accepts it from people.
+pub(crate) const STATUS: &str = "$status";
+
+impl Resource {
+    /// The spec without the status.
+    pub(crate) fn said(&self) -> Members {
+        let mut said = self.members();
+        said.remove(STATUS);
+        said
+    }
+}

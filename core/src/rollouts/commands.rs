@@ -1,0 +1,274 @@
+//! The device plane of AWS's commands, below `$aws/commands/{things|clients}/{id}/executions/{execution}`.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use serde_json::{Map, Value, json};
+
+use super::{
+    execution_record::{Delivery, Execution, Invocation, Source},
+    execution_status::Status,
+    job_documents::arn,
+    jobs::{self, invalid},
+    request::{Code, Rejection, Request, Response},
+};
+use crate::{
+    ids::{ClientId, Name},
+    message::{Command, Message, Properties, Qos},
+    payload,
+    time::Timestamp,
+    topic::aws::Format,
+};
+
+/// The reason code of a command that the cluster gave up. No device can say it.
+pub(super) const NO_RESPONSE: &str = "$NO_RESPONSE_FROM_DEVICE";
+/// How the execution ids of rollouts begin.
+const OF_ROLLOUT: &str = "rollout-";
+/// Bounds of an execution id, a reason code and its description (AWS: the same).
+const WORD_MAX: usize = 64;
+const REASON_MAX: usize = 1_024;
+
+/// A topic on which a device answers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ResponseTopic {
+    /// Who answers.
+    pub device: ClientId,
+    /// All of it up to `response`.
+    base: String,
+    id: String,
+    format: Option<Format>,
+}
+
+impl ResponseTopic {
+    /// `None` for any other topic.
+    pub fn parse(topic: &str) -> Option<Self> {
+        let levels: Vec<_> = topic.strip_prefix("$aws/commands/")?.split('/').collect();
+        let [
+            target @ ("things" | "clients"),
+            device,
+            "executions",
+            id,
+            "response",
+            format @ ..,
+        ] = levels.as_slice()
+        else {
+            return None;
+        };
+        Some(Self {
+            device: ClientId::parse(device).ok()?,
+            base: format!("$aws/commands/{target}/{device}/executions/{id}/response"),
+            id: (*id).to_owned(),
+            format: match format {
+                [] | ["json"] => Some(Format::Json),
+                ["cbor"] => Some(Format::Cbor),
+                _ => None,
+            },
+        })
+    }
+
+    /// Reads what the device says there.
+    pub fn read(&self, payload: &Bytes) -> Result<Request, Rejection> {
+        let (Some(format), Ok(id)) = (self.format, Name::parse(&self.id)) else {
+            let why = "publish the response to {executionId}/response/json or {executionId}/response/cbor";
+            return Err(Code::InvalidTopic.because(why));
+        };
+        let mut body =
+            payload::read(format, payload).map_err(|why| Code::InvalidJson.because(why))?;
+        body.retain(|_, value| !value.is_null());
+        let (code, reason) = body.get("statusReason").map(reason).transpose()?.unzip();
+        Ok(Request::Respond(Response {
+            id,
+            status: jobs::status(&body, &[Status::TimedOut])?,
+            code,
+            reason: reason.flatten(),
+            result: body.get("result").map(result).transpose()?,
+        }))
+    }
+
+    /// Tells the device whether its response was taken.
+    pub fn acknowledgement(&self, rejection: Option<&Rejection>, now: Timestamp) -> Message {
+        let (word, body) = match rejection {
+            None => ("accepted", json!({ "executionId": self.id })),
+            Some(Rejection { code, message, .. }) => {
+                let body =
+                    json!({ "executionId": self.id, "error": code, "errorMessage": message });
+                ("rejected", body)
+            },
+        };
+        let format = self.format.unwrap_or(Format::Json);
+        let level = if format == Format::Cbor {
+            "cbor"
+        } else {
+            "json"
+        };
+        let topic = format!("{}/{word}/{level}", self.base);
+        Message::from_cluster(topic, payload::write(format, &body), Qos::AtLeastOnce, now)
+    }
+}
+
+/// The device whose commands a subscription is for.
+pub fn listener(filter: &str) -> Option<ClientId> {
+    let (device, rest) = filter
+        .strip_prefix("$aws/commands/things/")?
+        .split_once('/')?;
+    // SDKs subscribe to the acknowledgement of each response: that is no sign of having missed the request.
+    let device = ClientId::parse(device)
+        .ok()
+        .filter(|_| !rest.contains("/response"))?;
+    device.as_device().map(|_| device)
+}
+
+fn is_word(text: &str) -> bool {
+    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+    (1..=WORD_MAX).contains(&text.len()) && text.bytes().all(fits)
+}
+
+fn reason(value: &Value) -> Result<(String, Option<String>), Rejection> {
+    let text = |name| value.get(name).and_then(Value::as_str);
+    let code = text("reasonCode").filter(|code| is_word(code));
+    let code = code.ok_or_else(|| {
+        invalid(
+            "statusReason.reasonCode",
+            "1 to 64 characters of A-Z 0-9 _ -",
+        )
+    })?;
+    let description = text("reasonDescription").map(|text| text.chars().take(REASON_MAX).collect());
+    Ok((code.to_owned(), description))
+}
+
+fn result(value: &Value) -> Result<String, Rejection> {
+    let entry = |(name, entry): (&String, &Value)| {
+        let mut said = entry
+            .as_object()?
+            .iter()
+            .filter(|(_, value)| !value.is_null());
+        let (kind, value) = said.next().filter(|_| said.next().is_none())?;
+        let value = match (kind.as_str(), value) {
+            ("s", Value::String(_)) | ("b", Value::Bool(_)) => value.clone(),
+            ("bin", Value::String(text)) if STANDARD.decode(text).is_ok() => value.clone(),
+            ("bin", Value::Array(numbers)) => {
+                let bytes: Option<Vec<_>> = numbers.iter().map(byte).collect();
+                STANDARD.encode(bytes?).into()
+            },
+            _ => return None,
+        };
+        Some((name.clone(), json!({ kind: value })))
+    };
+    let entries: Option<Map<_, _>> = value
+        .as_object()
+        .and_then(|all| all.iter().map(entry).collect());
+    let text = entries.map(|entries| Value::Object(entries).to_string());
+    text.filter(|text| text.len() <= Command::BYTES_MAX)
+        .ok_or_else(|| {
+            invalid(
+                "result",
+                r#"up to 32 KiB of fields like {"s": text}, {"b": true} or {"bin": base64}"#,
+            )
+        })
+}
+
+/// The SDK for Java writes bytes as numbers with a sign.
+fn byte(number: &Value) -> Option<u8> {
+    let number = number.as_i64()?;
+    u8::try_from(number)
+        .or_else(|_| i8::try_from(number).map(i8::cast_unsigned))
+        .ok()
+}
+
+/// Whether a command can be sent at all.
+pub(super) fn check(
+    device: &ClientId,
+    id: &Name,
+    invocation: &Invocation,
+) -> Result<(), Rejection> {
+    if !is_word(id.as_str()) || id.as_str().starts_with(OF_ROLLOUT) {
+        return Err(invalid(
+            "the id",
+            "1 to 64 characters of a-z A-Z 0-9 _ -, and must not begin with `rollout-`",
+        ));
+    }
+    if device.as_str().contains(['/', '+', '#']) {
+        return Err(invalid("the client id", "free of /, + and #"));
+    }
+    if invocation
+        .command
+        .payload
+        .len()
+        .max(invocation.annotations.len())
+        > Command::BYTES_MAX
+    {
+        return Err(invalid("the payload", "32 KiB at most"));
+    }
+    Ok(())
+}
+
+/// Each attempt has an id of its own, so that a device can tell a repetition from a retry.
+pub(super) fn id(execution: &Execution) -> String {
+    match &execution.key.source {
+        Source::Rollout(rollout) => format!("{OF_ROLLOUT}{rollout}-{}", execution.number),
+        Source::Command(id) => id.to_string(),
+    }
+}
+
+/// What an execution id is of, and the number of the attempt.
+pub(super) fn source_of(id: &Name) -> (Source, u64) {
+    let of_rollout = id.as_str().strip_prefix(OF_ROLLOUT).and_then(|numbers| {
+        let (rollout, number) = numbers.split_once('-')?;
+        Some((Source::Rollout(rollout.parse().ok()?), number.parse().ok()?))
+    });
+    of_rollout.unwrap_or_else(|| (Source::Command(id.clone()), 1))
+}
+
+fn target(execution: &Execution) -> &'static str {
+    match execution.invocation().map(|one| one.delivery) {
+        Some(Delivery::OnceToClient) => "client",
+        Some(Delivery::OnceToThing | Delivery::UntilAnswered) | None => "thing",
+    }
+}
+
+/// The command, as the device gets it.
+pub(super) fn request(execution: &Execution, command: &Command, now: Timestamp) -> Message {
+    let format = match command.content_type.split(';').next() {
+        Some("application/json") => "/json",
+        Some("application/cbor") => "/cbor",
+        _ => "",
+    };
+    let (target, device, id) = (target(execution), &execution.key.device, id(execution));
+    let topic = format!("$aws/commands/{target}s/{device}/executions/{id}/request{format}");
+    let properties = Properties {
+        content_type: Some(command.content_type.clone()),
+        ..Properties::default()
+    };
+    Message {
+        expires_at: execution.deadline,
+        properties: Some(Box::new(properties)),
+        ..Message::from_cluster(topic, command.payload.clone(), Qos::AtLeastOnce, now)
+    }
+}
+
+/// The event of a command that has another status, if AWS has a word of its own for that.
+pub(super) fn event(execution: &Execution, command: &Command) -> Option<Message> {
+    let (name, status) = (command.name.as_str(), execution.status.of_command());
+    if matches!(execution.status, Status::Waiting | Status::Sent)
+        || execution.number == 0
+        || name.contains('+')
+    {
+        return None;
+    }
+    let reason = |code| json!({ "reasonCode": code, "reasonDescription": execution.reason });
+    let body = json!({
+        "eventType": "COMMAND_EXECUTION",
+        "executionId": id(execution),
+        "status": status,
+        "statusReason": execution.code.as_ref().map(reason),
+        "commandArn": arn("command", name),
+        "targetArn": arn(target(execution), execution.key.device.as_str()),
+        "timestamp": execution.updated_at.millis(),
+    });
+    let topic = format!("$aws/events/commandExecution/{name}/{status}");
+    Some(Message::from_cluster(
+        topic,
+        body.to_string().into(),
+        Qos::AtLeastOnce,
+        execution.updated_at,
+    ))
+}

@@ -1,0 +1,154 @@
+//! In the cloud: commands to devices that connect to an edge site.
+//!
+//! The site fetches each command, runs it as an execution of its own, and reports its status ([`super::site`]). Once the site
+//! may have a command, only its report can cancel or expire it: the cloud cannot know whether the device got it.
+
+use std::time::Duration;
+
+use super::{
+    batch::{Batch, Read},
+    execution_record::{Delivery, Execution, Invocation, Task},
+    execution_status::Status,
+    site::SiteReport,
+};
+use crate::{device::DeviceRecord, ids::ClientId};
+
+/// Keys in [`Execution::details`]: the site's name, how far the command is, and two flags.
+const SITE: &str = "site";
+const FORWARDING: &str = "forwarding";
+pub(super) const CANCEL: &str = "cancel_requested";
+pub(super) const DESIRED_STATE: &str = "desired_state";
+/// Values of [`FORWARDING`]. It is absent until the site fetches the command.
+const FETCHED: &str = "fetched";
+const CONFIRMED: &str = "confirmed";
+
+/// How long the cloud waits for the site's report after the command's own limits have passed.
+const REPORT_GRACE: Duration = Duration::from_hours(24);
+/// Stands for a rollout without `expires`, because an invocation needs one.
+const UNLIMITED: Duration = Duration::from_hours(10 * 365 * 24);
+
+impl Execution {
+    /// The site that has to send this command to the device, while the command is open.
+    pub fn site(&self) -> Option<&str> {
+        let site = self.details.get(SITE).map(String::as_str);
+        site.filter(|_| self.is_command() && self.status.is_open())
+    }
+
+    /// Whether its site has yet to confirm the command or its cancellation.
+    pub fn awaits_site(&self) -> bool {
+        self.site().is_some() && (!self.is_confirmed() || self.details.contains_key(CANCEL))
+    }
+
+    /// Whether the site may have the command.
+    pub(super) fn is_fetched(&self) -> bool {
+        self.site().is_some() && self.details.contains_key(FORWARDING)
+    }
+
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.details
+            .get(FORWARDING)
+            .is_some_and(|is| is == CONFIRMED)
+    }
+}
+
+impl Batch<'_> {
+    /// Addresses a queued command to the device's site, or takes it back if the device has left. Returns whether a site sends it.
+    pub(super) fn forward(
+        &mut self,
+        execution: &mut Execution,
+        record: Option<&DeviceRecord>,
+    ) -> Read<bool> {
+        if execution.is_fetched() {
+            return Ok(true);
+        }
+        let site = record.and_then(DeviceRecord::remote_site);
+        let is_due = execution.is_command()
+            && execution.status == Status::Queued
+            && !self.tracker.applying.contains_key(&execution.key);
+        if !is_due || site == execution.site() {
+            return Ok(execution.site().is_some());
+        }
+        execution.details.clear();
+        execution.before = None;
+        if let Some(site) = site {
+            if let Err(why) = self.prepare_for_site(execution, record)? {
+                self.end_with(execution, Status::Failed, why);
+                return Ok(true);
+            }
+            execution.details.insert(SITE.to_owned(), site.to_owned());
+        }
+        self.set(execution, Status::Queued);
+        Ok(site.is_some())
+    }
+
+    /// Returns the open commands of a device that a site has to send, oldest first, each as a command to this device alone.
+    pub(super) fn fetch_for_site(&mut self, device: &ClientId, site: &str) -> Vec<Execution> {
+        let open = self.tracker.open_of(device);
+        let mut open: Vec<_> = open
+            .filter(|one| one.site() == Some(site))
+            .cloned()
+            .collect();
+        open.sort_by_key(|one| one.queued_at);
+        for execution in &mut open {
+            let timeout = self.timeout(execution);
+            let extension = timeout.unwrap_or_default() + REPORT_GRACE;
+            if !execution.is_fetched() {
+                let fetched = FETCHED.to_owned();
+                execution.details.insert(FORWARDING.to_owned(), fetched);
+                execution.deadline = execution.deadline.map(|at| at + extension);
+                self.set(execution, Status::Queued);
+            }
+            let left = execution.deadline.map(|at| at.since(self.context.now));
+            let expires = left.map_or(UNLIMITED, |left| left.saturating_sub(extension));
+            let direct = execution.invocation().cloned().or_else(|| {
+                Some(Invocation {
+                    command: self.command(execution)?,
+                    delivery: Delivery::UntilAnswered,
+                    expires,
+                    timeout,
+                    by: format!("rollout {}", execution.name),
+                    annotations: String::new(),
+                })
+            });
+            if let Some(direct) = direct {
+                execution.task = Task::Direct(Box::new(Invocation { expires, ..direct }));
+            }
+        }
+        open
+    }
+
+    /// Adopts the status that a site reports. Ignores a report about another attempt or another site's command.
+    pub(super) fn adopt_report(&mut self, site: &str, report: SiteReport) {
+        let open = self.tracker.open.get(&report.key).filter(|one| {
+            one.site() == Some(site) && one.is_fetched() && one.queued_at == report.queued_at
+        });
+        let Some(mut execution) = open.filter(|_| report.is_valid()).cloned() else {
+            return;
+        };
+        let confirmed = CONFIRMED.to_owned();
+        execution.details.insert(FORWARDING.to_owned(), confirmed);
+        let reason = execution.reason.take();
+        execution.details.remove(CANCEL);
+        execution.reason = report
+            .reason
+            .or_else(|| reason.filter(|_| report.status == Status::Canceled));
+        (execution.code, execution.result) = (report.code, report.result);
+        if report.status == Status::InProgress {
+            let limit = self
+                .start(&mut execution)
+                .filter(|_| !execution.is_sent_once());
+            execution.deadline = limit.map(|at| at + REPORT_GRACE).or(execution.deadline);
+        }
+        self.finish(&mut execution, report.status);
+    }
+
+    /// Asks the site to cancel a command that it may have.
+    pub(super) fn cancel_at_site(&mut self, execution: &mut Execution) {
+        if !execution.details.contains_key(CANCEL) {
+            execution
+                .details
+                .insert(CANCEL.to_owned(), "true".to_owned());
+            self.set(execution, execution.status);
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! What devices and subscribers are told of jobs. Times are whole seconds.
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::{
+    Rollout,
+    jobs::{Asked, Shape},
+    status::State,
+};
+use crate::{
+    ids::{ClientId, Name},
+    message::{Message, Qos},
+    rollouts::execution::{Counts, Execution, Rejection, Reply, Status, Task},
+    time::Timestamp,
+};
+
+/// Most jobs in a notice (AWS: the same).
+const NOTIFIED_MAX: usize = 10;
+
+/// Over what an answer goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// The job document is an object.
+    Mqtt,
+    /// It is a text.
+    Http,
+}
+
+/// A JSON object that is written member by member, so that a job document goes in as it is: it is long, and its numbers may
+/// be wider than any type.
+#[derive(Default)]
+struct Object(String);
+
+impl Object {
+    fn raw(mut self, name: &str, json: Option<&str>) -> Self {
+        if let Some(json) = json {
+            let comma = if self.0.is_empty() { "" } else { "," };
+            self.0.extend([comma, "\"", name, "\":", json]);
+        }
+        self
+    }
+
+    /// Leaves out what is null.
+    fn with(self, name: &str, value: impl Serialize) -> Self {
+        let json = serde_json::to_string(&value).ok();
+        self.raw(name, json.as_deref().filter(|json| *json != "null"))
+    }
+
+    fn child(self, name: &str, child: Option<Self>) -> Self {
+        self.raw(name, child.map(Self::end).as_deref())
+    }
+
+    fn document(self, document: Option<&str>, form: Form) -> Self {
+        match form {
+            Form::Mqtt => self.raw("jobDocument", document),
+            Form::Http => self.with("jobDocument", document),
+        }
+    }
+
+    fn status(self, execution: &Execution) -> Self {
+        let details = Some(&execution.details).filter(|details| !details.is_empty());
+        self.with("status", execution.status.of_job())
+            .with("statusDetails", details)
+    }
+
+    fn at(now: Timestamp) -> Self {
+        Self::default().with("timestamp", now.seconds())
+    }
+
+    fn end(self) -> String {
+        format!("{{{}}}", self.0)
+    }
+}
+
+fn summary(execution: &Execution) -> Object {
+    Object::default()
+        .with("jobId", &execution.name)
+        .with("queuedAt", execution.queued_at.seconds())
+        .with("startedAt", execution.started_at.map(Timestamp::seconds))
+        .with("lastUpdatedAt", execution.updated_at.seconds())
+        .with("executionNumber", execution.number)
+        .with("versionNumber", execution.version)
+}
+
+fn summaries<'a>(executions: impl Iterator<Item = &'a Execution>, status: Status) -> String {
+    let those = executions.filter(|one| one.status == status);
+    let those: Vec<_> = those.map(|one| summary(one).end()).collect();
+    format!("[{}]", those.join(","))
+}
+
+fn described(execution: &Execution, now: Timestamp) -> Object {
+    let deadline = execution
+        .deadline
+        .filter(|_| execution.status == Status::InProgress);
+    let left = deadline.map(|deadline| deadline.since(now).as_secs());
+    summary(execution)
+        .status(execution)
+        .with("approximateSecondsBeforeTimedOut", left)
+}
+
+fn state(execution: &Execution) -> Object {
+    Object::default()
+        .status(execution)
+        .with("versionNumber", execution.version)
+}
+
+impl Asked {
+    /// The body of the answer to a request that was done.
+    pub fn accepted(&self, reply: &Reply, form: Form, now: Timestamp) -> Bytes {
+        let answer = Object::at(now).with("clientToken", &self.token);
+        let document = reply.document.as_deref().filter(|_| self.with_document);
+        let (all, first) = (|| reply.executions.iter(), reply.executions.first());
+        let answer = match self.shape {
+            Shape::Lists => answer
+                .raw(
+                    "inProgressJobs",
+                    Some(&summaries(all(), Status::InProgress)),
+                )
+                .raw("queuedJobs", Some(&summaries(all(), Status::Queued))),
+            Shape::Execution => {
+                let execution =
+                    first.map(|one| described(one, now).with("thingName", one.key.device.as_str()));
+                answer.child(
+                    "execution",
+                    execution.map(|one| one.document(document, form)),
+                )
+            },
+            Shape::Updated { with_state } => answer
+                .child("executionState", first.filter(|_| with_state).map(state))
+                .document(document, form),
+        };
+        answer.end().into()
+    }
+
+    /// The body of the answer over MQTT to one that was not.
+    pub fn rejected(&self, rejection: &Rejection, now: Timestamp) -> Bytes {
+        let answer = Object::at(now)
+            .with("clientToken", &self.token)
+            .with("code", rejection.code)
+            .with("message", &rejection.message)
+            .child("executionState", rejection.execution.as_deref().map(state));
+        answer.end().into()
+    }
+}
+
+fn message(topic: String, body: Object, now: Timestamp) -> Message {
+    Message::from_cluster(topic, body.end().into(), Qos::AtLeastOnce, now)
+}
+
+/// The open jobs of a device are others.
+pub(super) fn notify(
+    device: &ClientId,
+    namespace: Option<&Name>,
+    pending: &[&Execution],
+    now: Timestamp,
+) -> Message {
+    let mut jobs = Object::default();
+    for status in [Status::InProgress, Status::Queued] {
+        let list = summaries(pending.iter().copied().take(NOTIFIED_MAX), status);
+        jobs = jobs.raw(
+            status.of_job(),
+            Some(list.as_str()).filter(|list| *list != "[]"),
+        );
+    }
+    let topic = match namespace {
+        None => format!("$aws/things/{device}/jobs/notify"),
+        Some(namespace) => format!("$aws/things/{device}/jobs/notify-namespace-{namespace}"),
+    };
+    message(topic, Object::at(now).child("jobs", Some(jobs)), now)
+}
+
+/// Its next job is another, or none.
+pub(super) fn notify_next(
+    device: &ClientId,
+    next: Option<(&Execution, &str)>,
+    now: Timestamp,
+) -> Message {
+    let next =
+        next.map(|(next, document)| described(next, now).document(Some(document), Form::Mqtt));
+    let topic = format!("$aws/things/{device}/jobs/notify-next");
+    message(topic, Object::at(now).child("execution", next), now)
+}
+
+/// An event answers no request that could name a region.
+pub(super) fn arn(kind: &str, name: &str) -> String {
+    format!("arn:aws:iot:us-east-1:000000000000:{kind}/{name}")
+}
+
+/// The event of a job's execution that has ended.
+pub fn event(execution: &Execution) -> Option<Message> {
+    let Execution {
+        key,
+        name,
+        status,
+        number,
+        ..
+    } = execution;
+    let has_ended = !status.is_open() && *status != Status::Waiting && *number > 0;
+    if !has_ended || !matches!(execution.task, Task::Job(_)) {
+        return None;
+    }
+    let operation = status.of_job().to_lowercase();
+    let body = Object::at(execution.updated_at)
+        .with("eventType", "JOB_EXECUTION")
+        .with(
+            "eventId",
+            format!("{}-{}-{number}", key.rollout()?, key.device),
+        )
+        .with("operation", &operation)
+        .with("jobId", name)
+        .with("thingArn", arn("thing", key.device.as_str()))
+        .status(execution);
+    let topic = format!("$aws/events/jobExecution/{name}/{operation}");
+    Some(message(topic, body, execution.updated_at))
+}
+
+/// The event of a job that ends now; `rollout` is as it was before.
+pub fn job_event(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Option<Message> {
+    rollout.definition.action.document()?;
+    let is_aborted = rollout.status.state == State::Aborting;
+    let operation = if is_aborted { "canceled" } else { "completed" };
+    let is_continuous = rollout.definition.targets.is_continuous;
+    let body = Object::at(now)
+        .with("eventType", "JOB")
+        .with("eventId", format!("{}-{}", rollout.id(), rollout.revision))
+        .with("operation", operation)
+        .with("jobId", &rollout.name)
+        .with("status", operation.to_uppercase())
+        .with(
+            "targetSelection",
+            if is_continuous {
+                "CONTINUOUS"
+            } else {
+                "SNAPSHOT"
+            },
+        )
+        .with("createdAt", rollout.status.created_at.millis())
+        .with("lastUpdatedAt", now.millis())
+        .with("completedAt", now.millis())
+        .with("jobProcessDetails", counts.job_process_details());
+    Some(message(
+        format!("$aws/events/job/{}/{operation}", rollout.name),
+        body,
+        now,
+    ))
+}
+
+impl Counts {
+    /// As AWS has them, where a device that is not released has no execution yet.
+    pub fn job_process_details(&self) -> Value {
+        json!({
+            "numberOfQueuedThings": self.get(Status::Queued),
+            "numberOfInProgressThings": self.get(Status::InProgress),
+            "numberOfSucceededThings": self.get(Status::Succeeded),
+            "numberOfFailedThings": self.get(Status::Failed),
+            "numberOfRejectedThings": self.get(Status::Rejected),
+            "numberOfTimedOutThings": self.get(Status::TimedOut) + self.get(Status::Expired),
+            "numberOfCanceledThings": self.get(Status::Canceled),
+            "numberOfRemovedThings": self.get(Status::Skipped),
+        })
+    }
+}

@@ -1,0 +1,214 @@
+//! The device plane of AWS `IoT` Jobs: its topics, and what devices say there. HTTP has the same bodies.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde_json::{Map, Value};
+
+use super::{
+    execution_record::Details,
+    execution_status::Status,
+    request::{Code, Rejection, Request, StepTimer, Update},
+};
+use crate::{
+    ids::{DeviceId, Name},
+    payload,
+    topic::aws::Format,
+};
+
+pub use super::job_documents::{Form, event, job_event};
+
+/// In place of a job's id: the next one.
+pub const NEXT: &str = "$next";
+/// Bounds of `statusDetails` and of a step timer (AWS: the same).
+const DETAILS_MAX: usize = 10;
+const DETAIL_NAME_MAX: usize = 128;
+const DETAIL_CHARS_MAX: usize = 1_024;
+const MINUTES_MAX: u64 = 10_080;
+
+/// What a device asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation<'a> {
+    /// `GetPendingJobExecutions`
+    Pending,
+    /// `StartNextPendingJobExecution`
+    StartNext,
+    /// `DescribeJobExecution` of this job, or of [`NEXT`].
+    Describe(&'a str),
+    /// `UpdateJobExecution` of this job.
+    Update(&'a str),
+}
+
+/// What the answer to a request has to hold.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Asked {
+    pub(super) shape: Shape,
+    pub(super) token: Option<String>,
+    pub(super) with_document: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Shape {
+    #[default]
+    Lists,
+    Execution,
+    Updated {
+        with_state: bool,
+    },
+}
+
+/// A request as it was read, and how to answer it: also one that is wrong gets its token back.
+pub type Parsed = (Asked, Result<Request, Rejection>);
+
+/// Reads a message below `$aws/things/{id}/jobs/`; `None` for any other topic.
+pub fn from_mqtt(topic: &str, payload: &Bytes) -> Option<(DeviceId, Parsed)> {
+    let (device, rest) = topic.strip_prefix("$aws/things/")?.split_once('/')?;
+    let mut levels: Vec<_> = rest.strip_prefix("jobs/")?.split('/').collect();
+    let device = DeviceId::parse(device).ok()?;
+    let mut namespace = None;
+    if let [_, level, _] = levels.as_slice()
+        && let Some(Ok(name)) = level.strip_prefix("namespace-").map(Name::parse)
+    {
+        namespace = Some(name);
+        levels.remove(1);
+    }
+    let operation = match levels.as_slice() {
+        ["get"] => Operation::Pending,
+        ["start-next"] => Operation::StartNext,
+        [job, "get"] => Operation::Describe(job),
+        [job, "update"] => Operation::Update(job),
+        _ => {
+            let (asked, _) = parse(Operation::Pending, None, payload);
+            let why = "the job topics are get, start-next, {jobId}/get and {jobId}/update";
+            return Some((device, (asked, Err(Code::InvalidTopic.because(why)))));
+        },
+    };
+    Some((device, parse(operation, namespace, payload)))
+}
+
+/// Reads the body of a request. It may be empty, and have members that mean nothing.
+pub fn parse(operation: Operation<'_>, namespace: Option<Name>, payload: &Bytes) -> Parsed {
+    let mut body = match payload::read(Format::Json, payload) {
+        Ok(body) => body,
+        Err(why) => return (Asked::default(), Err(Code::InvalidJson.because(why))),
+    };
+    body.retain(|_, value| !value.is_null());
+    let flag = |name| body.get(name).map(|flag| *flag == true || *flag == "true");
+    let asked = Asked {
+        shape: match operation {
+            Operation::Pending => Shape::Lists,
+            Operation::StartNext | Operation::Describe(_) => Shape::Execution,
+            Operation::Update(_) => Shape::Updated {
+                with_state: flag("includeJobExecutionState").unwrap_or(false),
+            },
+        },
+        token: body
+            .get("clientToken")
+            .and_then(Value::as_str)
+            .map(str::to_owned),
+        with_document: flag("includeJobDocument")
+            .unwrap_or(!matches!(operation, Operation::Update(_))),
+    };
+    (asked, request(operation, namespace, &body))
+}
+
+type Body = Map<String, Value>;
+
+fn request(
+    operation: Operation<'_>,
+    namespace: Option<Name>,
+    body: &Body,
+) -> Result<Request, Rejection> {
+    let id = |job| {
+        Name::parse(job)
+            .map_err(|_no_name| invalid("jobId", "1 to 64 characters of a-z A-Z 0-9 _ -"))
+    };
+    let said = || body.get("statusDetails").map(details).transpose();
+    Ok(match operation {
+        Operation::Pending => Request::Pending(namespace),
+        Operation::StartNext => Request::StartNext {
+            namespace,
+            details: said()?,
+            step: step(body)?,
+        },
+        Operation::Describe(job) => Request::Describe {
+            namespace,
+            job: (job != NEXT).then(|| id(job)).transpose()?,
+            number: number(body, "executionNumber")?,
+        },
+        Operation::Update(job) => Request::Update(Update {
+            namespace,
+            job: id(job)?,
+            number: number(body, "executionNumber")?,
+            expected_version: number(body, "expectedVersion")?,
+            status: status(body, &[])?,
+            details: said()?,
+            step: step(body)?,
+        }),
+    })
+}
+
+pub(super) fn invalid(member: &str, must_be: &str) -> Rejection {
+    Code::InvalidRequest.because(format!("{member} must be {must_be}"))
+}
+
+/// One of the statuses that any device may report, or of `more`.
+pub(super) fn status(body: &Body, more: &[Status]) -> Result<Status, Rejection> {
+    let usual = [
+        Status::InProgress,
+        Status::Succeeded,
+        Status::Failed,
+        Status::Rejected,
+    ];
+    let allowed = || usual.iter().chain(more).copied();
+    let word = body.get("status").and_then(Value::as_str);
+    allowed()
+        .find(|status| Some(status.of_job()) == word)
+        .ok_or_else(|| {
+            let words: Vec<_> = allowed().map(Status::of_job).collect();
+            let code = word.map_or(Code::InvalidRequest, |_| Code::InvalidStateTransition);
+            code.because(format!("status must be one of {}", words.join(", ")))
+        })
+}
+
+/// AWS's library for embedded C writes numbers as texts.
+fn number(body: &Body, member: &str) -> Result<Option<u64>, Rejection> {
+    let read = body.get(member).map(|value| {
+        let number = value.as_u64().or_else(|| value.as_str()?.parse().ok());
+        number.ok_or_else(|| invalid(member, "a whole number"))
+    });
+    read.transpose()
+}
+
+fn step(body: &Body) -> Result<StepTimer, Rejection> {
+    const MEMBER: &str = "stepTimeoutInMinutes";
+    if body
+        .get(MEMBER)
+        .is_some_and(|value| *value == -1 || *value == "-1")
+    {
+        return Ok(StepTimer::Clear);
+    }
+    match number(body, MEMBER) {
+        Ok(None) => Ok(StepTimer::Keep),
+        Ok(Some(minutes @ 1..=MINUTES_MAX)) => Ok(StepTimer::Set(Duration::from_mins(minutes))),
+        Ok(Some(_)) | Err(_) => Err(invalid(MEMBER, "from 1 to 10080, or -1")),
+    }
+}
+
+/// Reads `statusDetails`. Values may have line breaks: AWS's own agent sends the output of programs.
+pub fn details(value: &Value) -> Result<Details, Rejection> {
+    let pair = |(name, value): (&String, &Value)| {
+        let value = value.as_str()?;
+        let fits = (1..=DETAIL_NAME_MAX).contains(&name.len())
+            && value.chars().count() <= DETAIL_CHARS_MAX;
+        fits.then(|| (name.clone(), value.to_owned()))
+    };
+    let pairs = value.as_object().filter(|pairs| pairs.len() <= DETAILS_MAX);
+    let details = pairs.and_then(|pairs| pairs.iter().map(pair).collect());
+    details.ok_or_else(|| {
+        invalid(
+            "statusDetails",
+            "at most 10 strings of up to 1024 characters, with keys of up to 128 characters",
+        )
+    })
+}

@@ -1,0 +1,108 @@
+//! Messages that a withdrawal makes obsolete. They may still be queued in the persistent session of a device that is offline.
+
+use serde_json::Value;
+
+use super::{
+    batch::{Batch, Read},
+    commands,
+    execution_record::{Execution, Task},
+};
+use crate::{
+    ids::{ClientId, Name},
+    message::Message,
+    topic::{
+        ShadowKind,
+        aws::{Operation, ShadowTopic},
+    },
+};
+
+/// Selects the queued messages that a device must not receive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Obsolete {
+    /// The client ID of the session.
+    pub device: ClientId,
+    /// The topic of the messages.
+    pub topic: String,
+    /// Selects among the messages on that topic.
+    pub kind: ObsoleteKind,
+}
+
+/// The kind of an obsolete message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ObsoleteKind {
+    /// A delta older than this shadow version. Each update publishes the whole delta, so no other change is lost.
+    DeltaBefore(u64),
+    /// A `notify-next` that carries this job.
+    Job(Name),
+    /// A command. Its topic identifies the execution.
+    Command,
+}
+
+impl Obsolete {
+    /// Whether the message is obsolete. A message that a client published never is.
+    pub fn matches(&self, message: &Message) -> bool {
+        if message.publisher.is_some() || message.topic != self.topic {
+            return false;
+        }
+        let field = |pointer: &str| {
+            let body: Value = serde_json::from_slice(&message.payload).ok()?;
+            body.pointer(pointer).cloned()
+        };
+        match &self.kind {
+            ObsoleteKind::DeltaBefore(current) => field("/version")
+                .and_then(|version| version.as_u64())
+                .is_some_and(|version| version < *current),
+            ObsoleteKind::Job(name) => {
+                field("/execution/jobId").is_some_and(|id| id.as_str() == Some(name.as_str()))
+            },
+            ObsoleteKind::Command => true,
+        }
+    }
+}
+
+impl Batch<'_> {
+    /// Marks the messages that carry the action of an execution as obsolete. A change must be withdrawn from its shadow first.
+    pub(super) fn mark_obsolete(&mut self, execution: &Execution) -> Read {
+        let device = execution.key.device.clone();
+        let found = match &execution.task {
+            Task::Change => match self.shadow_of(execution) {
+                Some(shadow) => self.old_deltas(&device, shadow)?,
+                None => None,
+            },
+            Task::Job(None) => Some((
+                format!("$aws/things/{device}/jobs/notify-next"),
+                ObsoleteKind::Job(execution.name.clone()),
+            )),
+            // A namespace has no `notify-next`.
+            Task::Job(Some(_)) => None,
+            Task::Command | Task::Direct(_) => self.command(execution).map(|command| {
+                let request = commands::request(execution, &command, self.context.now);
+                (request.topic, ObsoleteKind::Command)
+            }),
+        };
+        if let Some((topic, kind)) = found {
+            self.changes.obsolete.push(Obsolete {
+                device,
+                topic,
+                kind,
+            });
+        }
+        Ok(())
+    }
+
+    fn old_deltas(
+        &self,
+        device: &ClientId,
+        shadow: ShadowKind,
+    ) -> Read<Option<(String, ObsoleteKind)>> {
+        let version = self.context.store.shadow(device, &shadow)?.version();
+        Ok(device.as_device().map(|device| {
+            let topic = ShadowTopic {
+                device,
+                shadow,
+                operation: Operation::UpdateDelta,
+            };
+            (topic.to_string(), ObsoleteKind::DeltaBefore(version))
+        }))
+    }
+}

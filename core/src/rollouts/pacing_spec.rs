@@ -1,0 +1,239 @@
+//! Reads how carefully a rollout goes: stages and gates, rate, abort rules, retries and schedule.
+
+use std::time::Duration;
+
+use super::{
+    definition::{AbortRule, Failure, Gate, OfflineLimit, Retries, Size, Stage},
+    execution_status::Status,
+    rate::{Growth, Rate},
+    schedule::{DAYS, Schedule, Window},
+    status::Cancel,
+};
+use crate::{
+    json::Json,
+    query::spec::query,
+    resource::{Fault, Spec},
+};
+
+const STAGES_MAX: usize = 20;
+const RULES_MAX: usize = 10;
+const WINDOWS_MAX: usize = 50;
+/// AWS: the same.
+const RETRIES_MAX: u8 = 10;
+
+pub(crate) fn stages(spec: &Spec<'_>) -> Result<Vec<Stage>, Fault> {
+    let said = spec.objects("stages", STAGES_MAX)?;
+    let mut stages: Vec<Stage> = Vec::new();
+    for (number, stage) in (1..).zip(&said) {
+        stage.only(&["size", "gate"])?;
+        let size = size(stage)?;
+        if (size == Size::All) != (number == said.len()) {
+            let detail = "the last stage, and only the last stage, must have the size `100%`";
+            return Err(stage.fault("size", detail));
+        }
+        if stages.iter().any(|before| covers(before.size, size)) {
+            let detail = "must be larger, because it includes the devices of earlier stages";
+            return Err(stage.fault("size", detail));
+        }
+        let gate = stage.object("gate")?.as_ref().map(gate).transpose()?;
+        let gate = gate.unwrap_or_default();
+        stages.push(Stage { size, gate });
+    }
+    if stages.is_empty() {
+        stages.push(Stage::default());
+    }
+    Ok(stages)
+}
+
+fn covers(before: Size, size: Size) -> bool {
+    match (before, size) {
+        (Size::Devices(before), Size::Devices(size)) => before >= size,
+        (Size::Percent(before), Size::Percent(size)) => before >= size,
+        _ => false,
+    }
+}
+
+fn size(stage: &Spec<'_>) -> Result<Size, Fault> {
+    if let Some(Json::Number(_)) = stage.members().get("size") {
+        return Ok(Size::Devices(stage.needed("size", count)?.into()));
+    }
+    let percent = stage.needed("size", positive_percent)?;
+    Ok(if percent < 100.0 {
+        Size::Percent(percent)
+    } else {
+        Size::All
+    })
+}
+
+fn gate(spec: &Spec<'_>) -> Result<Gate, Fault> {
+    spec.only(&[
+        "min_succeeded",
+        "max_failed",
+        "wait",
+        "not_before",
+        "offline",
+        "alerts",
+        "webhook",
+        "approval",
+    ])?;
+    let max_failed = percent(spec, "max_failed")?;
+    let the_others = 100.0 - max_failed.unwrap_or(0.0);
+    let offline = spec.object("offline")?.map(|offline| {
+        offline.only(&["query", "max"])?;
+        Ok(OfflineLimit {
+            query: offline.needed("query", query)?,
+            max: offline.needed("max", percent)?,
+        })
+    });
+    let webhook = spec.text("webhook")?;
+    if webhook.is_some_and(|url| !url.starts_with("https://") && !url.starts_with("http://")) {
+        return Err(spec.fault("webhook", "must begin with `https://`"));
+    }
+    Ok(Gate {
+        min_succeeded: percent(spec, "min_succeeded")?.unwrap_or(the_others),
+        max_failed: max_failed.unwrap_or(100.0),
+        wait: spec.span("wait")?,
+        not_before: spec.moment("not_before")?,
+        offline: offline.transpose()?,
+        alerts: spec.names("alerts", RULES_MAX)?,
+        webhook: webhook.map(str::to_owned),
+        approval: spec.flag("approval")?,
+    })
+}
+
+pub(crate) fn rate(spec: &Spec<'_>) -> Result<Option<Rate>, Fault> {
+    let rate = match spec.members().get("rate") {
+        None => return Ok(Some(Rate::default())),
+        Some(Json::Object(_)) => spec.needed("rate", Spec::object)?,
+        Some(word) if word.text() == Some("unlimited") => return Ok(None),
+        Some(_) => {
+            return Err(spec.fault("rate", "must be like `{per_minute: 600}`, or `unlimited`"));
+        },
+    };
+    rate.only(&["per_minute", "exponential"])?;
+    let growth = rate.object("exponential")?.map(|growth| {
+        growth.only(&["start", "factor", "every", "of"])?;
+        let factor = match growth.members().get("factor") {
+            Some(Json::Number(factor)) if (1.1..=5.0).contains(&factor.as_f64()) => factor.as_f64(),
+            _ => return Err(growth.fault("factor", "must be a number from 1.1 to 5")),
+        };
+        let of = growth.choice("of", &[("released", false), ("succeeded", true)])?;
+        Ok(Growth {
+            start: growth.needed("start", count)?,
+            factor,
+            every: growth.needed("every", count)?.into(),
+            by_success: of.unwrap_or(true),
+        })
+    });
+    Ok(Some(Rate {
+        per_minute: rate.needed("per_minute", count)?,
+        growth: growth.transpose()?,
+    }))
+}
+
+pub(crate) fn abort(spec: &Spec<'_>) -> Result<Vec<AbortRule>, Fault> {
+    let only = Status::FAILURES.map(|status| (status.as_str(), Failure::Only(status)));
+    let failures = [&[("any", Failure::Any)], &only[..]].concat();
+    let rules = spec.objects("abort", RULES_MAX)?;
+    let rules = rules.iter().map(|rule| {
+        rule.only(&["failure", "threshold", "min_finished"])?;
+        Ok(AbortRule {
+            failure: rule.choice("failure", &failures)?.unwrap_or(Failure::Any),
+            threshold: rule.needed("threshold", positive_percent)?,
+            min_finished: rule.needed("min_finished", count)?.into(),
+        })
+    });
+    rules.collect()
+}
+
+pub(crate) fn retries(spec: &Spec<'_>) -> Result<Retries, Fault> {
+    let times = |spec: &Spec<'_>, member| {
+        let times = spec.whole(member, 0..=RETRIES_MAX);
+        times.map(Option::unwrap_or_default)
+    };
+    let Ok(Some(each)) = spec.object("retries") else {
+        let total = times(spec, "retries")?;
+        return Ok(Retries {
+            failed: total,
+            timed_out: total,
+            total,
+        });
+    };
+    each.only(&["failed", "timed_out"])?;
+    let (failed, timed_out) = (times(&each, "failed")?, times(&each, "timed_out")?);
+    let total = failed + timed_out;
+    if total > RETRIES_MAX {
+        return Err(spec.fault("retries", format!("must total at most {RETRIES_MAX}")));
+    }
+    Ok(Retries {
+        failed,
+        timed_out,
+        total,
+    })
+}
+
+pub(crate) fn schedule(spec: &Spec<'_>) -> Result<Schedule, Fault> {
+    let Some(spec) = spec.object("schedule")? else {
+        return Ok(Schedule::default());
+    };
+    spec.only(&["start", "end", "at_end", "windows", "time_zone"])?;
+    let (start, end) = (spec.moment("start")?, spec.moment("end")?);
+    if end.is_some() && end <= start {
+        return Err(spec.fault("end", "must be after `start`"));
+    }
+    let ends = [
+        ("stop", Cancel::Waiting),
+        ("cancel", Cancel::Queued),
+        ("force_cancel", Cancel::All),
+    ];
+    let windows = spec.objects("windows", WINDOWS_MAX)?;
+    Ok(Schedule {
+        start,
+        end,
+        at_end: spec.choice("at_end", &ends)?.unwrap_or_default(),
+        windows: windows.iter().map(window).collect::<Result<_, _>>()?,
+        zone: spec.time_zone()?,
+    })
+}
+
+fn window(spec: &Spec<'_>) -> Result<Window, Fault> {
+    spec.only(&["days", "start", "duration"])?;
+    if spec.members().get("days").is_some() {
+        spec.words("days", &DAYS)?;
+    }
+    let named = spec.list("days", DAYS.len())?;
+    let is_named = |day| named.is_empty() || named.iter().any(|one| one.text() == Some(day));
+    let days = (0..).zip(DAYS).filter(|(_, day)| is_named(*day));
+    let start = spec.members().get("start").and_then(|start| {
+        let (hour, minute) = start.text()?.split_once(':')?;
+        let (hour, minute): (u64, u64) = (hour.parse().ok()?, minute.parse().ok()?);
+        (hour < 24 && minute < 60).then(|| Duration::from_mins(hour * 60 + minute))
+    });
+    Ok(Window {
+        days: days.map(|(number, _)| number).collect(),
+        start: start.ok_or_else(|| spec.fault("start", "must be a time of day, like `22:30`"))?,
+        duration: spec.needed("duration", Spec::span)?,
+    })
+}
+
+fn count(spec: &Spec<'_>, member: &str) -> Result<Option<u32>, Fault> {
+    spec.whole(member, 1..=u32::MAX)
+}
+
+/// With its sign, so that nobody has to guess whether `0.5` is a half.
+fn percent(spec: &Spec<'_>, member: &str) -> Result<Option<f64>, Fault> {
+    let read = spec.members().get(member).map(|value| {
+        let number = value.text().and_then(|text| text.trim().strip_suffix('%'));
+        let number = number.and_then(|number| number.trim().parse().ok());
+        let number = number.filter(|number| (0.0..=100.0).contains(number));
+        number.ok_or_else(|| spec.fault(member, "must be a percentage from `0%` to `100%`"))
+    });
+    read.transpose()
+}
+
+fn positive_percent(spec: &Spec<'_>, member: &str) -> Result<Option<f64>, Fault> {
+    match percent(spec, member)? {
+        Some(percent) if percent <= 0.0 => Err(spec.fault(member, "must be more than `0%`")),
+        percent => Ok(percent),
+    }
+}

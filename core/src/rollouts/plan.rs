@@ -1,0 +1,224 @@
+//! What the driver does next: counts and time in, one step out. It remembers nothing, so any node can take over.
+
+use std::{cmp::Reverse, collections::BinaryHeap};
+
+use super::{
+    AbortRule, Cancel, Failure, Gate, Order, Rollout, Size, State, Steer,
+    execution_status::{Counts, Status},
+    outcome,
+};
+use crate::{ids::ShardId, time::Timestamp};
+
+/// What is known of a rollout's devices.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Observed {
+    /// Executions of all shards.
+    pub counts: Counts,
+    /// Every shard has done what the rollout's revision asks of it.
+    pub is_settled: bool,
+}
+
+/// What follows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Nothing, until a person says something.
+    Idle,
+    /// Nothing yet: it waits for this.
+    Wait(String),
+    /// Up to so many more devices are released, as the rate allows.
+    Release(u64),
+    /// Its status changes.
+    Steer(Steer),
+    /// Counts and time satisfy the next gate. Others have to be asked for the rest of it: [`Gate::verdict`].
+    Check,
+}
+
+/// Decides the next step of a rollout.
+pub fn next_step(rollout: &Rollout, observed: &Observed, now: Timestamp) -> Step {
+    let (schedule, counts) = (&rollout.definition.schedule, &observed.counts);
+    match rollout.status.state {
+        State::Draft | State::Aborted | State::RolledBack | State::Done => Step::Idle,
+        State::Scheduled => match schedule.start.filter(|start| *start > now) {
+            Some(start) => Step::Wait(format!("the start time {}", start.rfc3339())),
+            None => Step::Steer(Order::Start.because("the start time was reached")),
+        },
+        State::Running | State::Paused if schedule.end.is_some_and(|end| end <= now) => {
+            Step::Steer(Order::Abort(schedule.at_end).because("the schedule has ended"))
+        },
+        State::Running | State::Paused | State::Aborting | State::RollingBack
+            if !observed.is_settled =>
+        {
+            Step::Wait("all shard owners to apply the last change".to_owned())
+        },
+        State::RollingBack if counts.open() > 0 => {
+            Step::Wait(format!("{} to roll back", devices(counts.open())))
+        },
+        State::Aborting | State::RollingBack => Step::Steer(Order::Finish.into()),
+        State::Running | State::Paused => live_step(rollout, counts, now),
+    }
+}
+
+fn live_step(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
+    let definition = &rollout.definition;
+    if let Some(why) = definition.abort.iter().find_map(|rule| rule.broken(counts)) {
+        return Step::Steer(Order::Abort(Cancel::Queued).because(why));
+    }
+    let waiting = counts.get(Status::Waiting);
+    if waiting + counts.open() == 0 && !rollout.is_continuous() {
+        return Step::Steer(outcome::finish(counts));
+    }
+    if rollout.status.state == State::Paused {
+        return Step::Idle;
+    }
+    if waiting == 0 {
+        return Step::Wait(match counts.open() {
+            0 => "more devices to match the targets".to_owned(),
+            open => format!("{} to finish", devices(open)),
+        });
+    }
+    let targets = waiting + counts.released();
+    let begun = definition.stages.iter().take(rollout.status.stage);
+    let allowed = begun.map(|stage| stage.size.of(targets)).max().unwrap_or(0);
+    match rollout.next_gate().filter(|_| allowed <= counts.released()) {
+        Some(gate) => gate.step(rollout, counts, now),
+        None if definition.schedule.is_open(now) => {
+            Step::Release(allowed.saturating_sub(counts.released()))
+        },
+        None => Step::Wait("a maintenance window".to_owned()),
+    }
+}
+
+impl Gate {
+    fn step(&self, rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
+        let (released, failed) = (counts.released(), counts.failures());
+        let needed = Size::Percent(self.min_succeeded).of(released);
+        if percent(failed, released) > self.max_failed || released - failed < needed {
+            let allowed = self.max_failed.min(100.0 - self.min_succeeded);
+            let share = share(failed, released);
+            let why = format!("{share} failed, and the limit is {}%", rounded(allowed));
+            return Step::Steer(closed(rollout, &why));
+        }
+        let missing = needed.saturating_sub(counts.get(Status::Succeeded));
+        if missing > 0 {
+            let noun = if missing == 1 { "device" } else { "devices" };
+            return Step::Wait(format!("{missing} more {noun} to succeed"));
+        }
+        let soaked = match (self.wait, rollout.status.soaking_since) {
+            (Some(_), None) => return Step::Steer(Order::Soak.into()),
+            (Some(wait), Some(since)) => Some(since + wait),
+            (None, _) => None,
+        };
+        match soaked.max(self.not_before).filter(|until| *until > now) {
+            Some(until) => Step::Wait(format!("the gate to open at {}", until.rfc3339())),
+            None => Step::Check,
+        }
+    }
+
+    /// Why the gate stays closed with so many of the devices that it asks for offline.
+    pub fn too_many_offline(&self, offline: u64, all: u64) -> Option<String> {
+        let limit = self.offline.as_ref()?;
+        let (query, max) = (&limit.query, limit.max);
+        if all == 0 {
+            // A misspelt region must not open the gate.
+            return Some(format!("no device matches `{query}`"));
+        }
+        let share = share(offline, all);
+        (percent(offline, all) > max)
+            .then(|| format!("{share} with `{query}` are offline, and the limit is {max}%"))
+    }
+
+    /// What follows [`Step::Check`], given what others have against the next stage.
+    pub fn verdict(&self, rollout: &Rollout, objection: Option<&str>) -> Steer {
+        match objection {
+            Some(why) => closed(rollout, why),
+            None if self.approval => closed(rollout, "waiting for manual approval"),
+            None => Order::Advance.into(),
+        }
+    }
+}
+
+fn closed(rollout: &Rollout, why: &str) -> Steer {
+    let stage = rollout.status.stage + 1;
+    Order::Pause.because(format!("the gate of stage {stage}: {why}"))
+}
+
+impl AbortRule {
+    fn broken(&self, counts: &Counts) -> Option<String> {
+        let finished = counts.failures() + counts.get(Status::Succeeded);
+        let failed = self.failure.of(counts);
+        let how = match self.failure {
+            Failure::Only(status) => status,
+            Failure::Any => Status::Failed,
+        };
+        (finished >= self.min_finished && percent(failed, finished) >= self.threshold)
+            .then(|| format!("an abort rule matched: {} {how}", share(failed, finished)))
+    }
+}
+
+impl Size {
+    /// How many of so many targets.
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "a percentage is between 0 and 100"
+    )]
+    pub fn of(self, targets: u64) -> u64 {
+        match self {
+            Self::Devices(devices) => devices.min(targets),
+            // In whole millionths: 7% of 100 is 7, and not a hair more.
+            Self::Percent(percent) => {
+                (targets * (percent * 1e4).round() as u64).div_ceil(1_000_000)
+            },
+            Self::All => targets,
+        }
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "fleets are far below 2^53")]
+fn percent(part: u64, all: u64) -> f64 {
+    (part * 100) as f64 / all.max(1) as f64
+}
+
+fn rounded(percent: f64) -> f64 {
+    (percent * 100.0).round() / 100.0
+}
+
+fn share(part: u64, all: u64) -> String {
+    let percent = rounded(percent(part, all));
+    format!("{part} of {} ({percent}%)", devices(all))
+}
+
+fn devices(count: u64) -> String {
+    match count {
+        1 => "1 device".to_owned(),
+        _ => format!("{count} devices"),
+    }
+}
+
+/// Spreads `more` releases over the shards, and tells how many each has released then.
+///
+/// The next device always comes from the shard that has released fewest, so every driver goes through the same sequence: what
+/// arrives twice, or late from a driver that is dead, never releases more than a stage allows.
+pub fn spread(shards: &[(ShardId, Counts)], more: u32) -> Vec<(ShardId, u64)> {
+    let (mut next, mut exhausted) = (BinaryHeap::new(), Vec::new());
+    for (shard, counts) in shards {
+        let waiting = counts.get(Status::Waiting);
+        if waiting > 0 {
+            next.push(Reverse((counts.released(), *shard, waiting, false)));
+        }
+    }
+    for _ in 0..more {
+        match next.pop() {
+            Some(Reverse((released, shard, 1, _))) => exhausted.push((shard, released + 1)),
+            Some(Reverse((released, shard, waiting, _))) => {
+                next.push(Reverse((released + 1, shard, waiting - 1, true)));
+            },
+            None => break,
+        }
+    }
+    let raised = next.into_iter().filter_map(|Reverse(one)| {
+        let (released, shard, _, is_raised) = one;
+        is_raised.then_some((shard, released))
+    });
+    raised.chain(exhausted).collect()
+}

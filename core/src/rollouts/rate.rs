@@ -1,0 +1,81 @@
+//! How fast devices are released.
+
+use std::time::Duration;
+
+use super::execution_status::{Counts, Status};
+use crate::{time::Tick, token_bucket::TokenBucket};
+
+/// Devices in a minute.
+#[derive(Clone, Copy, Debug)]
+pub struct Rate {
+    /// At most so many.
+    pub per_minute: u32,
+    /// How it rises to that.
+    pub growth: Option<Growth>,
+}
+
+/// A rate that rises exponentially.
+#[derive(Clone, Copy, Debug)]
+pub struct Growth {
+    /// At first.
+    pub start: u32,
+    /// It is multiplied by this …
+    pub factor: f64,
+    /// … each time that so many more devices were released.
+    pub every: u64,
+    /// Only those count that have succeeded.
+    pub by_success: bool,
+}
+
+impl Default for Rate {
+    /// A hundred in a second: about a hundredth of what a small cluster can write.
+    fn default() -> Self {
+        Self {
+            per_minute: 6_000,
+            growth: None,
+        }
+    }
+}
+
+impl Rate {
+    /// Devices in a minute, with executions as far as they are.
+    pub fn at(&self, counts: &Counts) -> f64 {
+        let max = f64::from(self.per_minute);
+        let Some(growth) = self.growth else {
+            return max;
+        };
+        let devices = if growth.by_success {
+            counts.get(Status::Succeeded)
+        } else {
+            counts.released()
+        };
+        let steps = i32::try_from(devices / growth.every.max(1)).unwrap_or(i32::MAX);
+        max.min(f64::from(growth.start) * growth.factor.powi(steps))
+    }
+}
+
+/// Limits releases to a rate. The burst is one second's worth, so a rollout does not catch up
+/// after a pause.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReleaseLimiter(Option<TokenBucket<Duration>>);
+
+impl ReleaseLimiter {
+    /// Returns how many of the `wanted` devices may be released now.
+    pub fn take(&mut self, wanted: u32, per_minute: f64, now: Tick) -> u32 {
+        const BURST: Duration = Duration::from_secs(1);
+        // A tick has whole milliseconds, and a device may cost less.
+        let now = now - Tick::default();
+        let cost = Duration::from_mins(1).div_f64(per_minute.max(1.0));
+        // The extra token keeps the fraction that a call leaves, or slow rates would be slower.
+        let capacity = BURST + cost;
+        let bucket = self.0.get_or_insert_with(|| {
+            let mut bucket = TokenBucket::full(now);
+            bucket.charge(cost.min(BURST), now);
+            bucket
+        });
+        bucket.cancel_overdraft(capacity, now);
+        (0..wanted)
+            .find(|_| bucket.try_take(cost, capacity, now).is_err())
+            .unwrap_or(wanted)
+    }
+}

@@ -1,0 +1,618 @@
+//! One device `d` in a shard of maps: what it is told, and what it may say.
+
+mod deleted;
+mod profiles;
+mod sites;
+mod withdrawals;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use serde_json::{Value, json};
+
+use super::{
+    Rollouts,
+    commands::ResponseTopic,
+    execution::*,
+    job_documents::Form,
+    jobs,
+    plan_tests::{Defined, name},
+    status::{Cancel, Order},
+};
+use crate::{
+    catalog::Verb,
+    configurations::Plan,
+    device::{self, Connect, DeviceRecord, Input, Kind, RecordChange, Rules},
+    ids::{ClientId, NodeId},
+    query::{Known, Query},
+    resource::{self, Catalog},
+    shadow::Shadow,
+    time::Timestamp,
+    topic::ShadowKind,
+};
+
+const MINUTE: Duration = Duration::from_mins(1);
+
+fn d() -> ClientId {
+    ClientId::parse("d").unwrap()
+}
+
+#[derive(Default)]
+struct Rows {
+    executions: BTreeMap<Key, Execution>,
+    progress: BTreeMap<u64, Progress>,
+    record: Option<DeviceRecord>,
+    shadow: Shadow,
+    is_unsynced: bool,
+    certificates: Vec<String>,
+    profile: Option<Arc<crate::profiles::Profile>>,
+}
+
+impl Store for Rows {
+    fn execution(&self, key: &Key) -> Result<Option<Execution>, Unreadable> {
+        Ok(self.executions.get(key).cloned())
+    }
+
+    fn devices_of(&self, _: u64) -> Result<Vec<ClientId>, Unreadable> {
+        Ok(vec![d()])
+    }
+
+    fn owns(&self, _: &ClientId) -> bool {
+        true
+    }
+
+    fn candidates(&self, _: &Query) -> Vec<ClientId> {
+        vec![d()]
+    }
+
+    fn matches(&self, query: &Query, _: &ClientId) -> Result<bool, Unreadable> {
+        Ok(self.record.as_ref().is_some_and(|record| {
+            query.matches(&Known {
+                id: "d",
+                record,
+                flapping: false,
+            })
+        }))
+    }
+
+    fn record(&self, _: &ClientId) -> Result<Option<Arc<DeviceRecord>>, Unreadable> {
+        Ok(self.record.clone().map(Arc::new))
+    }
+
+    fn shadow(&self, _: &ClientId, _: &ShadowKind) -> Result<Shadow, Unreadable> {
+        Ok(self.shadow.clone())
+    }
+
+    fn is_unsynced(
+        &self,
+        _: &ClientId,
+        _: &DeviceRecord,
+        _: Option<&ShadowKind>,
+    ) -> Result<bool, Unreadable> {
+        Ok(self.is_unsynced)
+    }
+
+    fn profile(&self, _: &DeviceRecord) -> Option<Arc<crate::profiles::Profile>> {
+        self.profile.clone()
+    }
+
+    fn certificates(&self, _: &ClientId) -> Result<Vec<String>, Unreadable> {
+        Ok(self.certificates.clone())
+    }
+}
+
+#[derive(Default)]
+struct World {
+    defined: Defined,
+    rollouts: Rollouts,
+    rows: Rows,
+    tracker: Tracker,
+    told: Vec<(String, Value)>,
+    effects: Vec<(Key, Effect)>,
+    /// What a persistent session would hold.
+    queued: Vec<crate::message::Message>,
+    requests: u64,
+}
+
+impl World {
+    /// With the device connected.
+    fn new() -> Self {
+        let mut world = Self::default();
+        let connect = Connect {
+            kind: Kind::Device,
+            protocol: 5,
+            clean_start: true,
+            expiry: 0,
+            keep_alive: 60,
+            will: None,
+            principal: String::new(),
+            ip: String::new(),
+            listener: String::new(),
+            gateway: NodeId(1),
+            gateway_boot: 1,
+        };
+        let change = device::handle(
+            &d(),
+            None,
+            Input::Connect(Box::new(connect)),
+            world.defined.now,
+            &Rules::default(),
+        );
+        let RecordChange::Put(record) = change.record else {
+            panic!("not admitted")
+        };
+        world.rows.record = Some(Arc::unwrap_or_clone(record));
+        world
+    }
+
+    fn with(more: &Value) -> Self {
+        let mut world = Self::new();
+        world.start("r", more);
+        world
+    }
+
+    fn start(&mut self, job: &str, more: &Value) {
+        self.defined.put(job, more).unwrap();
+        self.release(job);
+    }
+
+    fn release(&mut self, job: &str) {
+        self.pass(Duration::ZERO);
+        let id = self.rollouts.named(&name(job)).unwrap().id();
+        self.commit(|batch| batch.release(id, 1).unwrap());
+    }
+
+    /// One batch. Whatever it does, the counts are those of the rows.
+    fn commit<T>(&mut self, decide: impl FnOnce(&mut Batch<'_>) -> T) -> T {
+        self.rollouts = self
+            .rollouts
+            .next(&self.defined.catalog, self.defined.revision);
+        let context = Context {
+            store: &self.rows,
+            rollouts: &self.rollouts,
+            plan: &Plan::default(),
+            now: self.defined.now,
+        };
+        let mut batch = Batch::begin(&mut self.tracker, context).unwrap();
+        let decided = decide(&mut batch);
+        batch.work().unwrap();
+        let changes = batch.end();
+        store(&mut self.rows.executions, changes.executions);
+        store(&mut self.rows.progress, changes.progress);
+        self.rows
+            .executions
+            .retain(|key, _| key.rollout().is_none_or(|id| !changes.purged.contains(&id)));
+        for (id, progress) in self.rows.progress.iter().filter(|(_, one)| !one.is_purged) {
+            let mut counts = Counts::default();
+            if let Some(row) = self.rows.executions.get(&Key::of(*id, d())) {
+                counts.add(row.status, 1);
+            }
+            assert_eq!(progress.counts, counts);
+        }
+        self.effects.extend(changes.effects);
+        self.queued
+            .retain(|message| !changes.obsolete.iter().any(|one| one.matches(message)));
+        self.queued.extend(changes.messages.iter().cloned());
+        self.told
+            .extend(changes.messages.iter().filter_map(|message| {
+                let (_, topic) = message.topic.split_once("/d/")?.1.split_once('/')?;
+                Some((
+                    topic.to_owned(),
+                    serde_json::from_slice(&message.payload).unwrap(),
+                ))
+            }));
+        decided
+    }
+
+    fn pass(&mut self, time: Duration) {
+        self.defined.now = self.defined.now + time;
+        self.commit(|_| ());
+    }
+
+    fn fail_over(&mut self) {
+        self.tracker = Tracker::new(self.rows.progress.clone());
+        for execution in self.rows.executions.values() {
+            self.tracker.recover(execution, self.defined.now);
+        }
+        self.pass(Duration::from_secs(5));
+    }
+
+    fn ask(&mut self, request: Request) -> Result<Reply, Rejection> {
+        self.requests += 1;
+        let id = [0, 0, self.requests];
+        self.commit(|batch| batch.serve(&d(), id, request).unwrap())
+    }
+
+    /// The answer to a message below `jobs/`.
+    fn job(&mut self, topic: &str, body: &'static str) -> Value {
+        let (_, (asked, request)) =
+            jobs::from_mqtt(&format!("$aws/things/d/jobs/{topic}"), &body.into()).unwrap();
+        let answer = match request.and_then(|request| self.ask(request)) {
+            Ok(reply) => asked.accepted(&reply, Form::Mqtt, self.defined.now),
+            Err(rejection) => asked.rejected(&rejection, self.defined.now),
+        };
+        serde_json::from_slice(&answer).unwrap()
+    }
+
+    fn invoke(&mut self, id: &str, delivery: Delivery) -> Result<Reply, Rejection> {
+        let command = Command {
+            is_serial: true,
+            ..Catalog::default().command(&name("reboot"), None)
+        };
+        let invocation = Invocation {
+            command,
+            delivery,
+            expires: 10 * MINUTE,
+            timeout: Some(MINUTE),
+            by: String::new(),
+            annotations: String::new(),
+        };
+        self.ask(Request::Invoke(name(id), Box::new(invocation)))
+    }
+
+    fn respond(&mut self, id: &str, status: &str) -> Result<Status, Code> {
+        let topic = ResponseTopic::parse(&format!(
+            "$aws/commands/things/d/executions/{id}/response/json"
+        ));
+        let request = topic
+            .unwrap()
+            .read(&json!({"status": status}).to_string().into());
+        let reply = request.and_then(|request| self.ask(request));
+        reply
+            .map(|reply| reply.executions[0].status)
+            .map_err(|why| why.code)
+    }
+
+    /// The topics since the last call.
+    fn topics(&mut self) -> String {
+        let topics: Vec<_> = self.told.drain(..).map(|(topic, _)| topic).collect();
+        topics.join(" ")
+    }
+
+    fn first(&self) -> (Status, u64) {
+        let first = self.rows.executions.values().next().unwrap();
+        (first.status, first.number)
+    }
+}
+
+fn store<K: Ord, V>(rows: &mut BTreeMap<K, V>, changes: BTreeMap<K, Option<V>>) {
+    for (key, value) in changes {
+        rows.remove(&key);
+        rows.extend(value.map(|value| (key, value)));
+    }
+}
+
+#[test]
+fn a_device_is_told_when_its_list_changes_and_when_its_next_job_does() {
+    let mut world = World::with(&json!({}));
+    let now = world.defined.now.seconds();
+    let execution = json!({
+        "jobId": "r", "status": "QUEUED", "queuedAt": now, "lastUpdatedAt": now, "executionNumber": 1, "versionNumber": 1,
+        "jobDocument": {"do": "r"},
+    });
+    assert_eq!(
+        world.told[1].1,
+        json!({"timestamp": now, "execution": execution})
+    );
+    assert_eq!(world.topics(), "notify notify-next");
+    world.start("later", &json!({}));
+    assert_eq!(world.topics(), "notify");
+    world.job("later/update", r#"{"status":"IN_PROGRESS"}"#);
+    assert_eq!(world.topics(), "notify-next");
+    let lists = world.job("get", "");
+    assert_eq!(
+        [
+            &lists["inProgressJobs"][0]["jobId"],
+            &lists["queuedJobs"][0]["jobId"]
+        ],
+        ["later", "r"]
+    );
+    world.job("later/update", r#"{"status":"REJECTED"}"#);
+    assert_eq!(world.topics(), "notify notify-next");
+    for _ in 0..2 {
+        assert_eq!(world.job("start-next", "")["execution"]["versionNumber"], 2);
+    }
+    assert_eq!(world.topics(), "");
+    world.job(
+        "r/update",
+        r#"{"status":"SUCCEEDED","expectedVersion":"2","jobId":"r"}"#,
+    );
+    assert_eq!(
+        [&world.told[0].1["jobs"], &world.told[1].1],
+        [&json!({}), &json!({"timestamp": now})]
+    );
+    assert_eq!(
+        world.job("$next/get", r#"{"clientToken":"t"}"#),
+        json!({"timestamp": now, "clientToken": "t"})
+    );
+}
+
+#[test]
+fn a_wrong_request_about_jobs_gets_the_code_that_aws_gives() {
+    let mut world = World::with(&json!({}));
+    for (topic, body, code) in [
+        ("r/stop", "", "InvalidTopic"),
+        ("get", "{", "InvalidJson"),
+        ("r/update", "{}", "InvalidRequest"),
+        (
+            "start-next",
+            r#"{"statusDetails":{"a":1}}"#,
+            "InvalidRequest",
+        ),
+        (
+            "start-next",
+            r#"{"stepTimeoutInMinutes":0}"#,
+            "InvalidRequest",
+        ),
+        (
+            "r/update",
+            r#"{"status":"QUEUED"}"#,
+            "InvalidStateTransition",
+        ),
+        (
+            "r/update",
+            r#"{"status":"FAILED","expectedVersion":2}"#,
+            "VersionMismatch",
+        ),
+        ("other/get", "", "ResourceNotFound"),
+        ("r/namespace-x/get", "", "ResourceNotFound"),
+        (
+            "r/update",
+            r#"{"status":"FAILED","statusDetails":{"reason":"a\nb"}}"#,
+            "",
+        ),
+        ("r/get", "", "TerminalStateReached"),
+    ] {
+        assert_eq!(
+            world.job(topic, body)["code"].as_str().unwrap_or_default(),
+            code,
+            "{topic} {body}"
+        );
+    }
+    let late = world.job("r/update", r#"{"status":"SUCCEEDED"}"#);
+    assert_eq!(late["code"], "InvalidStateTransition");
+    assert_eq!(
+        late["executionState"],
+        json!({"status": "FAILED", "statusDetails": {"reason": "a\nb"}, "versionNumber": 2})
+    );
+}
+
+#[test]
+fn a_job_in_a_namespace_stays_out_of_the_plain_topics() {
+    let mut world = World::with(&json!({"action": {"job": {"document": "{}", "namespace": "gg"}}}));
+    assert_eq!(world.topics(), "notify-namespace-gg");
+    assert_eq!(world.job("get", "")["queuedJobs"], json!([]));
+    assert_eq!(
+        world.job("$next/namespace-gg/get", "")["execution"]["jobId"],
+        "r"
+    );
+}
+
+#[test]
+fn timers_survive_an_owner_and_each_kind_of_failure_has_its_retries() {
+    let mut world =
+        World::with(&json!({"timeout": "10m", "retries": {"failed": 2, "timed_out": 1}}));
+    let started = world.job("start-next", r#"{"stepTimeoutInMinutes":60}"#);
+    assert_eq!(
+        started["execution"]["approximateSecondsBeforeTimedOut"],
+        600
+    );
+    world.job(
+        "r/update",
+        r#"{"status":"IN_PROGRESS","stepTimeoutInMinutes":1}"#,
+    );
+    world.fail_over();
+    world.pass(MINUTE);
+    assert_eq!(world.first(), (Status::Queued, 2));
+    for _ in 0..2 {
+        // The gateway sends the same request again.
+        world.requests = 100;
+        assert_eq!(
+            world.job("r/update", r#"{"status":"FAILED"}"#).get("code"),
+            None
+        );
+        assert_eq!(world.first(), (Status::Queued, 3));
+    }
+    world.job("start-next", r#"{"stepTimeoutInMinutes":1}"#);
+    world.job(
+        "r/update",
+        r#"{"status":"IN_PROGRESS","stepTimeoutInMinutes":-1}"#,
+    );
+    world.pass(9 * MINUTE);
+    assert_eq!(world.first(), (Status::InProgress, 3));
+    world.pass(MINUTE);
+    assert_eq!(world.first(), (Status::TimedOut, 3));
+}
+
+#[test]
+fn a_device_joins_and_leaves_a_continuous_rollout_and_not_a_snapshot() {
+    let mut world = World::with(&json!({"targets": {"groups": ["g"], "continuous": true}}));
+    world.start("snapshot", &json!({"targets": {"groups": ["g"]}}));
+    for (group, then) in [
+        ("g", (Status::Queued, 1)),
+        ("h", (Status::Skipped, 1)),
+        ("g", (Status::Queued, 2)),
+    ] {
+        world.rows.record.as_mut().unwrap().attributes.groups = [name(group)].into();
+        world
+            .tracker
+            .notice(&d(), Activity::Record, world.defined.now);
+        world.release("r");
+        assert_eq!(
+            (world.first(), world.topics().as_str()),
+            (then, "notify notify-next")
+        );
+    }
+    world.fail_over();
+    assert_eq!(world.rows.executions.len(), 1);
+}
+
+#[test]
+fn an_abort_spares_what_is_in_progress_unless_it_is_forced() {
+    let mut world = World::with(&json!({}));
+    world.job("start-next", "");
+    for (cancel, status) in [
+        (Cancel::Queued, Status::InProgress),
+        (Cancel::All, Status::Canceled),
+    ] {
+        world.defined.order(Order::Abort(cancel)).unwrap();
+        world.pass(MINUTE);
+        world.defined.order(Order::Finish).unwrap();
+        assert_eq!(world.first().0, status);
+    }
+    world.pass(crate::rollouts::RETENTION);
+    assert!(world.rows.executions.is_empty());
+    assert_eq!(world.rows.progress[&1].counts.get(Status::Canceled), 1);
+}
+
+#[test]
+fn a_deleted_rollout_leaves_no_row_and_its_device_is_told() {
+    let mut world = World::with(&json!({}));
+    world.topics();
+    world
+        .defined
+        .change(resource::Kind::Rollout, "r", Verb::Delete)
+        .unwrap();
+    world.pass(Duration::ZERO);
+    assert_eq!(world.topics(), "notify notify-next");
+    assert!(
+        world.rows.executions.is_empty()
+            && world.rows.progress.is_empty()
+            && !world.tracker.is_watching()
+    );
+}
+
+#[test]
+fn a_new_owner_repeats_only_what_the_device_has_not_answered() {
+    let mut world = World::with(&json!({}));
+    world.start("c", &json!({"action": {"command": {"name": "reboot"}}}));
+    let told = world.topics();
+    assert_eq!(told, "notify notify-next rollout-2-1/request/json");
+    world.fail_over();
+    assert_eq!(world.topics(), told);
+    world.job("start-next", "");
+    assert_eq!(
+        world.respond("rollout-2-1", "IN_PROGRESS"),
+        Ok(Status::InProgress)
+    );
+    world.fail_over();
+    world.ask(Request::Listening).unwrap();
+    world.pass(MINUTE);
+    assert_eq!(world.topics(), "");
+}
+
+#[test]
+fn a_renewal_succeeds_only_with_a_new_certificate() {
+    let mut world = World::new();
+    world.rows.certificates.push("old".into());
+    world.start(
+        "r",
+        &json!({"action": {"renew_certificate": {}}, "retries": 1}),
+    );
+    for then in [Status::Queued, Status::Succeeded] {
+        world.job("r/update", r#"{"status":"SUCCEEDED"}"#);
+        assert_eq!(world.first(), (then, 2));
+        world.rows.certificates.push("new".into());
+    }
+}
+
+#[test]
+fn a_rollback_that_overtakes_its_change_undoes_it_afterwards() {
+    let mut world = World::with(&json!({"action": {"edit": {"site": "hq"}}}));
+    world.defined.order(Order::RollBack).unwrap();
+    world.pass(MINUTE);
+    for site in [Some("hq"), None] {
+        assert_eq!(
+            (world.first().0, world.effects.len()),
+            (Status::Reverting, 1)
+        );
+        let Some((key, Effect::Edit(patch, _))) = world.effects.pop() else {
+            panic!("no edit")
+        };
+        let said = &mut world.rows.record.as_mut().unwrap().attributes;
+        *said = said.patched(&patch).unwrap();
+        assert_eq!(said.site.as_deref(), site);
+        world.commit(|batch| batch.applied(&key, Applied::Done).unwrap());
+    }
+    assert_eq!(world.first().0, Status::Reverted);
+}
+
+#[test]
+fn serial_commands_go_one_at_a_time_and_a_device_has_a_bound() {
+    let mut world = World::new();
+    for n in (0..32).rev() {
+        world
+            .invoke(&format!("c{n}"), Delivery::UntilAnswered)
+            .unwrap();
+    }
+    assert_eq!(
+        world
+            .invoke("more", Delivery::UntilAnswered)
+            .unwrap_err()
+            .code,
+        Code::RequestThrottled
+    );
+    assert_eq!(world.topics(), "c31/request/json");
+    world.respond("c31", "SUCCEEDED").unwrap();
+    world.respond("c30", "IN_PROGRESS").unwrap();
+    assert_eq!(world.topics(), "c30/request/json");
+    world.pass(MINUTE);
+    assert_eq!(world.topics(), "c29/request/json");
+    assert_eq!(
+        world.respond("c30", "SUCCEEDED"),
+        Err(Code::TerminalStateReached)
+    );
+}
+
+#[test]
+fn a_command_of_aws_is_published_once_and_a_late_device_has_the_last_word() {
+    let mut world = World::default();
+    world.invoke("c", Delivery::OnceToClient).unwrap();
+    world.fail_over();
+    world.pass(10 * MINUTE);
+    assert_eq!(
+        (world.first().0, world.topics().as_str()),
+        (Status::TimedOut, "c/request/json")
+    );
+    assert_eq!(
+        world.respond("c", "IN_PROGRESS"),
+        Err(Code::InvalidStateTransition)
+    );
+    assert_eq!(world.respond("c", "TIMED_OUT"), Ok(Status::TimedOut));
+    assert_eq!(
+        world.respond("c", "SUCCEEDED"),
+        Err(Code::TerminalStateReached)
+    );
+}
+
+#[test]
+fn bytes_of_a_result_are_read_as_each_sdk_writes_them() {
+    for (format, body) in [
+        (
+            "json",
+            &br#"{"status":"FAILED","result":{"k":{"bin":"Af8="}}}"#[..],
+        ),
+        (
+            "json",
+            br#"{"status":"FAILED","result":{"k":{"bin":[1,-1],"s":null}}}"#,
+        ),
+        (
+            "cbor",
+            b"\xa2\x66status\x66FAILED\x66result\xa1\x61k\xa1\x63bin\x42\x01\xff",
+        ),
+    ] {
+        let topic = ResponseTopic::parse(&format!(
+            "$aws/commands/clients/d/executions/e/response/{format}"
+        ))
+        .unwrap();
+        let Ok(Request::Respond(response)) = topic.read(&body.into()) else {
+            panic!("{format}")
+        };
+        assert_eq!(response.result.unwrap(), r#"{"k":{"bin":"Af8="}}"#);
+        let accepted = topic.acknowledgement(None, Timestamp::default());
+        assert!(
+            accepted
+                .topic
+                .ends_with(&format!("/e/response/accepted/{format}"))
+        );
+    }
+}

@@ -1,0 +1,139 @@
+//! Commands to a device that has a profile.
+
+use super::*;
+use crate::{
+    device::{Presence, Reason},
+    profiles::{Answer, Profile},
+};
+
+const SPEC: &str = r#"{"commands": {
+    "open": {"topic": "x/{device}/in/open", "payload": {}, "answer": "door", "timeout": "1m"},
+    "beep": {"topic": "x/{device}/in/beep", "payload": {}},
+    "later": {"topic": "x/{device}/in/later", "payload": {}, "queue": true},
+    "set": {"topic": "x/{device}/in/set", "desired": true, "payload": "{parameters}", "parameters": {"n": {"type": "integer"}}}
+}}"#;
+
+impl World {
+    fn with_profile() -> Self {
+        let mut world = Self::new();
+        let profile = Profile::of(&name("p"), &crate::json::members(SPEC).unwrap());
+        world.rows.profile = Some(Arc::new(profile.unwrap()));
+        world
+    }
+
+    fn order(&mut self, id: &str, command: &str, given: &Value) -> Result<Status, String> {
+        let given = crate::json::Json::Object(crate::json::members(&given.to_string()).unwrap());
+        let invocation = Invocation {
+            command: Catalog::default().command(&name(command), Some(&given)),
+            delivery: Delivery::UntilAnswered,
+            expires: 10 * MINUTE,
+            timeout: None,
+            by: String::new(),
+            annotations: String::new(),
+        };
+        let reply = self.ask(Request::Invoke(name(id), Box::new(invocation)));
+        reply
+            .map(|reply| reply.executions[0].status)
+            .map_err(|why| why.message)
+    }
+
+    fn answer(&mut self, key: &str) {
+        let answer = Answer {
+            keys: vec![key.to_owned()],
+            failure: None,
+            payload: String::new(),
+        };
+        self.ask(Request::Answer(answer)).unwrap();
+    }
+
+    fn statuses(&self) -> Vec<Status> {
+        self.rows
+            .executions
+            .values()
+            .map(|one| one.status)
+            .collect()
+    }
+
+    fn set_presence(&mut self, presence: Presence) {
+        let record = self.rows.record.as_mut().unwrap();
+        (record.presence, record.session) = (presence, None);
+        self.tracker
+            .notice(&d(), Activity::Connected, self.defined.now);
+        self.pass(Duration::from_secs(1));
+    }
+}
+
+#[test]
+fn a_command_is_published_once_whatever_becomes_of_its_device_and_owner() {
+    let mut world = World::with_profile();
+    for id in ["a", "b"] {
+        assert_eq!(world.order(id, "open", &json!({})), Ok(Status::Sent));
+    }
+    assert_eq!(world.topics(), "open open");
+    world.fail_over();
+    world.set_presence(Presence::Online);
+    world.answer("window");
+    world.answer("door");
+    assert_eq!(world.statuses(), [Status::Succeeded, Status::Sent]);
+    world.pass(MINUTE);
+    assert_eq!(world.statuses(), [Status::Succeeded, Status::TimedOut]);
+    assert_eq!(world.topics(), "");
+}
+
+#[test]
+fn only_a_command_that_says_so_waits_for_a_device_that_is_offline() {
+    let mut world = World::with_profile();
+    assert_eq!(world.order("a", "beep", &json!({})), Ok(Status::Succeeded));
+    world.set_presence(Presence::Offline);
+    assert_eq!(world.order("b", "beep", &json!({})), Ok(Status::Failed));
+    assert_eq!(world.order("c", "later", &json!({})), Ok(Status::Queued));
+    assert_eq!(world.topics(), "beep beep");
+    world.set_presence(Presence::Online);
+    assert_eq!(world.topics(), "later");
+    assert!(
+        world
+            .order("d", "bep", &json!({}))
+            .unwrap_err()
+            .contains("expected one of beep")
+    );
+    assert_eq!(world.statuses().len(), 3);
+}
+
+#[test]
+fn an_answer_is_not_awaited_from_a_device_that_has_left_but_from_one_that_is_silent() {
+    let mut world = World::with_profile();
+    world.set_presence(Presence::Offline);
+    assert_eq!(world.order("a", "open", &json!({})), Ok(Status::Failed));
+    assert_eq!(world.topics(), "");
+    world.rows.record.as_mut().unwrap().reason = Reason::HeartbeatLate;
+    assert_eq!(world.order("b", "open", &json!({})), Ok(Status::Sent));
+    assert_eq!(world.topics(), "open");
+    world.answer("door");
+    assert_eq!(world.statuses(), [Status::Failed, Status::Succeeded]);
+}
+
+#[test]
+fn desired_state_is_stored_before_it_is_sent_and_in_the_order_of_its_commands() {
+    let mut world = World::with_profile();
+    for (id, n) in [("a", 1), ("b", 2)] {
+        assert_eq!(world.order(id, "set", &json!({"n": n})), Ok(Status::Queued));
+    }
+    for n in [1, 2] {
+        assert!(world.told.is_empty() && world.effects.len() == 1);
+        let (key, effect) = world.effects.remove(0);
+        let update = json!({"state": {"desired": {"n": n}}}).to_string();
+        assert_eq!(effect, Effect::Shadow(ShadowKind::Classic, update.into()));
+        world.commit(|batch| batch.applied(&key, Applied::Done).unwrap());
+        assert_eq!(world.told.pop(), Some(("set".to_owned(), json!({"n": n}))));
+    }
+}
+
+#[test]
+fn a_rollout_reaches_it_on_its_own_topic() {
+    let mut world = World::with_profile();
+    world.start("r", &json!({"action": {"command": {"name": "beep"}}}));
+    assert_eq!(
+        (world.topics().as_str(), world.first().0),
+        ("beep", Status::Succeeded)
+    );
+}

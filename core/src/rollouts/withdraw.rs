@@ -1,0 +1,190 @@
+//! Takes back a change that was stored for a device, so that `canceled` and `expired` mean that the device will not get it.
+//!
+//! A withdrawal is a rollback that does not wait for the device: the execution is `reverting` until the old value is stored,
+//! also at the device's linked site.
+
+use std::time::Duration;
+
+use super::{
+    batch::{Batch, Read},
+    definition::Action,
+    execution_record::{Execution, Task},
+    execution_status::Status,
+    goal::Effect,
+    patch::holds,
+};
+use crate::{
+    device::{DeviceRecord, Held},
+    time::Timestamp,
+    topic::ShadowKind,
+};
+
+/// How long a withdrawal or a rollback waits for the device's site.
+const SITE_TIMEOUT: Duration = Duration::from_hours(24);
+/// Poll interval of that wait, in milliseconds.
+const SITE_POLL_MILLIS: u64 = 2_000;
+
+/// Marks a withdrawal in [`Execution::details`], with the status in which it ends.
+const ENDS_AS: &str = "ends_as";
+const DELETED: &str = "the device was deleted";
+
+impl Execution {
+    /// The status in which the execution ends, if its change is being withdrawn.
+    pub(super) fn withdrawal(&self) -> Option<Status> {
+        let marked = self
+            .details
+            .get(ENDS_AS)
+            .filter(|_| self.task == Task::Change);
+        Status::parse(marked?)
+    }
+
+    /// Ends a withdrawal, and returns the status in which the execution ends.
+    pub(super) fn end_withdrawal(&mut self) -> Option<Status> {
+        let status = self.withdrawal()?;
+        self.details.remove(ENDS_AS);
+        Some(status)
+    }
+}
+
+impl Batch<'_> {
+    /// Ends an execution as `canceled` or `expired`, after withdrawing its change if that may be stored already.
+    pub(super) fn call_off(
+        &mut self,
+        execution: &mut Execution,
+        status: Status,
+        why: Option<&str>,
+    ) -> Read {
+        if execution.withdrawal().is_some() {
+            return Ok(());
+        }
+        execution.reason = why.map(str::to_owned).or_else(|| execution.reason.take());
+        if execution.is_fetched() {
+            self.cancel_at_site(execution);
+            return Ok(());
+        }
+        let is_stored = execution.task == Task::Change
+            && matches!(
+                execution.status,
+                Status::Queued | Status::Sent | Status::InProgress
+            );
+        if is_stored && self.needs_undo(execution)? {
+            execution
+                .details
+                .insert(ENDS_AS.to_owned(), status.as_str().to_owned());
+            (execution.deadline, execution.is_restored) = (None, false);
+            self.set(execution, Status::Reverting);
+            self.tracker
+                .mark_due(&execution.key.device, super::tracker::Activity::Shadow);
+        } else {
+            execution.before.take_if(|_| is_stored);
+            if execution.status.is_open() {
+                self.mark_obsolete(execution)?;
+            }
+            self.finish(execution, status);
+        }
+        Ok(())
+    }
+
+    /// The shadow that carries the change of an execution to its device.
+    pub(super) fn shadow_of(&self, execution: &Execution) -> Option<ShadowKind> {
+        match &self.rollout(&execution.key)?.definition.action {
+            Action::Shadow(kind, _) => Some(kind.clone()),
+            Action::Configuration(..) => {
+                let carrier = self.context.plan.terms().shadow.clone();
+                carrier.map(ShadowKind::Named)
+            },
+            Action::Edit(_)
+            | Action::Job { .. }
+            | Action::Command(_)
+            | Action::RenewCertificate => None,
+        }
+    }
+
+    /// Ends a withdrawal whose old value is stored, unless the device's site can still deliver the change.
+    pub(super) fn finish_withdrawal(
+        &mut self,
+        execution: &mut Execution,
+        record: &DeviceRecord,
+    ) -> Read {
+        if self.stop_delivery(execution, record)?
+            && let Some(status) = execution.end_withdrawal()
+        {
+            execution.before = None;
+            self.set(execution, status);
+        }
+        Ok(())
+    }
+
+    /// Waits until the device's site has the old value, then drops the queued deltas. Returns whether both are done.
+    pub(super) fn stop_delivery(
+        &mut self,
+        execution: &mut Execution,
+        record: &DeviceRecord,
+    ) -> Read<bool> {
+        let (store, now) = (self.context.store, self.context.now);
+        let shadow = self.shadow_of(execution);
+        let awaits_site = !record.is_here()
+            && store.is_unsynced(&execution.key.device, record, shadow.as_ref())?;
+        if awaits_site && !execution.is_restored {
+            execution.is_restored = true;
+            self.set(execution, Status::Reverting);
+        }
+        if awaits_site && now.since(execution.updated_at) < SITE_TIMEOUT {
+            // Rounded, so that repeated reviews share one timer.
+            let at = (now.millis() / SITE_POLL_MILLIS + 1) * SITE_POLL_MILLIS;
+            let timer = (Timestamp::from_millis(at), execution.key.clone());
+            self.tracker.timers.insert(timer);
+            return Ok(false);
+        }
+        self.mark_obsolete(execution)?;
+        if awaits_site {
+            let why = "the site did not confirm the earlier value within 24 hours, so the device may get the change";
+            self.fail(execution, why.to_owned());
+        }
+        Ok(!awaits_site)
+    }
+
+    /// Skips the execution of a deleted device. Its shadows outlive it, so a pending shadow update is withdrawn first:
+    /// a new device with the same ID would get it.
+    pub(super) fn skip_deleted(&mut self, execution: &mut Execution) -> Read {
+        let key = execution.key.clone();
+        if execution.task == Task::Change {
+            if self.tracker.applying.contains_key(&key) {
+                return Ok(());
+            }
+            if let Some(effect) = self.undo_in_shadow(execution)? {
+                if execution.withdrawal() != Some(Status::Skipped) {
+                    let skipped = Status::Skipped.as_str().to_owned();
+                    execution.details.insert(ENDS_AS.to_owned(), skipped);
+                    execution.reason = Some(DELETED.to_owned());
+                    (execution.deadline, execution.is_restored) = (None, false);
+                    self.set(execution, Status::Reverting);
+                }
+                self.tracker.applying.insert(key.clone(), Status::Reverting);
+                self.changes.effects.push((key, effect));
+                return Ok(());
+            }
+            execution.end_withdrawal();
+        }
+        self.end_with(execution, Status::Skipped, DELETED);
+        Ok(())
+    }
+
+    /// The update that takes the change of a `shadow` action out of `desired`, if it is still there.
+    fn undo_in_shadow(&self, execution: &Execution) -> Read<Option<Effect>> {
+        let action = self
+            .rollout(&execution.key)
+            .map(|one| &one.definition.action);
+        let (Some(Action::Shadow(kind, patch)), Some(before)) = (action, &execution.before) else {
+            return Ok(None);
+        };
+        let held = Held::of(&self.context.store.shadow(&execution.key.device, kind)?);
+        let is_undone = execution.status == Status::Reverting && execution.is_restored;
+        let is_pending = !is_undone && holds(&held.desired, patch);
+        // The version keeps the update from recreating a shadow that is being deleted with its device.
+        Ok(held.version.filter(|_| is_pending).map(|version| {
+            let update = format!(r#"{{"state":{{"desired":{before}}},"version":{version}}}"#);
+            Effect::Shadow(kind.clone(), update.into())
+        }))
+    }
+}

@@ -1,0 +1,101 @@
+//! Addresses of servers, as people copy them. Faults quote nothing: a password may stand there by mistake.
+
+use std::net::Ipv6Addr;
+
+use crate::{
+    resource::{Fault, Spec},
+    sinks::definition::Address,
+};
+
+/// The parts of `scheme://user@host:port/path?query`.
+pub(crate) struct Url<'a> {
+    pub(crate) whole: &'a str,
+    pub(crate) scheme: &'static str,
+    pub(crate) user: Option<String>,
+    pub(crate) address: Address,
+    /// Without its first slash.
+    pub(crate) path: &'a str,
+    pub(crate) query: &'a str,
+}
+
+/// The member `url`, with one of these schemes; each has the port that goes without saying.
+pub(crate) fn url<'a>(spec: &Spec<'a>, schemes: &[(&'static str, u16)]) -> Result<Url<'a>, Fault> {
+    let whole = spec.text("url")?.map(str::trim);
+    let wrong = |detail: &str| spec.fault("url", detail);
+    let whole = whole.ok_or_else(|| wrong("is required"))?;
+    let known = whole.split_once("://").and_then(|(said, rest)| {
+        let is_said = |(scheme, _): &&(&str, u16)| scheme.eq_ignore_ascii_case(said);
+        Some((*schemes.iter().find(is_said)?, rest))
+    });
+    let Some(((scheme, port), rest)) = known else {
+        let all: Vec<_> = schemes
+            .iter()
+            .map(|(one, _)| format!("`{one}://`"))
+            .collect();
+        return Err(wrong(&format!("must begin with {}", all.join(" or "))));
+    };
+    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let (user, host) = authority.rsplit_once('@').unzip();
+    if user.is_some_and(|user| user.contains(':')) {
+        return Err(wrong(
+            "contains a password, which every user who can read the sink would see: use the separate field for the secret",
+        ));
+    }
+    if !whole
+        .bytes()
+        .all(|byte| byte.is_ascii_graphic() && !b"#\"<>\\`".contains(&byte))
+    {
+        return Err(wrong(
+            "must encode spaces, `#` and other special characters as `%XX`",
+        ));
+    }
+    let user = user.map(|user| unescaped(user).ok_or_else(|| wrong("has an invalid `%XX` escape")));
+    Ok(Url {
+        whole,
+        scheme,
+        user: user.transpose()?,
+        address: address(host.unwrap_or(authority), port).map_err(|detail| wrong(&detail))?,
+        path,
+        query,
+    })
+}
+
+/// Reads `host`, `host:port` or `[::1]:port`.
+pub(crate) fn address(text: &str, usual_port: u16) -> Result<Address, String> {
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) if !text.ends_with(']') => (host, port.parse().ok()),
+        Some(_) | None => (text, Some(usual_port)),
+    };
+    let is_name = |host: &str| {
+        let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+        (1..=253).contains(&host.len()) && host.bytes().all(is_letter)
+    };
+    let host = match host
+        .strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'))
+    {
+        Some(inside) => inside.parse::<Ipv6Addr>().is_ok().then_some(inside),
+        None => is_name(host).then_some(host),
+    };
+    match (host, port) {
+        (Some(host), Some(port @ 1..)) => Ok(Address {
+            host: host.to_ascii_lowercase(),
+            port,
+        }),
+        _ => Err("must name one server, as `host`, `host:port` or `[::1]:port`".to_owned()),
+    }
+}
+
+/// A text without its `%XX`.
+pub(crate) fn unescaped(text: &str) -> Option<String> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        bytes.push(u8::from_str_radix(digits, 16).ok()?);
+        bytes.extend(rest.bytes());
+    }
+    let text = String::from_utf8(bytes).ok();
+    text.filter(|text| !text.contains(char::is_control))
+}

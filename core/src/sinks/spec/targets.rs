@@ -1,0 +1,321 @@
+//! What each type of sink has of its own.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{
+    LIST_MAX,
+    address::{Url, address, unescaped, url},
+    each, filter,
+};
+use crate::{
+    resource::{Fault, Spec, is_plain},
+    sinks::{
+        definition::{
+            Address, Bridge, Format, Kafka, NumericIds, Postgres, Sasl, SecretText, Target, Webhook,
+        },
+        mapping::Mapping,
+    },
+};
+
+pub(crate) const KAFKA: [&str; 11] = [
+    "brokers",
+    "topic",
+    "partitions",
+    "replicas",
+    "format",
+    "ids",
+    "sasl",
+    "username",
+    "password",
+    "streams",
+    "topics",
+];
+pub(crate) const POSTGRES: [&str; 9] = [
+    "url",
+    "username",
+    "password",
+    "schema",
+    "format",
+    "ids",
+    "retention",
+    "compress_after",
+    "streams",
+];
+pub(crate) const WEBHOOK: [&str; 6] = [
+    "url",
+    "secret",
+    "authorization",
+    "attempts",
+    "streams",
+    "topics",
+];
+pub(crate) const MQTT: [&str; 6] = ["url", "client_id", "username", "password", "out", "in"];
+
+const FORMATS: [(&str, Format); 4] = [
+    ("umbel", Format::Umbel),
+    ("f2-processed", Format::F2Processed),
+    ("f2-raw", Format::F2Raw),
+    ("cloudevents", Format::CloudEvents),
+];
+const MECHANISMS: [&str; 3] = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"];
+const DAY: Duration = Duration::from_hours(24);
+
+pub(crate) fn kafka(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
+    // Kafka's own tools take them with commas.
+    let lists = each(spec, "brokers", |list| {
+        let all = list.split(',').map(|one| address(one.trim(), 9092));
+        all.collect::<Result<Vec<_>, _>>()
+    })?;
+    let brokers = lists.concat();
+    if brokers.is_empty() {
+        return Err(spec.fault(
+            "brokers",
+            "is required, like `[kafka-1:9092, kafka-2:9092]`",
+        ));
+    }
+    let topic = spec.text_up_to("topic", 249)?;
+    let topic = topic.ok_or_else(|| spec.fault("topic", "is required"))?;
+    let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if !topic.bytes().all(is_letter) || [".", ".."].contains(&topic) {
+        return Err(spec.fault(
+            "topic",
+            "a Kafka topic can contain only letters, digits and . _ -",
+        ));
+    }
+    let format = spec.choice("format", &FORMATS)?.unwrap_or(Format::Umbel);
+    let has_tls = said_tls(spec)?.unwrap_or_else(|| is_tls_usual(spec, &brokers));
+    let kafka = Kafka {
+        brokers,
+        topic: topic.to_owned(),
+        partitions: spec.whole("partitions", 1..=1024)?.unwrap_or(6),
+        replicas: spec.whole("replicas", 1..=16)?,
+        format,
+        ids: ids(spec, format)?.unwrap_or_default(),
+        sasl: sasl(spec)?,
+    };
+    Ok((Target::Kafka(kafka), has_tls))
+}
+
+fn sasl(spec: &Spec<'_>) -> Result<Option<Sasl>, Fault> {
+    let (username, password) = (spec.text("username")?, secret(spec, "password")?);
+    let said = spec.text("sasl")?;
+    if said.is_none() && username.is_none() && password.is_none() {
+        return Ok(None);
+    }
+    let is_said = |one: &&str| said.is_some_and(|said| said.eq_ignore_ascii_case(one));
+    let Some(mechanism) = MECHANISMS.into_iter().find(is_said) else {
+        let detail = format!("must be one of {} to log in", MECHANISMS.join(", "));
+        return Err(spec.fault("sasl", detail));
+    };
+    let needed = |member| spec.fault(member, "is required with `sasl`");
+    Ok(Some(Sasl {
+        mechanism,
+        username: username.ok_or_else(|| needed("username"))?.to_owned(),
+        password: password.ok_or_else(|| needed("password"))?,
+    }))
+}
+
+fn ids(spec: &Spec<'_>, format: Format) -> Result<Option<NumericIds>, Fault> {
+    let ids = match (spec.object("ids")?, format == Format::F2Processed) {
+        (None, is_wanted) => return Ok(is_wanted.then(NumericIds::default)),
+        (Some(_), false) => {
+            return Err(spec.fault("ids", "applies only to the format `f2-processed`"));
+        },
+        (Some(ids), true) => ids,
+    };
+    ids.only(&["devices", "datapoints"])?;
+    let numbers = |member| -> Result<BTreeMap<String, i32>, Fault> {
+        let Some(all) = ids.object(member)? else {
+            return Ok(BTreeMap::new());
+        };
+        let number = |name: &str| all.needed(name, |all, name| all.whole(name, 0..=i32::MAX));
+        let names = all.members().iter();
+        names
+            .map(|(name, _)| Ok((name.as_ref().to_owned(), number(name)?)))
+            .collect()
+    };
+    Ok(Some(NumericIds {
+        devices: numbers("devices")?,
+        datapoints: numbers("datapoints")?,
+    }))
+}
+
+pub(crate) fn postgres(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
+    let url = url(spec, &[("postgres", 5432), ("postgresql", 5432)])?;
+    let in_url = match url.query {
+        "" => None,
+        "sslmode=disable" => Some(false),
+        "sslmode=require" | "sslmode=verify-ca" | "sslmode=verify-full" => Some(true),
+        _ => {
+            let detail = "can have only the parameter `sslmode`, with disable, require, verify-ca or verify-full";
+            return Err(spec.fault("url", detail));
+        },
+    };
+    let has_tls = match (in_url, said_tls(spec)?) {
+        (Some(one), Some(other)) if one != other => {
+            return Err(spec.fault("tls", "contradicts `sslmode` of `url`"));
+        },
+        (one, other) => one.or(other),
+    };
+    let usual = is_tls_usual(spec, std::slice::from_ref(&url.address));
+    let database = unescaped(url.path).filter(|name| !name.is_empty());
+    let schema = spec.text_up_to("schema", 63)?.unwrap_or("umbel");
+    let is_letter = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
+    if !schema.bytes().all(is_letter) || schema.starts_with("pg_") {
+        let detail =
+            "must contain only lowercase letters, digits and `_`, and must not begin with `pg_`";
+        return Err(spec.fault("schema", detail));
+    }
+    let format = spec.choice("format", FORMATS.split_at(2).0)?;
+    let postgres = Postgres {
+        username: username(spec, &url)?.ok_or_else(|| spec.fault("username", "is required"))?,
+        address: url.address,
+        database: database.ok_or_else(|| {
+            spec.fault(
+                "url",
+                "must name a database, like `postgres://db.example.com/fleet`",
+            )
+        })?,
+        password: secret(spec, "password")?,
+        schema: schema.to_owned(),
+        ids: ids(spec, format.unwrap_or(Format::Umbel))?,
+        retention: days(spec, "retention")?,
+        compress_after: days(spec, "compress_after")?.unwrap_or(DAY * 7),
+    };
+    Ok((Target::Postgres(postgres), has_tls.unwrap_or(usual)))
+}
+
+/// A span that whole partitions or chunks are judged by. `13m` are minutes, and would delete nearly everything.
+fn days(spec: &Spec<'_>, member: &str) -> Result<Option<Duration>, Fault> {
+    match spec.span(member)? {
+        Some(span) if !(DAY..=DAY * 36_500).contains(&span) => {
+            Err(spec.fault(member, "must be from `1d` to `36500d`"))
+        },
+        span => Ok(span),
+    }
+}
+
+pub(crate) fn webhook(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
+    let url = url(spec, &[("https", 443), ("http", 80)])?;
+    if url.user.is_some() {
+        return Err(spec.fault(
+            "url",
+            "must not contain credentials: put them in `authorization`",
+        ));
+    }
+    let authorization = secret(spec, "authorization")?;
+    let is_header = |text: &str| {
+        text.bytes()
+            .all(|byte| byte == b' ' || byte.is_ascii_graphic())
+    };
+    let value = authorization.as_ref().map(SecretText::expose);
+    if value.is_some_and(|text| is_plain(text) && !is_header(text)) {
+        let detail = "must be one line of ASCII, like `Bearer TOKEN`";
+        return Err(spec.fault("authorization", detail));
+    }
+    let webhook = Webhook {
+        url: url.whole.to_owned(),
+        secret: secret(spec, "secret")?,
+        authorization,
+        attempts: spec.whole("attempts", 1..=100)?.unwrap_or(10),
+    };
+    Ok((
+        Target::Webhook(webhook),
+        tls_of_scheme(spec, &url, "https")?,
+    ))
+}
+
+pub(crate) fn mqtt(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
+    let url = url(spec, &[("mqtts", 8883), ("mqtt", 1883)])?;
+    if !url.path.is_empty() || !url.query.is_empty() {
+        return Err(spec.fault("url", "must end after the port"));
+    }
+    let has_tls = tls_of_scheme(spec, &url, "mqtts")?;
+    let bridge = Bridge {
+        client_id: spec.text_up_to("client_id", 100)?.map(str::to_owned),
+        username: username(spec, &url)?,
+        password: secret(spec, "password")?,
+        outbound: mappings(spec, "out")?,
+        inbound: mappings(spec, "in")?,
+        address: url.address,
+    };
+    if bridge.outbound.is_empty() && bridge.inbound.is_empty() {
+        let detail = "a bridge requires `out` or `in`, like `[{filter: \"sensors/#\"}]`";
+        return Err(spec.fault("out", detail));
+    }
+    if bridge.password.is_some() && bridge.username.is_none() {
+        return Err(spec.fault("username", "is required with `password`"));
+    }
+    Ok((Target::Mqtt(bridge), has_tls))
+}
+
+fn mappings(spec: &Spec<'_>, member: &str) -> Result<Vec<Mapping>, Fault> {
+    let read = |one: Spec<'_>| {
+        one.only(&["filter", "strip", "prefix"])?;
+        let said = one.text("filter")?;
+        let said = said.ok_or_else(|| one.fault("filter", "is required"))?;
+        let filter = filter(said).map_err(|detail| one.fault("filter", detail))?;
+        let part = |member| match one.text(member)?.unwrap_or_default() {
+            text if text.contains(['+', '#']) || text.contains(char::is_control) => {
+                Err(one.fault(member, "must be a topic prefix without wildcards"))
+            },
+            text => Ok(text.to_owned()),
+        };
+        let (strip, prefix) = (part("strip")?, part("prefix")?);
+        if !said.starts_with(&strip) {
+            return Err(one.fault("strip", "must be a prefix of `filter`"));
+        }
+        if said == strip && prefix.is_empty() {
+            return Err(one.fault("strip", "would leave the topic empty: add a `prefix`"));
+        }
+        Ok(Mapping {
+            filter,
+            strip,
+            prefix,
+        })
+    };
+    spec.objects(member, LIST_MAX)?
+        .into_iter()
+        .map(read)
+        .collect()
+}
+
+/// A secret, without the line end that a file or a YAML block leaves behind it.
+fn secret(spec: &Spec<'_>, member: &str) -> Result<Option<SecretText>, Fault> {
+    let said = spec.secret(member)?;
+    Ok(said.map(|text| SecretText::new(text.trim_end_matches(['\r', '\n']))))
+}
+
+fn username(spec: &Spec<'_>, url: &Url<'_>) -> Result<Option<String>, Fault> {
+    match (spec.text("username")?, &url.user) {
+        (Some(one), Some(other)) if one != other => {
+            Err(spec.fault("username", "differs from the user name in `url`"))
+        },
+        (one, other) => Ok(one.map(str::to_owned).or_else(|| other.clone())),
+    }
+}
+
+fn said_tls(spec: &Spec<'_>) -> Result<Option<bool>, Fault> {
+    let said = spec.members().get("tls").map(|_| spec.flag("tls"));
+    said.transpose()
+}
+
+/// What leaves the machine is protected, unless people say otherwise.
+fn is_tls_usual(spec: &Spec<'_>, servers: &[Address]) -> bool {
+    let has = |member| spec.members().get(member).is_some();
+    has("ca") || has("certificate") || !servers.iter().all(Address::is_loopback)
+}
+
+fn tls_of_scheme(spec: &Spec<'_>, url: &Url<'_>, secure: &str) -> Result<bool, Fault> {
+    let is_on = url.scheme == secure;
+    match said_tls(spec)? {
+        Some(said) if said != is_on => Err(spec.fault("tls", "contradicts the scheme of `url`")),
+        None if !is_on && !url.address.is_loopback() => {
+            let detail = format!(
+                "is not encrypted: use `{secure}://`, or set `tls: false` if the network is trusted"
+            );
+            Err(spec.fault("url", detail))
+        },
+        Some(_) | None => Ok(is_on),
+    }
+}

@@ -1,0 +1,213 @@
+//! Two ends with a real shadow each, edited at random, with clocks that jump and a line that loses and repeats.
+
+use std::collections::BTreeSet;
+
+use proptest::{collection::vec, prelude::*};
+
+use super::{Clash, Content, End, Replica, Terms, reconcile, shadow_content};
+use crate::{
+    ids::DeviceId,
+    shadow::{self, Limits, Origin, Request, Shadow},
+    time::Timestamp,
+    topic::{ShadowKind, Verb},
+};
+
+/// Few enough that the changes of two ends are often too many together.
+const BYTES_MAX: usize = 72;
+const PLACES: [&[&str]; 7] = [
+    &["desired", "a"],
+    &["desired", "a", "x"],
+    &["desired", "a", "y/~"],
+    &["desired", "b"],
+    &["desired", "c"],
+    &["reported", "a"],
+    &["reported", "d", "e"],
+];
+
+#[derive(Clone, Debug)]
+enum Step {
+    /// A value that nobody else writes, or null.
+    Write(usize, bool),
+    Delete,
+    /// What the end has goes on its way, where it stays for ever.
+    Send,
+    /// Any of what the other end ever sent arrives.
+    Receive(prop::sample::Index),
+    SetClock(u64),
+}
+
+fn histories() -> impl Strategy<Value = Vec<(bool, Step)>> {
+    let step = prop_oneof![
+        8 => (0..PLACES.len(), prop::bool::weighted(0.8)).prop_map(|(at, is_value)| Step::Write(at, is_value)),
+        1 => Just(Step::Delete),
+        3 => Just(Step::Send),
+        3 => any::<prop::sample::Index>().prop_map(Step::Receive),
+        1 => (1_000..100_000_u64).prop_map(Step::SetClock),
+    ];
+    vec((any::<bool>(), step), 0..60)
+}
+
+pub(super) struct Cluster {
+    end: End,
+    pub(super) now: u64,
+    pub(super) shadow: Shadow,
+    pub(super) replica: Replica,
+    is_queued: bool,
+    sent: Vec<Replica>,
+    pub(super) log: Vec<Clash>,
+    /// Values that somebody here replaced or deleted while they were to be seen.
+    overwritten: BTreeSet<String>,
+}
+
+fn values(shadow: &Shadow) -> BTreeSet<String> {
+    let content = shadow_content::of_shadow(shadow).unwrap_or_default();
+    content.into_values().map(|field| field.text).collect()
+}
+
+impl Cluster {
+    pub(super) fn new(end: End) -> Self {
+        Self {
+            end,
+            now: 50_000,
+            shadow: Shadow::default(),
+            replica: Replica::default(),
+            is_queued: false,
+            sent: Vec::new(),
+            log: Vec::new(),
+            overwritten: BTreeSet::new(),
+        }
+    }
+
+    fn tick(&mut self) -> Timestamp {
+        self.now += 300;
+        Timestamp::from_millis(self.now)
+    }
+
+    /// Whether it was acknowledged.
+    pub(super) fn ask(&mut self, verb: Verb, state: &str) -> bool {
+        let request = Request {
+            shadow: ShadowKind::Classic,
+            verb,
+            payload: format!(r#"{{"state":{state}}}"#).into(),
+            origin: Origin::Http,
+        };
+        let limits = Limits {
+            document_bytes: BYTES_MAX,
+            ..Limits::default()
+        };
+        let (device, now) = (DeviceId::parse("lamp").unwrap(), self.tick());
+        let Some(next) = shadow::handle(&device, &self.shadow, &request, now, &limits).next else {
+            return false;
+        };
+        self.overwritten
+            .extend(&values(&self.shadow) - &values(&next));
+        self.shadow = next;
+        let content = shadow_content::of_shadow(&self.shadow);
+        self.is_queued |= self.replica.observe(content.as_ref(), self.end, now);
+        true
+    }
+
+    fn receive(&mut self, theirs: &Replica) {
+        let (now, held) = (self.tick(), shadow_content::of_shadow(&self.shadow));
+        let is_stale = self.replica.observe(held.as_ref(), self.end, now);
+        assert!(!is_stale, "the replica says what the shadow does");
+        let terms = Terms {
+            end: self.end,
+            now,
+            admits: &|path, text| text.is_none_or(|text| shadow_content::is_of_shadow(path, text)),
+            fits: &|all: &Content| {
+                shadow_content::shadow_bytes(all).is_some_and(|size| size <= BYTES_MAX)
+            },
+        };
+        let reconciled = reconcile(&self.replica, theirs, &terms);
+        self.replica = reconciled.replica;
+        self.is_queued = self.replica != *theirs;
+        self.log.extend(reconciled.clashes);
+        self.shadow = self.replica.content().map_or_else(Shadow::default, |all| {
+            let document = shadow_content::document(&all, &held.unwrap_or_default()).unwrap();
+            self.shadow.succeeded_by(document, 0, now).unwrap()
+        });
+    }
+
+    pub(super) fn state(&self) -> Option<[Option<&str>; 2]> {
+        let document = self.shadow.document()?;
+        Some([&document.desired, &document.reported].map(|one| Some(one.as_ref()?.json())))
+    }
+}
+
+/// Sends what is queued until nothing is; how often something was.
+pub(super) fn settle(site: &mut Cluster, cloud: &mut Cluster) -> usize {
+    let mut sent = 0;
+    while site.is_queued || cloud.is_queued {
+        let (from, to) = if site.is_queued {
+            (&mut *site, &mut *cloud)
+        } else {
+            (&mut *cloud, &mut *site)
+        };
+        from.is_queued = false;
+        to.receive(&from.replica);
+        sent += 1;
+        assert!(sent < 8, "they do not come to rest");
+    }
+    sent
+}
+
+/// Both ends after a history and the exchanges that follow it, and the values that were acknowledged.
+fn play(history: Vec<(bool, Step)>) -> (Cluster, Cluster, Vec<String>) {
+    let (mut site, mut cloud) = (Cluster::new(End::Site), Cluster::new(End::Cloud));
+    let mut acknowledged = Vec::new();
+    for (number, (is_site, step)) in history.into_iter().enumerate() {
+        let (one, other) = if is_site {
+            (&mut site, &cloud)
+        } else {
+            (&mut cloud, &site)
+        };
+        match step {
+            Step::Write(place, is_value) => {
+                let value = format!(r#""v{number}""#);
+                let keys = PLACES[place].iter().rev();
+                let inner = if is_value { &value } else { "null" }.to_owned();
+                let state = keys.fold(inner, |inner, key| format!(r#"{{"{key}":{inner}}}"#));
+                if one.ask(Verb::Update, &state) && is_value {
+                    acknowledged.push(value);
+                }
+            },
+            Step::Delete => drop(one.ask(Verb::Delete, "null")),
+            Step::Send => one.sent.push(one.replica.clone()),
+            Step::Receive(_) if other.sent.is_empty() => {},
+            Step::Receive(which) => one.receive(which.get(&other.sent)),
+            Step::SetClock(now) => one.now = now,
+        }
+    }
+    settle(&mut site, &mut cloud);
+    (site, cloud, acknowledged)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(1_000))]
+
+    #[test]
+    fn both_ends_come_to_hold_the_same_and_lose_nothing_without_a_trace(history in histories()) {
+        let (site, cloud, acknowledged) = play(history);
+        prop_assert_eq!(site.state(), cloud.state());
+        prop_assert_eq!(&site.replica, &cloud.replica);
+        let log = site.log.iter().chain(&cloud.log);
+        let lost: String = log.filter_map(|clash| clash.lost.value.as_deref()).collect();
+        for value in acknowledged {
+            let is_replaced = site.overwritten.contains(&value) || cloud.overwritten.contains(&value);
+            let is_there = values(&site.shadow).contains(&value);
+            prop_assert!(is_there || is_replaced || lost.contains(&value), "{} is gone", value);
+        }
+    }
+
+    #[test]
+    fn what_was_received_is_not_sent_back_and_is_no_conflict(history in histories(), clock in 1_000..100_000_u64) {
+        let (mut site, mut cloud, _) = play(history);
+        let logged = site.log.len() + cloud.log.len();
+        site.now = clock;
+        site.ask(Verb::Update, r#"{"reported":null,"desired":{"a":1,"b":null,"c":null}}"#);
+        prop_assert!(settle(&mut site, &mut cloud) <= 1);
+        prop_assert_eq!(cloud.state(), Some([Some(r#"{"a":1}"#), None]));
+        prop_assert_eq!(site.log.len() + cloud.log.len(), logged);
+    }
+}
