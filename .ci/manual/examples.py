@@ -62,6 +62,8 @@ class Validator:
                 is_policy = path.suffix == ".json"
                 path.write_text((ROOT / "core/src/policy/app.json").read_text() if is_policy else "an-example-secret")
                 path.chmod(0o600)
+        # `config check` binds each port, and a test that runs in parallel may hold the documented one.
+        text = re.sub(r'(\bbind = "[^"]*):\d+"', r'\1:0"', text)
         (self.directory / "example.toml").write_text(text.replace("/etc/umbel", str(self.etc)))
         self._umbel("config", "check", "--config", "example.toml")
 
