@@ -10,7 +10,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use crate::{guard::Secret, port::BoxFuture};
+use crate::{auth::Secret, port::BoxFuture};
 
 /// Why a resource was not changed, or is not known to be.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -15,11 +15,10 @@ use serde_json::{Value, json};
 use umbel_core::{controller::Mac, text, time::Timestamp};
 
 use crate::{
-    edge,
     enrolment::Declined,
     limits::Limits,
     port::BoxFuture,
-    serve::{Origin, Role},
+    server::{Origin, Role, layers},
 };
 
 /// A request has one short member.
@@ -59,7 +58,7 @@ pub fn router(issuer: Arc<dyn Issuer>, limits: &Limits) -> Router {
         body_bytes_max: BODY_BYTES_MAX,
         ..limits.clone()
     };
-    edge::around(router, Role::F2Certificates, &limits)
+    layers::around(router, Role::F2Certificates, &limits)
 }
 
 async fn issue(

@@ -1,5 +1,5 @@
 //! The HTTP edge: our own API ([`router`]) and the data plane of AWS `IoT` ([`aws_router`]), with the servers that
-//! carry them ([`serve`]).
+//! carry them ([`server`]).
 //!
 //! What enters here is parsed and bounded here; what is decided is decided behind [`port::Backend`]. A handler
 //! reads its input, makes one call and shapes the answer. Deliberately absent: MQTT packets, storage, the
@@ -8,6 +8,7 @@
 pub mod alerts;
 mod api;
 mod audit;
+pub mod auth;
 mod aws;
 mod backend;
 pub mod camera_port;
@@ -15,23 +16,19 @@ pub mod catalog;
 pub mod certificates;
 mod console;
 mod cursor;
-mod edge;
 pub mod enrolment;
 mod etag;
 pub mod events;
 pub mod f2_certificates;
 mod grants;
-pub mod guard;
 pub mod history;
 pub mod limits;
 pub mod metrics;
-pub mod model;
 pub mod operator;
 pub mod policies;
 pub mod port;
 mod problem;
-mod quota;
-pub mod serve;
+pub mod server;
 pub mod sinks;
 pub mod sites;
 pub mod time;
@@ -40,7 +37,12 @@ mod visibility;
 
 pub use axum::Router;
 
-pub use api::{monitoring_router, router, waiting_router};
+pub use api::{
+    clients::model::{Client, Session},
+    devices::model::State,
+    feed::model::{Change, Event},
+    monitoring_router, router, waiting_router,
+};
 pub use aws::{Caller, Control, Identify, aws_router};
 pub use backend::{Api, Carried, Diagnosis, Elsewhere, Instruments, carried};
 pub use limits::Limits;

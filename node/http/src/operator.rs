@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use utoipa::ToSchema;
 
-use crate::{guard::Secret, history::Gathered, port::BoxFuture, time::Moment, usage::ClusterUsage};
+use crate::{auth::Secret, history::Gathered, port::BoxFuture, time::Moment, usage::ClusterUsage};
 
 /// Why an operator's wish was not carried out. Unless said otherwise nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

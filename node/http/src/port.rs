@@ -35,12 +35,12 @@ use umbel_mqtt::{
 
 use crate::{
     alerts::AlertService,
+    api::{clients::model::Client, feed::model::Event},
     aws::Caller,
     backend::Diagnosis,
     catalog::Definitions,
     certificates::Certificates,
     enrolment::Enrolment,
-    model::{Client, Event},
     operator::Operator,
     sites::SiteLinks,
 };

@@ -11,7 +11,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use crate::{catalog, certificates, guard::Secret, port::BoxFuture};
+use crate::{auth::Secret, catalog, certificates, port::BoxFuture};
 
 /// Where a site sends its calls, after the address of the cloud.
 pub fn exchange_path(site: &str) -> String {

@@ -10,7 +10,7 @@ use umbel_core::{
     json::Json,
 };
 
-use crate::{guard::Scope, port::Backend};
+use crate::{auth::Scope, port::Backend};
 
 /// Resources that are checked concurrently.
 const RESOURCES_AT_ONCE: usize = 8;

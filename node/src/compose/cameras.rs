@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use umbel_http::{
     Limits, camera_port,
-    serve::{Role, Server},
+    server::{Role, Server},
 };
 
 use super::{edges::serve, endpoints::Endpoints, error::StartError, tls::TlsListeners};

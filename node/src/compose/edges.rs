@@ -5,12 +5,12 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{net::TcpListener, sync::watch};
 use umbel_actors::ports::Clock;
 use umbel_http::{
-    Control, Identify, Router, aws_router, f2_certificates,
-    guard::{Gatekeeper, Guard},
-    monitoring_router,
+    Control, Identify, Router,
+    auth::{Gatekeeper, Guard},
+    aws_router, f2_certificates, monitoring_router,
     port::Backend,
     router,
-    serve::{Role, Server, TlsSwitch},
+    server::{Role, Server, TlsSwitch},
 };
 use umbel_mqtt::{
     admission::BrokerAdmission,

@@ -35,7 +35,7 @@ use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::ports::Clock;
 use umbel_cluster::link::Transport;
 use umbel_core::ids::NodeId;
-use umbel_http::{Api, guard::Gatekeeper};
+use umbel_http::{Api, auth::Gatekeeper};
 use umbel_storage::Ledger;
 
 use self::{

@@ -8,7 +8,7 @@ use std::{
 use metrics_exporter_prometheus::PrometheusHandle;
 use sd_notify::NotifyState;
 use umbel_http::{
-    serve::{Role, Server},
+    server::{Role, Server},
     waiting_router,
 };
 use umbel_storage::space::{Purpose, Space};

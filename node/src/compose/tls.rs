@@ -7,7 +7,7 @@ use std::sync::Arc;
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use parking_lot::Mutex;
 use rustls::{RootCertStore, pki_types::CertificateDer};
-use umbel_http::serve::{self, TlsSwitch};
+use umbel_http::server::{self, TlsSwitch};
 use umbel_mqtt::transport::tls::{ClientCertificates, Inside, TlsHandle, server_config};
 use umbel_pki::ServerTls;
 
@@ -254,13 +254,13 @@ impl Offer {
 
     fn aws(&self) -> Result<Arc<ServerTls>, StartError> {
         let (chain, key) = self.pair()?;
-        let offered = serve::tls(chain, key, self.devices()?);
+        let offered = server::tls(chain, key, self.devices()?);
         offered.map_err(|error| StartError::Tls(error.to_string()))
     }
 
     fn camera(&self, is_tls12_only: bool) -> Result<Arc<ServerTls>, StartError> {
         let (chain, key) = self.pair()?;
-        let offered = serve::camera_tls(chain, key, is_tls12_only);
+        let offered = server::camera_tls(chain, key, is_tls12_only);
         offered.map_err(|error| StartError::Tls(error.to_string()))
     }
 
@@ -272,7 +272,7 @@ impl Offer {
         add_named(&mut clients, &self.named.bootstrap);
         let chain = renewal::chain(&self.config.node.data_dir, &api.pair.certificate)?;
         let key = umbel_pki::load_key(&api.pair.key)?;
-        let offered = serve::api_tls(chain, key, Some(clients).filter(|all| !all.is_empty()));
+        let offered = server::api_tls(chain, key, Some(clients).filter(|all| !all.is_empty()));
         offered.map_err(|error| StartError::Tls(error.to_string()))
     }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 use hyper::Uri;
 use rustls::RootCertStore;
 use umbel_core::{catalog::Name, text};
-use umbel_http::guard::Secret;
+use umbel_http::auth::Secret;
 use umbel_web::is_private;
 
 use super::{

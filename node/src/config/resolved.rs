@@ -14,7 +14,7 @@ use umbel_core::{
     ids::ShadowName,
     policy::Policy,
 };
-use umbel_http::guard::Secret;
+use umbel_http::auth::Secret;
 
 use super::{
     certificates::{Pair, Tls},

@@ -24,7 +24,7 @@ use umbel_core::{
     time::Timestamp,
 };
 use umbel_http::{
-    guard,
+    auth,
     history::Gathered,
     operator::{BackupStream, Cluster, Denied, Node, Operator, Shard, Token},
     usage::ClusterUsage,
@@ -117,7 +117,7 @@ impl Operations {
     }
 
     /// What opens the secrets of the catalog, under a passphrase; `None` if nothing was ever sealed.
-    async fn wrapped_key(&self, passphrase: guard::Secret) -> Result<Option<Wrapped>, Denied> {
+    async fn wrapped_key(&self, passphrase: auth::Secret) -> Result<Option<Wrapped>, Denied> {
         let key = sealing_key(self.0.shards.as_ref());
         let key = key.map_err(|error| Denied::Internal(error.to_string()))?;
         let Some(key) = key else { return Ok(None) };
@@ -402,7 +402,7 @@ impl Operator for Operations {
 
     fn backup(
         &self,
-        passphrase: Option<guard::Secret>,
+        passphrase: Option<auth::Secret>,
     ) -> BoxFuture<'_, Result<BackupStream, Denied>> {
         let now = self.0.clock.wall();
         Box::pin(async move {

@@ -15,7 +15,7 @@ use umbel_core::{
     catalog::{Change, Conditions, Kind, Name, Rejected, User, Verb},
     people::secret::Purpose,
 };
-use umbel_http::{catalog::Refused, guard::Secret};
+use umbel_http::{auth::Secret, catalog::Refused};
 
 use super::{LOCAL, People, new_secret, prepared, with_signing_key};
 

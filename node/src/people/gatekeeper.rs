@@ -16,11 +16,11 @@ use umbel_core::{
     time::Timestamp,
 };
 use umbel_http::{
-    catalog::Refused,
-    guard::{
+    auth::{
         Authorization, Callback, Denied, Gatekeeper, LinkLogin, Login, NewSession, PasswordChange,
         Principal, Proof, Secret, Session, SessionView,
     },
+    catalog::Refused,
     port::BoxFuture,
 };
 

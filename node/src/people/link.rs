@@ -9,7 +9,7 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use parking_lot::Mutex;
 use ring::hmac;
 use umbel_core::{catalog::Name, time::Timestamp};
-use umbel_http::guard::{Denied, LinkLogin, NewSession};
+use umbel_http::auth::{Denied, LinkLogin, NewSession};
 
 use super::{
     People,

@@ -4,7 +4,7 @@
 //! what changes people, their sessions and their tokens goes through the catalog and so holds on every node. Passwords of MQTT
 //! apps are checked in the same place ([`PasswordChecks`]).
 //!
-//! [`Gatekeeper`]: umbel_http::guard::Gatekeeper
+//! [`Gatekeeper`]: umbel_http::auth::Gatekeeper
 
 mod checks;
 mod directory;
@@ -33,8 +33,8 @@ use umbel_core::{
     time::Timestamp,
 };
 use umbel_http::{
+    auth::{Principal, Proof},
     catalog::Refused,
-    guard::{Principal, Proof},
 };
 
 pub use self::checks::{PasswordChecks, PasswordError};

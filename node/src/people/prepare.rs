@@ -7,8 +7,8 @@ use umbel_core::{
     time::Timestamp,
 };
 use umbel_http::{
+    auth::Secret,
     catalog::{Prepared, Refused},
-    guard::Secret,
 };
 use umbel_pki::{check_credentials, password::HASH_PREFIX};
 

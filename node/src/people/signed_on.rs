@@ -7,8 +7,8 @@ use umbel_core::{
     json::{Json, Members, write_value},
 };
 use umbel_http::{
+    auth::{Callback, Denied, NewSession},
     catalog::Refused,
-    guard::{Callback, Denied, NewSession},
 };
 
 use super::{

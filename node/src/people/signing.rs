@@ -8,8 +8,8 @@ use umbel_core::{
     json::{Json, write_value},
 };
 use umbel_http::{
+    auth::{Denied, Principal, Secret},
     catalog::{Prepared, Refused},
-    guard::{Denied, Principal, Secret},
 };
 
 use super::{People, prepare::stored};

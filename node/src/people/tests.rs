@@ -14,7 +14,7 @@ use umbel_core::{
     cluster,
     time::{Tick, Timestamp},
 };
-use umbel_http::guard::{Denied, Gatekeeper as _, Login, NewSession, PasswordChange, Secret};
+use umbel_http::auth::{Denied, Gatekeeper as _, Login, NewSession, PasswordChange, Secret};
 
 use super::*;
 

@@ -11,7 +11,7 @@ use umbel_core::{
     time::Timestamp,
 };
 use umbel_http::{
-    guard::Secret,
+    auth::Secret,
     sites::{Invite, LinkError, LinkStatus, PendingDeletion, PersonDeletion, SiteLinks},
 };
 use umbel_pki::{has_signed, load_certificates, pem};

@@ -207,7 +207,8 @@ mod tests {
             (r#"{"tags":{"a/b":5}}"#, "#/tags/a~1b"),
             (r#"{"sight":"x"}"#, "#/sight"),
         ] {
-            let refused = shape::<crate::model::Registration>(&headers, body.as_bytes());
+            let refused =
+                shape::<crate::api::devices::model::Registration>(&headers, body.as_bytes());
             let problem = refused.expect_err(body);
             let pointers: Vec<_> = problem.errors.iter().map(|one| &one.pointer).collect();
             assert_eq!(pointers, [pointer], "{body}");

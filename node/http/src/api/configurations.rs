@@ -21,13 +21,13 @@ use utoipa::ToSchema;
 
 use super::{
     Context, body,
-    docs::{Always, OnDevice},
+    devices::model::{Following, StuckDevice},
     faces::errors::NO_CONFIGURATION,
     input::{DevicePath, Parameters, Segments},
+    openapi::problems::{Always, OnDevice},
 };
 use crate::{
-    guard::{Asker, Scope},
-    model::{Following, StuckDevice},
+    auth::{Asker, Scope},
     port::Backend,
     problem::{Kind, Problem},
     time::Moment,

@@ -13,10 +13,10 @@ use umbel_core::{
     shadow::ShadowKind,
 };
 
+use super::shadows::model::CLASSIC;
 use crate::{
     cursor,
     limits::{FACT_FILTER_MAX, PAGE_DEFAULT, PAGE_MAX},
-    model::CLASSIC,
     problem::Problem,
 };
 

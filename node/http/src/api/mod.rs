@@ -16,73 +16,56 @@ use umbel_core::quota::Quota;
 
 use crate::{
     audit::Audit,
-    edge,
-    guard::{Gatekeeper, Guard, Principal, Rates, name_requester},
+    auth::{Gatekeeper, Guard, Principal, Rates, name_requester},
     limits::Limits,
     port::Backend,
     problem::Problem,
-    quota::{ByteRate, Permit, Pool, Requester, Shares},
-    serve::Role,
+    server::{
+        Role, layers,
+        quota::{ByteRate, Permit, Pool, Requester, Shares},
+    },
 };
 
-mod alert_preview;
 mod alerts;
 mod audit;
 mod body;
-mod built_in_policies;
 mod cameras;
-mod catalog;
-mod certificate_policies;
+pub(crate) mod catalog;
 mod certificates;
-mod clients;
+pub(crate) mod clients;
 mod cluster;
 mod configurations;
 mod controllers;
-mod csv_preview;
-mod device_certificates;
-mod device_events;
-mod devices;
+pub(crate) mod devices;
 mod diagnostics;
-mod docs;
-pub(crate) mod document;
-mod enrolment;
 mod events;
-mod executions;
 mod faces;
+pub(crate) mod feed;
 mod fleet;
 mod health;
-mod heartbeat;
-mod history;
+pub(crate) mod history;
 mod input;
-mod list_sync;
-mod login;
-mod login_link;
-mod monitoring;
+mod lists;
+pub(crate) mod openapi;
 mod profiles;
-mod provider;
-mod quarantine;
-mod revocation_list;
+mod provisioning;
 mod rollouts;
 mod routes;
-mod security;
-mod sessions;
-mod shadows;
+pub(crate) mod shadows;
 mod sinks;
-mod site_links;
+mod sites;
 mod streams;
-mod usage;
-mod waiting;
-mod zones;
+mod users;
 
 pub(crate) use body::members;
-pub(crate) use enrolment::assign::{assign, check_assignment};
-pub use enrolment::claim::{Declined, claim};
 pub(crate) use faces::errors::Dialect;
 pub(crate) use input::Segments;
+pub(crate) use provisioning::assign::{assign, check_assignment};
+pub use provisioning::claim::{Declined, claim};
 use routes::{Route, routes};
 
-pub use monitoring::monitoring_router;
-pub use waiting::waiting_router;
+pub use health::disk_full::waiting_router;
+pub use health::monitoring::monitoring_router;
 
 /// The path of devices. Some routes stand where a device may be that is called so.
 const DEVICES: &str = "/api/v1/devices/";
@@ -100,9 +83,9 @@ struct Context {
     /// Counts of devices, for all who look at the same time.
     summaries: Arc<fleet::Summaries>,
     /// Rollouts as they were when somebody listed them last.
-    rollouts: Arc<rollouts::all::Parsed>,
+    rollouts: Arc<rollouts::overview::Parsed>,
     /// The room for bodies that their handlers read.
-    large: device_events::large::Budget,
+    large: events::large_body::Budget,
     /// One permit per event stream.
     streams: Arc<Pool>,
     /// Event data by device.
@@ -130,9 +113,9 @@ pub fn router(
         backend: Arc::clone(&backend),
         gatekeeper: Arc::clone(guard.gatekeeper()),
         is_secure: guard.role() == Role::SecureApi,
-        refusals: Arc::new(Rates::new(enrolment::visit::REFUSALS_PER_MINUTE)),
+        refusals: Arc::new(Rates::new(provisioning::attempt::REFUSALS_PER_MINUTE)),
         summaries: Arc::default(),
-        large: device_events::large::Budget::new(limits.quotas.upload_buffer),
+        large: events::large_body::Budget::new(limits.quotas.upload_buffer),
         rollouts: Arc::default(),
         streams: Arc::new(Pool::new(
             Shares::new(Quota::Streams, limits.quotas.streams),
@@ -152,12 +135,12 @@ pub fn router(
     let with_tls = match role {
         Role::SecureApi => guard
             .recognising(
-                enrolment::est::routes(),
+                provisioning::est::routes(),
                 Arc::clone(&audit),
                 Arc::clone(&backend),
             )
-            .route_layer(middleware::map_response(enrolment::est::in_plain_text))
-            .merge(site_links::exchange()),
+            .route_layer(middleware::map_response(provisioning::est::in_plain_text))
+            .merge(sites::exchange()),
         Role::Api | Role::Camera | Role::Aws | Role::F2Certificates | Role::Monitoring => {
             Router::new()
         },
@@ -165,12 +148,12 @@ pub fn router(
     let requesters = middleware::map_request_with_state(guard.clone(), name_requester);
     let router = guard
         .before(router.merge(faces::undescribed()), audit, backend)
-        .route("/api/openapi.json", get(document::get))
-        .route("/api/problems/{slug}", get(docs::explain))
+        .route("/api/openapi.json", get(openapi::get))
+        .route("/api/problems/{slug}", get(openapi::problems::explain))
         .merge(with_tls)
         .merge(crate::console::routes(role))
         .with_state(context);
-    let router = edge::around(router, role, limits);
+    let router = layers::around(router, role, limits);
     let prefix: Arc<str> = limits.faces_prefix.as_str().into();
     // Before the routes are looked at.
     Router::new()
@@ -253,11 +236,11 @@ fn table() -> Vec<Route> {
         streams::routes(),
         profiles::routes(),
         rollouts::routes(),
-        executions::routes(),
+        rollouts::executions::routes(),
         alerts::routes(),
-        routes![alert_preview::preview, built_in_policies::list],
+        routes![alerts::preview::preview, catalog::built_in_policies::list],
         history::routes(),
-        device_events::routes(),
+        events::routes(),
         faces::routes(),
         of_certificates(),
         of_configurations(),
@@ -278,24 +261,24 @@ fn of_certificates() -> Vec<Route> {
         certificates::revoke,
         certificates::deactivate,
         certificates::activate,
-        certificate_policies::attach,
-        certificate_policies::detach,
-        revocation_list::get,
-        device_certificates::list,
-        device_certificates::revoke,
-        device_certificates::readmit
+        certificates::policies::attach,
+        certificates::policies::detach,
+        certificates::crl::get,
+        certificates::device::list,
+        certificates::device::revoke,
+        certificates::device::readmit
     ]
 }
 
 fn of_the_fleet() -> Vec<Route> {
-    routes![events::stream, events::digest::stream, fleet::get]
+    routes![feed::stream, feed::digest::stream, fleet::get]
 }
 
 fn of_sites() -> Vec<Route> {
     let groups = [
-        list_sync::routes(),
-        site_links::routes(),
-        routes![zones::list, devices::map::get],
+        lists::routes(),
+        sites::routes(),
+        routes![sites::zones::list, devices::map::get],
     ];
     groups.into_iter().flatten().collect()
 }
@@ -306,31 +289,31 @@ fn of_configurations() -> Vec<Route> {
 
 fn of_new_and_broken_devices() -> Vec<Route> {
     routes![
-        enrolment::register::register,
-        enrolment::issue::issue,
-        csv_preview::preview,
-        enrolment::log::list,
-        enrolment::trial::attempt,
-        heartbeat::send,
-        quarantine::list,
-        quarantine::release
+        provisioning::register::register,
+        provisioning::issue::issue,
+        provisioning::csv_preview::preview,
+        provisioning::log::list,
+        provisioning::dry_run::attempt,
+        devices::heartbeat::send,
+        devices::quarantine::list,
+        devices::quarantine::release
     ]
 }
 
 fn of_people() -> Vec<Route> {
     routes![
-        login::login,
-        login_link::methods,
-        login_link::login,
-        provider::authorize,
-        provider::callback,
-        login::logout,
-        login::me,
-        login::change_password,
-        sessions::list,
-        sessions::end,
-        sessions::list_all,
-        sessions::end_any,
+        users::login::login,
+        users::login_link::methods,
+        users::login_link::login,
+        users::oidc::authorize,
+        users::oidc::callback,
+        users::login::logout,
+        users::login::me,
+        users::login::change_password,
+        users::sessions::list,
+        users::sessions::end,
+        users::sessions::list_all,
+        users::sessions::end_any,
         audit::list
     ]
 }
@@ -339,7 +322,7 @@ fn of_the_cluster() -> Vec<Route> {
     routes![
         cluster::get,
         cluster::nodes,
-        usage::get,
+        cluster::usage::get,
         cluster::drain,
         cluster::undrain,
         cluster::remove,

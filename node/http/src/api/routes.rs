@@ -1,6 +1,6 @@
 //! The route table. A handler's `#[utoipa::path]` attribute gives its method, path and OpenAPI operation.
 //!
-//! Building the router evaluates no OpenAPI schema, so that a node starts quickly. See [`super::document`].
+//! Building the router evaluates no OpenAPI schema, so that a node starts quickly. See [`super::openapi`].
 
 use std::sync::{Arc, OnceLock};
 

@@ -7,7 +7,7 @@ use axum::{
 };
 use umbel_core::{audit::Entry, catalog::Kind, ids::DeviceId};
 
-use super::{About, Change, enrolment};
+use super::{About, Change, provisioning};
 use crate::{aws::ACTS, enrolment::Door};
 
 /// Something that somebody wants done.
@@ -180,7 +180,7 @@ impl Act {
         query: &str,
     ) -> Option<Self> {
         let route = format!("{method} {path}");
-        if let Some(door) = enrolment::door(&route) {
+        if let Some(door) = provisioning::door(&route) {
             let id = segments
                 .iter()
                 .find(|(name, id)| *name == "id" && DeviceId::parse(id).is_ok());
@@ -367,7 +367,7 @@ mod tests {
 
     #[test]
     fn no_word_is_kept_for_a_route_that_is_gone() {
-        let document = crate::api::document::openapi();
+        let document = crate::api::openapi::openapi();
         for (route, ..) in SPECIAL {
             let (method, path) = route.split_once(' ').expect("method and route");
             let described = &document["paths"][path][method.to_ascii_lowercase()];

@@ -1,13 +1,13 @@
 //! The audit log: each request that changes something, and each that was refused, becomes an entry.
 //!
 //! The layer stands where it is known who asks, and not yet whether they may: so it sees refusals, too. A handler puts a
-//! [`Change`] into the extensions of its answer, which says what was changed; [`act`] knows from the route what the request is
+//! [`Change`] into the extensions of its answer, which says what was changed; [`action`] knows from the route what the request is
 //! about, and [`journal`] makes the entry durable. What rules an entry follows is core's.
 
-mod act;
+mod action;
 mod change;
-mod enrolment;
 mod journal;
+mod provisioning;
 mod resource;
 mod stream;
 
@@ -30,19 +30,21 @@ use umbel_core::{
     quota::Quota,
 };
 
-pub(crate) use act::singular;
+pub(crate) use action::singular;
 pub(crate) use change::{About, Change};
 pub(crate) use stream::Streamed;
 
-use self::{act::Act, journal::Journal};
+use self::{action::Act, journal::Journal};
 use crate::{
-    edge::RequestId,
-    guard::{self, Principal},
+    auth::{self, Principal},
     limits::Limits,
     port::Backend,
     problem::{Kind, Problem},
-    quota::{ByteRate, Requester, Share},
-    serve::Origin,
+    server::{
+        Origin,
+        layers::RequestId,
+        quota::{ByteRate, Requester, Share},
+    },
 };
 
 /// What the layer needs.
@@ -122,14 +124,14 @@ pub(crate) async fn record(
         let mut answer = AssertUnwindSafe(next.run(request)).catch_unwind().await;
         if let Ok(response) = &mut answer
             && response.status().is_success()
-            && let made = act::made(response)
+            && let made = action::made(response)
             && let Some((kind, name)) = act.resource(made.as_deref())
         {
             let after = resource::look(audit.journal.backend(), kind, name);
             resource::tell(response, before.as_ref(), after.as_ref());
         }
         if let (Ok(response), Some(door)) = (&mut answer, act.door) {
-            enrolment::tell(response, door);
+            provisioning::tell(response, door);
         }
         let nothing = Response::default();
         let (status, told) = match &answer {
@@ -227,12 +229,12 @@ fn asked(request: &Request) -> Entry {
     }
 }
 
-fn proof(by: &guard::Proof) -> Proof {
+fn proof(by: &auth::Proof) -> Proof {
     match by {
-        guard::Proof::Session(id) => Proof::Session(id.as_str().to_owned()),
-        guard::Proof::Token(name) => Proof::Token(name.as_str().to_owned()),
-        guard::Proof::Certificate(device) => Proof::Certificate(device.as_str().to_owned()),
-        guard::Proof::Local => Proof::Local,
-        guard::Proof::Nothing => Proof::Nothing,
+        auth::Proof::Session(id) => Proof::Session(id.as_str().to_owned()),
+        auth::Proof::Token(name) => Proof::Token(name.as_str().to_owned()),
+        auth::Proof::Certificate(device) => Proof::Certificate(device.as_str().to_owned()),
+        auth::Proof::Local => Proof::Local,
+        auth::Proof::Nothing => Proof::Nothing,
     }
 }

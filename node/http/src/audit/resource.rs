@@ -7,7 +7,10 @@ use umbel_core::{
 };
 
 use super::Change;
-use crate::{api::members, model::AnyResource, port::Backend};
+use crate::{
+    api::{catalog::model::AnyResource, members},
+    port::Backend,
+};
 
 /// A resource as somebody who may read it is shown it: without its secrets.
 pub(super) struct Seen {

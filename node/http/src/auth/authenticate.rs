@@ -13,16 +13,18 @@ use umbel_core::{ids::DeviceId, time::Timestamp};
 
 use super::{
     Cookie, Denied, Entry, Guard, Principal, Proof, Secret,
-    rates::{self, Left},
-    withdrawal::Credential,
+    rate_limit::{self, Left},
+    revalidation::Credential,
 };
 use crate::{
     aws::{Caller, Identify},
-    edge::is_local,
     port::Backend,
     problem::{Kind, Problem},
-    quota::{Pool, Requester, Share},
-    serve::{Origin, Peer},
+    server::{
+        Origin, Peer,
+        layers::is_local,
+        quota::{Pool, Requester, Share},
+    },
 };
 
 /// What all our secrets begin with. What another program's secret says is not for us to judge.
@@ -202,7 +204,7 @@ impl Guard {
             return Some(rates.take(&asker.principal.name, now));
         }
         let Origin(address) = request.extensions.get::<Origin>()?;
-        Some(rates.take(&rates::of_address(*address), now))
+        Some(rates.take(&rate_limit::of_address(*address), now))
     }
 
     async fn who(&self, request: &Parts) -> Asker {

@@ -18,13 +18,13 @@ use umbel_core::{
 
 use super::{
     Asker, Proof, Scope,
-    recognise::token,
+    authenticate::token,
     routes::{self, Need},
     scope::known,
 };
 use crate::{
+    api::shadows::model::CLASSIC,
     cursor,
-    model::CLASSIC,
     port::Backend,
     problem::{Kind, Problem},
 };

@@ -6,18 +6,18 @@
 //! leaves out of lists and streams is for their handlers ([`Scope`]). Who there is, and what proves it, is decided behind
 //! [`Gatekeeper`].
 
+mod authenticate;
+mod authorize;
 mod cookie;
-mod follow;
 mod gatekeeper;
-mod permit;
+mod local_only;
+mod oidc;
 mod principal;
-mod provider;
-mod rates;
-mod recognise;
+mod rate_limit;
+mod revalidation;
 mod routes;
 mod scope;
-mod stranger;
-mod withdrawal;
+mod stream_access;
 
 use std::sync::Arc;
 
@@ -26,23 +26,23 @@ use axum::{Router, middleware};
 pub use gatekeeper::{
     Denied, Gatekeeper, LinkLogin, Login, NewSession, PasswordChange, Secret, Session, SessionView,
 };
+pub use local_only::Strangers;
+pub use oidc::{Authorization, Callback};
 pub use principal::{Principal, Proof};
-pub use provider::{Authorization, Callback};
-pub use stranger::Strangers;
 
+pub(crate) use authenticate::{Asker, name_requester};
 pub(crate) use cookie::{Cookie, LoginCookie, is_own};
-pub(crate) use follow::Reader;
-pub(crate) use recognise::{Asker, name_requester};
 pub(crate) use scope::Scope;
+pub(crate) use stream_access::Reader;
 
 use crate::{
     audit::{self, Audit},
     aws::Identify,
     port::Backend,
-    serve::Role,
+    server::Role,
 };
 
-pub(crate) use rates::{Rates, of_address};
+pub(crate) use rate_limit::{Rates, of_address};
 
 /// What a listener asks of those who come in.
 #[derive(Clone)]
@@ -104,7 +104,10 @@ impl Guard {
         let state = (self.clone(), backend);
         router
             .route_layer(middleware::from_fn_with_state(audit, audit::record))
-            .route_layer(middleware::from_fn_with_state(state, recognise::recognise))
+            .route_layer(middleware::from_fn_with_state(
+                state,
+                authenticate::recognise,
+            ))
     }
 
     /// Puts the guard before the routes of a router. The audit log has to know who asks, and hears of refusals: it stands
@@ -116,8 +119,8 @@ impl Guard {
         backend: Arc<dyn Backend>,
     ) -> Router<S> {
         let clock = Arc::clone(&backend);
-        let recognise = middleware::from_fn_with_state((self, clock), recognise::recognise);
-        let permit = middleware::from_fn_with_state(backend, permit::permit);
+        let recognise = middleware::from_fn_with_state((self, clock), authenticate::recognise);
+        let permit = middleware::from_fn_with_state(backend, authorize::permit);
         let record = middleware::from_fn_with_state(audit, audit::record);
         router
             .route_layer(permit)

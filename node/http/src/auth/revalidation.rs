@@ -18,9 +18,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Asker, Denied, Entry, Gatekeeper, Guard, Principal, Proof, Secret,
-    recognise::{by_certificate, token},
+    authenticate::{by_certificate, token},
 };
-use crate::{aws::Identify, problem::Problem, serve::Peer};
+use crate::{aws::Identify, problem::Problem, server::Peer};
 
 /// Credentials also expire, and nothing announces a change of certificates.
 const CHECK_EVERY: Duration = Duration::from_secs(1);

@@ -12,18 +12,18 @@ use axum::{
 use tokio::time::Instant;
 use umbel_core::access::{Area, Escalation, Reach, Verb};
 
-use super::super::{
+use super::{
     error::{AwsError, Exception},
+    names::arn,
     signature::{self, Signature},
 };
-use super::names::arn;
 use crate::{
+    auth::{Denied, Gatekeeper, Principal, Rates, Scope, of_address},
     cursor,
     grants::Grantor,
-    guard::{Denied, Gatekeeper, Principal, Rates, Scope, of_address},
     port::Backend,
     problem::Problem,
-    serve::Origin,
+    server::Origin,
 };
 
 /// What tells who asks.

@@ -15,13 +15,11 @@ use umbel_core::{
 };
 
 use super::{
-    super::{
-        error::{AwsError, Exception},
-        input::Parameters,
-    },
     call::Call,
+    error::{AwsError, Exception},
+    input::Parameters,
     names::id,
-    paging::{after, limit, page},
+    pagination::{after, limit, page},
     registry_events::change_catalog,
 };
 use crate::{catalog::Refused, cursor};

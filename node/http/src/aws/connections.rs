@@ -16,12 +16,12 @@ use umbel_mqtt::broker::Kick;
 
 use super::{
     Plane,
+    caller::Caller,
     error::{AwsError, Exception},
     input::{self, Parameters, Segment},
     publish,
-    rights::Caller,
 };
-use crate::{cursor, edge::RequestId, model::Client};
+use crate::{api::clients::model::Client, cursor, server::layers::RequestId};
 
 const SUBSCRIPTIONS_PAGE: RangeInclusive<u64> = 1..=200;
 const SUBSCRIPTIONS_PAGE_DEFAULT: u64 = 20;

@@ -6,11 +6,7 @@ use axum::{
 };
 use serde_json::json;
 
-use super::{
-    super::{error::AwsError, input::Parameters},
-    answer::answer,
-    call::Call,
-};
+use super::{call::Call, error::AwsError, input::Parameters, wire::answer};
 
 const KINDS: [&str; 4] = [
     "iot:Data-ATS",

@@ -15,11 +15,12 @@ use umbel_core::{
 };
 
 use super::{
-    answer::{answer, shape},
+    AwsError,
     call::Call,
-    defined::{SETTINGS, named, read},
+    catalog::{SETTINGS, named, read},
+    wire::{answer, shape},
 };
-use crate::{aws::AwsError, catalog::Refused};
+use crate::catalog::Refused;
 
 /// Types in AWS's list for which there are no events to switch. Scripts that set all types name them, too.
 const WITHOUT_EVENTS: [&str; 3] = ["POLICY", "CERTIFICATE", "CA_CERTIFICATE"];

@@ -16,27 +16,42 @@ use rustls::pki_types::CertificateDer;
 use umbel_actors::Refused;
 
 use crate::{
-    edge,
     limits::Limits,
     port::{Backend, BoxFuture},
-    serve::{Peer, Role},
+    server::{Peer, Role, layers},
 };
 
+mod call;
+mod caller;
+mod catalog;
+mod certificates;
 mod connections;
 mod control;
+mod endpoint;
 mod error;
+mod event_configurations;
+mod groups;
+mod index;
 mod input;
-mod jobs;
+mod names;
+mod pagination;
+mod policies;
+mod provisioning;
 mod publish;
+pub(crate) mod registry_events;
 mod retained;
-mod rights;
+mod rollouts;
 mod shadows;
 mod signature;
+mod tags;
+mod thing_types;
+mod things;
+mod wire;
 
+pub use caller::Caller;
+pub(crate) use control::ACTS;
 pub use control::Control;
-pub(crate) use control::{ACTS, registry_events};
 pub(crate) use error::AwsError;
-pub use rights::Caller;
 
 use error::Exception;
 
@@ -68,16 +83,21 @@ pub fn aws_router(
         backend: Arc::clone(&backend),
     };
     let authenticate = middleware::from_fn_with_state(identify, authenticate);
-    let jobs = any(jobs::by_certificate)
+    let jobs = any(rollouts::jobs_data::by_certificate)
         .layer(authenticate.clone())
         .with_state(plane.clone());
     let jobs_and_control = match control {
-        Some(control) => control
-            .router(backend, limits)
-            .route_layer(middleware::from_fn_with_state(jobs, jobs::divert)),
+        Some(control) => {
+            control
+                .router(backend, limits)
+                .route_layer(middleware::from_fn_with_state(
+                    jobs,
+                    rollouts::jobs_data::divert,
+                ))
+        },
         None => Router::new()
-            .route(jobs::ALL, jobs.clone())
-            .route(jobs::ONE, jobs),
+            .route(rollouts::jobs_data::ALL, jobs.clone())
+            .route(rollouts::jobs_data::ONE, jobs),
     };
     let router = Router::new()
         .route(
@@ -105,7 +125,7 @@ pub fn aws_router(
         .route_layer(authenticate)
         .with_state(plane)
         .merge(jobs_and_control);
-    edge::around(router, Role::Aws, limits)
+    layers::around(router, Role::Aws, limits)
 }
 
 /// What a signed request hears whose path is none of ours. `ResourceNotFoundException` would tell a script that what it wants to

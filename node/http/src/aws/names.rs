@@ -3,7 +3,7 @@
 use ring::digest::{SHA256, digest};
 use umbel_actors::DeviceView;
 
-use super::super::error::AwsError;
+use super::error::AwsError;
 
 /// There are no accounts here, and scripts expect twelve digits.
 pub(super) const ACCOUNT: &str = "000000000000";

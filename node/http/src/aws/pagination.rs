@@ -6,8 +6,7 @@ use std::{ops::RangeInclusive, str::FromStr};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use umbel_core::time::Timestamp;
 
-use super::answer::one_of;
-use crate::aws::{error::AwsError, input::Parameters};
+use super::{error::AwsError, input::Parameters, wire::one_of};
 
 /// What AWS allows on a page.
 const PAGE: RangeInclusive<u64> = 1..=250;

@@ -17,11 +17,11 @@ use umbel_core::{
 
 use super::{
     Plane,
+    caller::Caller,
     error::{AwsError, Exception},
     input::{self, Parameters, Segment},
-    rights::Caller,
 };
-use crate::{edge::RequestId, limits::PUBLISH_BYTES_MAX};
+use crate::{limits::PUBLISH_BYTES_MAX, server::layers::RequestId};
 
 #[expect(clippy::too_many_arguments, reason = "each is one axum extractor")]
 pub(super) async fn publish(

@@ -13,9 +13,9 @@ use umbel_core::{
 };
 
 use super::{
-    answer::both,
-    defined::{GROUPS, TYPES, member, said},
+    catalog::{GROUPS, TYPES, member, said},
     names::{ACCOUNT, arn, id, thing_id},
+    wire::both,
 };
 use crate::{catalog::Refused, port::Backend};
 

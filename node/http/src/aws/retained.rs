@@ -14,9 +14,9 @@ use umbel_core::{message::Message, policy::Action};
 
 use super::{
     Plane,
+    caller::Caller,
     error::AwsError,
     input::{self, Parameters, Segment},
-    rights::Caller,
 };
 use crate::cursor;
 

@@ -18,9 +18,9 @@ use umbel_core::{
 
 use super::{
     Plane,
+    caller::Caller,
     error::AwsError,
     input::{self, Parameters, Segment},
-    rights::Caller,
 };
 use crate::cursor;
 

@@ -13,14 +13,12 @@ use umbel_core::{
 };
 
 use super::{
-    super::{
-        error::AwsError,
-        input::{Parameters, Segment},
-    },
-    answer::{answer, both, shape},
     call::Call,
-    defined::{TYPES, member, named, said},
+    catalog::{TYPES, member, named, said},
+    error::AwsError,
+    input::{Parameters, Segment},
     tags::{Tag, entries},
+    wire::{answer, both, shape},
 };
 
 /// What calls say of a type.

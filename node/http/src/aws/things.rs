@@ -19,22 +19,19 @@ use umbel_core::{
 };
 
 use super::{
-    super::{
-        error::{AwsError, Exception},
-        input::{self, Parameters, Segment},
-    },
-    answer::{answer, both, shape},
     call::Call,
+    certificates::principals,
+    error::{AwsError, Exception},
+    input::{self, Parameters, Segment},
     names::{arn, thing_id},
-    paging::{after, limit},
-    principals,
+    pagination::{after, limit},
+    wire::{answer, both, shape},
 };
 use crate::{
-    api::members,
+    api::{devices::model::Registration, members},
     audit::{About, Change},
+    auth::Scope,
     cursor,
-    guard::Scope,
-    model::Registration,
 };
 
 /// How often a change begins anew after somebody else was faster.

@@ -12,7 +12,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use super::super::error::AwsError;
+use super::error::AwsError;
 
 /// A body of a known shape; none at all is one without members. Members that nobody knows say nothing, as with AWS.
 pub(super) fn shape<T: DeserializeOwned + Default>(body: &Bytes) -> Result<T, AwsError> {

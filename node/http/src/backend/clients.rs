@@ -6,7 +6,7 @@ use umbel_core::ids::ClientId;
 
 use super::{Api, elsewhere};
 use crate::{
-    model::Client,
+    api::clients::model::Client,
     port::{BoxFuture, ClientPage},
 };
 

@@ -30,11 +30,11 @@ use umbel_mqtt::{
 
 use crate::{
     alerts::AlertService,
+    api::{clients::model::Client, feed::model::Event},
     aws::Caller,
     catalog::Definitions,
     certificates::Certificates,
     enrolment::Enrolment,
-    model::{Client, Event},
     operator::Operator,
     port::{Backend, BoxFuture, Check, ClientPage, EventStream, Feed},
     sites::SiteLinks,

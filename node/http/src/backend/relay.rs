@@ -23,7 +23,7 @@ use tokio::{
 use umbel_core::time::Timestamp;
 
 use crate::{
-    model::{Change, Event},
+    api::feed::model::{Change, Event},
     port::{EventStream, Feed},
 };
 

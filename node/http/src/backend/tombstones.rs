@@ -6,7 +6,7 @@ use umbel_actors::{EditError, Refused};
 use umbel_core::{device::Attributes, ids::DeviceId};
 
 use super::Api;
-use crate::model::Registration;
+use crate::api::devices::model::Registration;
 
 /// After this time, only a caller without a device scope can reuse an ID that still has data.
 const RETENTION: Duration = Duration::from_hours(24 * 90);

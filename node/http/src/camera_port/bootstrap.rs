@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::{NoSecret, Port};
 use crate::{
     api::Segments,
-    edge::without_port,
     problem::{Kind, Problem},
+    server::layers::without_port,
 };
 
 /// A week.

@@ -28,11 +28,12 @@ use umbel_core::{camera, device::Presence, ids::DeviceId, quota::Quota};
 
 pub(crate) use self::ingest::{RECORDING_FILE, UPLOADED_AS};
 use crate::{
-    edge,
     port::{Backend, BoxFuture},
     problem::{Kind, Problem},
-    quota::{Requester, Shares},
-    serve::Role,
+    server::{
+        Role, layers,
+        quota::{Requester, Shares},
+    },
 };
 
 /// Archives that are unpacked at the same time: MQTT has other work for the processors.
@@ -149,7 +150,7 @@ async fn pass(State(port): State<Arc<Port>>, request: Request, next: Next) -> Re
             .detail
             .unwrap_or_else(|| problem.kind.title().to_owned());
         let (status, body) = (response.status(), Json(json!({ "error": error })));
-        response = edge::replace(response, status, body.into_response());
+        response = layers::replace(response, status, body.into_response());
     }
     let headers = response.headers_mut();
     headers.insert(
@@ -157,7 +158,7 @@ async fn pass(State(port): State<Arc<Port>>, request: Request, next: Next) -> Re
         HeaderValue::from_static("application/json"),
     );
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    edge::count(Role::Camera, &method, response.status());
+    layers::count(Role::Camera, &method, response.status());
     response
 }
 

@@ -25,8 +25,8 @@ use super::{
 };
 use crate::{
     api::Segments,
-    edge,
     problem::{Kind, Problem},
+    server::layers,
 };
 
 const SOURCE: &str = "x-amz-meta-sourceid";
@@ -100,7 +100,7 @@ async fn address(port: &Port, headers: &HeaderMap, body: Body) -> Result<String,
     let event = said(EVENT)
         .filter(|event| !event.is_empty() && Some(*event) != camera::event_of_file(name));
     let query = event.map_or_else(String::new, |event| {
-        format!("?event={}", edge::segment(event))
+        format!("?event={}", layers::segment(event))
     });
     let camera = match said(SOURCE) {
         Some(id) => port.admit(id).await?.as_str().to_owned(),
@@ -116,7 +116,7 @@ async fn address(port: &Port, headers: &HeaderMap, body: Body) -> Result<String,
         u32::from_be_bytes(chance.expose()),
         said(ACTIVITY),
     );
-    let (address, name) = (port.address(headers)?, edge::segment(name));
+    let (address, name) = (port.address(headers)?, layers::segment(name));
     Ok(format!(
         "https://{address}/fileservice/upload/{camera}/{category}/{ticket}/{name}{query}"
     ))
@@ -298,7 +298,7 @@ async fn conclude<T>(
         tracing::info!(camera, why, "camera upload not stored");
         // Who waits to be told to go on has sent nothing, and who fell silent will not go on.
         if !headers.contains_key(header::EXPECT) && problem.kind != Kind::RequestTimeout {
-            drop(timeout(SILENCE_MAX, edge::discard(body)).await);
+            drop(timeout(SILENCE_MAX, layers::discard(body)).await);
         }
     }
     outcome

@@ -13,9 +13,8 @@ use axum::{
 };
 
 use crate::{
-    edge::is_local,
     problem::{Kind, Problem},
-    serve::{Origin, Role},
+    server::{Origin, Role, layers::is_local},
 };
 
 /// How the paths of pages begin, as in `node/console/src/shell/routes.ts`. Any other path stays "not found", so that a

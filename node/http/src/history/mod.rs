@@ -10,7 +10,7 @@ use umbel_core::ids::NodeId;
 use umbel_history::{Answer, Exceeded, Query};
 
 use crate::{
-    model::history::Gaps,
+    api::history::model::Gaps,
     port::Backend,
     problem::{Kind, Problem},
 };

@@ -2,9 +2,7 @@
 //! in the words of that API, counters.
 //!
 //! The body is read here, whole and bounded, before a handler runs: 413 and 408 come from one place and a
-//! handler never waits for a client. Only events and their files are read by their handlers ([`bodies`]).
-
-mod bodies;
+//! handler never waits for a client. Only events and their files are read by their handlers ([`streamed_body`]).
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -29,14 +27,17 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use tokio::time::{Instant, timeout};
 use umbel_core::quota::Quota;
 
+use super::{
+    Role, Seat,
+    quota::{Permit, Pool, Requester, Shares},
+    streamed_body,
+};
 use crate::{
     api::Dialect,
     aws::{AwsError, unknown_operation},
     limits::{DISCARDED_BYTES_MAX, Limits, REQUEST_ID_BYTES_MAX},
     metrics as names,
     problem::{self, Kind, Problem},
-    quota::{Permit, Pool, Requester, Shares},
-    serve::{Role, Seat},
 };
 
 const REQUEST_ID: &str = "x-request-id";
@@ -145,7 +146,7 @@ impl Edge {
             ));
         }
         let _slot = self.slot(&mut parts).await?;
-        if bodies::is_streamed(&parts) {
+        if streamed_body::is_streamed(&parts) {
             return self
                 .stream(Request::from_parts(parts, body), next, id)
                 .await;
@@ -160,9 +161,9 @@ impl Edge {
         // Who waits to be told to go on may have sent nothing.
         let is_waiting = request.headers().contains_key(header::EXPECT);
         let (parts, body) = request.into_parts();
-        let (lent, body) = bodies::Lent::new(body, self.limits.body_timeout);
+        let (lent, body) = streamed_body::Lent::new(body, self.limits.body_timeout);
         let request = Request::from_parts(parts, body);
-        let answer = Self::run(request, next, id, bodies::STREAMED_WITHIN).await;
+        let answer = Self::run(request, next, id, streamed_body::STREAMED_WITHIN).await;
         let is_stalled = |answer: &Response| answer.status() == StatusCode::REQUEST_TIMEOUT;
         if !is_waiting && !answer.as_ref().is_ok_and(is_stalled) {
             let rest = async { discard(lent.rest().await).await };

@@ -33,14 +33,17 @@ use tower::ServiceExt;
 use umbel_core::quota::Quota;
 use umbel_pki::ServerTls;
 
-use crate::{guard::of_address, limits::Limits, metrics as names};
+use crate::{auth::of_address, limits::Limits, metrics as names};
 
-mod patience;
-mod seats;
+mod connections;
+pub(crate) mod layers;
+pub(crate) mod quota;
+mod streamed_body;
+mod write_timeout;
 
-use patience::Patience;
-pub(crate) use seats::Seat;
-use seats::Seats;
+pub(crate) use connections::Seat;
+use connections::Seats;
+use write_timeout::Patience;
 
 /// What AWS clients ask for on a port that also speaks MQTT, and plain HTTP.
 const ALPN: [&[u8]; 2] = [b"x-amzn-http-ca", b"http/1.1"];

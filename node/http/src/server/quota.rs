@@ -19,10 +19,10 @@ use umbel_core::{
     quota::Quota,
 };
 
+use super::{Origin, Peer};
 use crate::{
-    guard::{Principal, Proof, Rates, of_address},
+    auth::{Principal, Proof, Rates, of_address},
     problem::{Kind, Problem},
-    serve::{Origin, Peer},
 };
 
 /// How long a request waits for one of its caller's own slots. A burst above the quota is slowed down instead of rejected.

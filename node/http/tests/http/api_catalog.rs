@@ -12,7 +12,7 @@ use umbel_http::{
     Limits,
     catalog::{Definitions, Prepared, Refused},
     port::BoxFuture,
-    serve::Origin,
+    server::Origin,
 };
 
 use crate::{

@@ -5,7 +5,7 @@ use std::{sync::Mutex, time::Duration};
 use bytes::Bytes;
 use futures_util::{FutureExt, stream};
 use umbel_http::{
-    guard::Secret,
+    auth::Secret,
     operator::{
         BackupStream, Cluster, Denied, Node, NodeState, Operator, Shard, ShardState, Token,
     },

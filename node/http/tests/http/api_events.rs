@@ -3,7 +3,7 @@ use std::time::Duration;
 use axum::body::{Body, BodyDataStream};
 use futures_util::StreamExt;
 use tokio::time::timeout;
-use umbel_http::{Limits, model::Change};
+use umbel_http::{Change, Limits};
 
 use crate::{
     memory::RING,

@@ -8,7 +8,7 @@ use axum::{
 };
 use futures_util::StreamExt;
 use serde_json::{Value, json};
-use umbel_http::{Limits, serve::Origin};
+use umbel_http::{Limits, server::Origin};
 
 use crate::support::{Api, call, open, raw};
 

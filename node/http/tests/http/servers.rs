@@ -20,7 +20,7 @@ use umbel_core::{
 use umbel_http::{
     Caller, Identify, Limits, aws_router,
     port::BoxFuture,
-    serve::{self, Role, Server, TlsSwitch},
+    server::{self, Role, Server, TlsSwitch},
 };
 use umbel_pki::{Authority, Bearer};
 
@@ -267,7 +267,7 @@ async fn secured() -> Tls {
     for root in umbel_pki::load_certificates(&folder.path().join("ca.pem")).expect("the root") {
         roots.add(root).expect("a root");
     }
-    let config = serve::tls(
+    let config = server::tls(
         umbel_pki::load_certificates(&certificate).expect("a chain"),
         umbel_pki::load_key(&key).expect("a key"),
         roots.clone(),

@@ -15,11 +15,12 @@ use tokio::sync::watch;
 use tower::ServiceExt;
 use umbel_actors::Refused;
 use umbel_http::{
-    Caller, Identify, Limits, aws_router,
-    guard::{Guard, Strangers},
+    Caller, Identify, Limits,
+    auth::{Guard, Strangers},
+    aws_router,
     port::{Backend, BoxFuture},
     router,
-    serve::{Origin, Peer},
+    server::{Origin, Peer},
 };
 
 use crate::memory::Memory;

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 use umbel_core::catalog::{Name, User};
-use umbel_http::guard::Denied;
+use umbel_http::auth::Denied;
 
 use super::web::Failure;
 use crate::config;

@@ -19,7 +19,7 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::{sync::Semaphore, time::timeout};
-use umbel_http::guard::{Authorization, Callback, Denied, Secret};
+use umbel_http::auth::{Authorization, Callback, Denied, Secret};
 
 pub(super) use self::claims::Person;
 use self::{

@@ -1,5 +1,8 @@
 //! Alerts and the log of deliveries. Rules, channels and silences are made and changed as every resource of the catalog is.
 
+pub(crate) mod model;
+pub(super) mod preview;
+
 use std::time::Duration;
 
 use axum::{Extension, Json, extract::State, http::StatusCode, response::Response};
@@ -14,18 +17,19 @@ use umbel_core::{
     time::{Timestamp, parse_span},
 };
 
+use self::model::{Acknowledgement, Alert, Alerts, Deliveries, Delivery, NewSilence, RuleProblem};
 use super::{
     Context,
     body::Shape,
     catalog::{ResourcePath, problem, read},
-    docs::{Always, OnChange, OnOne},
     input::{Paging, Parameters, Segments},
+    openapi::problems::{Always, OnChange, OnOne},
     routes::{Route, routes},
 };
 use crate::{
-    audit, catalog,
-    guard::{Principal, Scope},
-    model::alert::{Acknowledgement, Alert, Alerts, Deliveries, Delivery, NewSilence, RuleProblem},
+    audit,
+    auth::{Principal, Scope},
+    catalog,
     problem::{Kind as Trouble, Problem},
 };
 

@@ -11,16 +11,16 @@ use umbel_core::{
 };
 use utoipa::ToSchema;
 
-use super::{
-    Context,
-    body::Shape,
-    catalog::{problem, read},
-    docs::OnChange,
-};
+use super::model::AlertRuleSpec;
 use crate::{
+    api::{
+        Context,
+        body::Shape,
+        catalog::{problem, read},
+        openapi::problems::OnChange,
+    },
     audit,
-    guard::Principal,
-    model::alert::AlertRuleSpec,
+    auth::Principal,
     problem::{Kind as ProblemKind, Problem},
 };
 
@@ -29,7 +29,7 @@ const GROUPS_MAX: usize = 20;
 /// An alert rule to evaluate.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct AlertPreviewRequest {
+pub(crate) struct AlertPreviewRequest {
     /// The rule name, which selects the maintenance windows that apply. Default: `preview`.
     #[schema(value_type = Option<String>, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
     name: Option<Name>,
@@ -40,7 +40,7 @@ pub(super) struct AlertPreviewRequest {
 
 /// The result of one evaluation.
 #[derive(Serialize, ToSchema)]
-pub(super) struct AlertPreview {
+pub(crate) struct AlertPreview {
     /// Number of groups that meet the condition.
     firing: usize,
     /// Number of groups.
@@ -104,7 +104,7 @@ impl From<Finding> for AlertPreviewGroup {
     request_body = AlertPreviewRequest,
     responses((status = 200, description = "The result", body = AlertPreview), OnChange)
 )]
-pub(super) async fn preview(
+pub(crate) async fn preview(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     Shape(request): Shape<AlertPreviewRequest>,

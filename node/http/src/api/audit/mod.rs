@@ -1,5 +1,7 @@
 //! The audit log: in pages for people, and whole for programs that keep it elsewhere.
 
+mod model;
+
 use std::sync::Arc;
 
 use axum::{
@@ -19,20 +21,15 @@ use umbel_core::{
     time::Timestamp,
 };
 
+use self::model::{AuditEntries, AuditEntry};
 use super::{
     Context,
-    docs::Always,
     input::{Paging, Parameters},
+    openapi::problems::Always,
 };
 use crate::{
-    audit::singular,
-    guard::Principal,
-    limits::PAGE_MAX,
-    model::{AuditEntries, AuditEntry},
-    port::Backend,
-    problem::Problem,
-    quota::Permit,
-    time::Moment,
+    audit::singular, auth::Principal, limits::PAGE_MAX, port::Backend, problem::Problem,
+    server::quota::Permit, time::Moment,
 };
 
 /// One JSON document a line.

@@ -23,14 +23,14 @@ use super::media;
 use crate::{
     api::{
         Context, body,
-        docs::{Always, OnChange},
         history::input::time,
         input::Parameters,
+        openapi::problems::{Always, OnChange},
     },
     audit::Change,
+    auth::Scope,
     camera_port::{RECORDING_FILE, UPLOADED_AS},
     events::Events,
-    guard::Scope,
     problem::Problem,
     time::Moment,
 };

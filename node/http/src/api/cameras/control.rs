@@ -24,11 +24,11 @@ use crate::{
     api::{
         Context, body,
         catalog::read,
-        docs::{OnChange, OnOne},
         input::Segments,
+        openapi::problems::{OnChange, OnOne},
     },
     audit::{About, Change},
-    guard::{Principal, Scope},
+    auth::{Principal, Scope},
     problem::{Kind, Problem},
 };
 

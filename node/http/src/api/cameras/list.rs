@@ -18,8 +18,8 @@ use umbel_core::{
 use utoipa::ToSchema;
 
 use crate::{
-    api::{Context, docs::Always, input::Parameters},
-    guard::Scope,
+    api::{Context, input::Parameters, openapi::problems::Always},
+    auth::Scope,
     limits::PAGE_MAX,
     problem::Problem,
 };

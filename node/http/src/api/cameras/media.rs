@@ -15,13 +15,13 @@ use umbel_core::{
 use crate::{
     api::{
         Context,
-        docs::OnOne,
         input::{Parameters, Segments},
+        openapi::problems::OnOne,
     },
-    edge,
+    auth::Scope,
     events::Events,
-    guard::Scope,
     problem::Problem,
+    server::layers,
 };
 
 /// How the name of a playlist ends.
@@ -54,7 +54,7 @@ struct Whose {
 
 /// The path of something of an event.
 pub(super) fn address(what: &str, event: &EventId) -> String {
-    format!("/api/media/{what}/{}", edge::segment(event.as_str()))
+    format!("/api/media/{what}/{}", layers::segment(event.as_str()))
 }
 
 fn segments(event: &Event) -> Vec<(u64, &str)> {

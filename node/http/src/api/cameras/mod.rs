@@ -9,9 +9,11 @@ mod media;
 use umbel_actors::{DeviceView, Filter};
 use umbel_core::{camera, ids::DeviceId, query::Query};
 
-use super::Context;
-use super::routes::{Route, routes};
-use crate::{guard::Scope, problem::Problem};
+use super::{
+    Context,
+    routes::{Route, routes},
+};
+use crate::{auth::Scope, problem::Problem};
 
 /// How its paths begin.
 const PATHS: [&str; 5] = ["cameras", "events", "control/", "media/", "admin/"];

@@ -9,7 +9,8 @@ use umbel_core::{
 };
 use utoipa::ToSchema;
 
-use super::{Context, catalog::read, docs::Always};
+use super::read;
+use crate::api::{Context, openapi::problems::Always};
 
 /// Name, document, whether it can be overridden, and description.
 const POLICIES: [(&str, &str, bool, &str); 4] = [
@@ -58,7 +59,7 @@ struct BuiltInPolicy {
 
 /// All built-in policies.
 #[derive(Serialize, ToSchema)]
-pub(super) struct BuiltInPolicies {
+pub(crate) struct BuiltInPolicies {
     /// The policies.
     items: Vec<BuiltInPolicy>,
 }
@@ -71,7 +72,7 @@ pub(super) struct BuiltInPolicies {
     tag = "catalog",
     responses((status = 200, description = "The policies", body = BuiltInPolicies), Always)
 )]
-pub(super) async fn list(State(context): State<Context>) -> Json<BuiltInPolicies> {
+pub(crate) async fn list(State(context): State<Context>) -> Json<BuiltInPolicies> {
     let items = POLICIES.map(|(name, document, overridable, description)| BuiltInPolicy {
         name,
         description,

@@ -2,11 +2,11 @@
 
 use umbel_core::catalog::{Kind, Name};
 
-use super::super::Context;
-use crate::{
-    catalog::Configured,
+use super::{
+    super::Context,
     model::{AnyResource, FromFile, Place},
 };
+use crate::catalog::Configured;
 
 fn all(context: &Context, kind: Kind) -> impl Iterator<Item = &Configured> {
     let all = context.backend.catalog().configured();

@@ -7,8 +7,8 @@ use umbel_core::{
     catalog::{Kind, Name},
 };
 
-use super::super::Context;
-use crate::{guard::Scope, model::AnyResource};
+use super::{super::Context, model::AnyResource};
+use crate::auth::Scope;
 
 /// How long sites wait for their numbers. They are shown without them while a shard has no owner.
 const WITHIN: Duration = Duration::from_secs(1);

@@ -8,10 +8,10 @@ use umbel_core::{
     catalog::Kind,
 };
 
-use super::described::specialize;
+use super::kinds::specialize;
 
 /// Adds the hints to the `schemas` of the OpenAPI document.
-pub(in crate::api) fn add(schemas: &mut Value) {
+pub(crate) fn add(schemas: &mut Value) {
     let hints = serde_json::from_str(include_str!("form_hints.json"));
     merge(schemas, hints.expect("form_hints.json is JSON"));
     for kind in Kind::ALL.into_iter().filter(|kind| kind.is_written()) {

@@ -4,15 +4,24 @@ use serde_json::Value;
 use umbel_core::catalog::Kind;
 use utoipa::{PartialSchema, ToSchema};
 
-use super::super::routes::{Route, Schemas, routes};
-use crate::model::{
-    AuthoritySpec, CommandSpec, ConfigurationSpec, GroupSpec, PolicySpec, ProfileSpec, RoleSpec,
-    RolloutSpec, SessionSpec, SettingSpec, SinkSpec, SiteSpec, StreamSpec, TemplateSpec, TokenSpec,
-    TypeSpec, UserSpec, alert,
+use super::{
+    model::{
+        AuthoritySpec, ConfigurationSpec, GroupSpec, PolicySpec, RoleSpec, SessionSpec, SiteSpec,
+        TemplateSpec, TokenSpec, TypeSpec, UserSpec,
+    },
+    settings::SettingSpec,
+};
+use crate::api::{
+    alerts::model,
+    profiles::model::ProfileSpec,
+    rollouts::model::{CommandSpec, RolloutSpec},
+    routes::{Route, Schemas, routes},
+    sinks::model::SinkSpec,
+    streams::model::StreamSpec,
 };
 
 /// Lists the routes of all kinds except sessions, which have routes of their own.
-pub(in super::super) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<Route> {
     let mut all = Vec::new();
     for kind in Kind::ALL.into_iter().filter(|kind| kind.is_written()) {
         for mut route in routes![
@@ -33,7 +42,7 @@ pub(in super::super) fn routes() -> Vec<Route> {
 }
 
 /// Replaces `Any` with the name of `kind` in a part of the OpenAPI document.
-pub(in super::super) fn specialize(part: &Value, kind: Kind) -> Value {
+pub(crate) fn specialize(part: &Value, kind: Kind) -> Value {
     let capital = |words: &str| -> String {
         let words = words.split('-').map(|word| word.split_at(1));
         words
@@ -49,7 +58,7 @@ pub(in super::super) fn specialize(part: &Value, kind: Kind) -> Value {
 }
 
 /// Returns the schemas of a kind's spec.
-pub(in super::super) fn spec(kind: Kind) -> Schemas {
+pub(crate) fn spec(kind: Kind) -> Schemas {
     fn with_parts<T: ToSchema + PartialSchema>() -> Schemas {
         let mut schemas = vec![(T::name().into_owned(), T::schema())];
         T::schemas(&mut schemas);
@@ -58,9 +67,9 @@ pub(in super::super) fn spec(kind: Kind) -> Schemas {
     match kind {
         Kind::Site => with_parts::<SiteSpec>(),
         Kind::Sink => with_parts::<SinkSpec>(),
-        Kind::AlertRule => with_parts::<alert::AlertRuleSpec>(),
-        Kind::Channel => with_parts::<alert::ChannelSpec>(),
-        Kind::Silence => with_parts::<alert::SilenceSpec>(),
+        Kind::AlertRule => with_parts::<model::AlertRuleSpec>(),
+        Kind::Channel => with_parts::<model::ChannelSpec>(),
+        Kind::Silence => with_parts::<model::SilenceSpec>(),
         Kind::Group => with_parts::<GroupSpec>(),
         Kind::Policy => with_parts::<PolicySpec>(),
         Kind::Role => with_parts::<RoleSpec>(),

@@ -1,13 +1,16 @@
 //! The catalog: one set of handlers for all kinds of resources. They are described once for each kind, in its words
-//! ([`described`]).
+//! ([`kinds`]).
 
+pub(super) mod built_in_policies;
 mod configured;
 mod counts;
 mod dependents;
-pub(super) mod described;
 pub(super) mod form_hints;
 mod input;
-mod wish;
+pub(super) mod kinds;
+pub(crate) mod model;
+mod settings;
+mod write;
 
 use std::sync::Arc;
 
@@ -21,22 +24,22 @@ use bytes::Bytes;
 use serde::Deserialize;
 use umbel_core::catalog::{Catalog, Conditions, Kind, Name, Rejected, Resource, Verb};
 
-pub(super) use described::routes;
+pub(super) use kinds::routes;
 
 use self::{
     input::{Definition, conditions},
-    wish::Asked,
+    model::{AnyDefinition, AnyResource, AnyResources, AnyRevisions},
+    write::Asked,
 };
 use super::{
     Context, body,
-    docs::{OnDevice, OnWrite},
     input::{Only, Paging, Parameters, Segments, Unless},
+    openapi::problems::{OnDevice, OnWrite},
 };
 use crate::{
+    auth::Scope,
     catalog::Refused,
     etag::{self, Preconditions},
-    guard::Scope,
-    model::{AnyDefinition, AnyResource, AnyResources, AnyRevisions},
     problem::{Kind as Trouble, Problem},
     visibility,
 };

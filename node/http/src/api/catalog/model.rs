@@ -41,7 +41,7 @@ pub(crate) struct AnyResource {
     pub(crate) last_used_at: Option<Moment>,
     /// For a sink, in read responses: its delivery status.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) status: Option<super::SinkStatus>,
+    pub(crate) status: Option<crate::api::sinks::model::SinkStatus>,
 }
 
 /// The location of a definition in a node's configuration.
@@ -142,7 +142,7 @@ pub(crate) struct SiteSpec {
     #[schema(required = false, example = "mqtts://10.0.0.5:8883")]
     broker: String,
     /// The position of the site. The map shows devices without a position here.
-    #[schema(required = false, value_type = super::inventory::Gps)]
+    #[schema(required = false, value_type = crate::api::devices::inventory::Gps)]
     gps: serde_json::Value,
 }
 

@@ -14,21 +14,20 @@ use umbel_core::{
 };
 
 use super::{
-    super::{
+    Definition, ResourcePath, conditions, dependents, made, model::AnyResource, problem, read,
+};
+use crate::{
+    api::{
         Context,
         input::{Parameters, Segments},
         rollouts::count_targets,
     },
-    Definition, ResourcePath, conditions, dependents, made, problem, read,
-};
-use crate::{
+    auth::Principal,
     aws::registry_events::change_catalog,
     catalog::Prepared,
     certificates::Refused,
     etag,
     grants::Grantor,
-    guard::Principal,
-    model::AnyResource,
     policies,
     problem::{Kind as Trouble, Problem},
 };

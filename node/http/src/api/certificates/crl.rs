@@ -9,13 +9,13 @@ use serde::Deserialize;
 use umbel_core::catalog::Name;
 use umbel_pki::revocation_list_pem;
 
-use super::{
-    Context,
-    docs::OnOne,
-    enrolment::signers,
-    input::{Parameters, Segments},
-};
 use crate::{
+    api::{
+        Context,
+        input::{Parameters, Segments},
+        openapi::problems::OnOne,
+        provisioning::signers,
+    },
     enrolment::Unsigned,
     problem::{Kind, Problem},
 };
@@ -23,7 +23,7 @@ use crate::{
 /// The path of a CA.
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
-pub(super) struct AuthorityPath {
+pub(crate) struct AuthorityPath {
     /// The name.
     #[param(example = "default")]
     name: String,
@@ -53,7 +53,7 @@ struct Form {
         OnOne
     )
 )]
-pub(super) async fn get(
+pub(crate) async fn get(
     State(context): State<Context>,
     Segments(AuthorityPath { name }): Segments<AuthorityPath>,
     parameters: Parameters,

@@ -8,15 +8,17 @@ use umbel_core::{
 };
 
 use super::{
-    Context,
-    body::Shape,
-    certificates::told,
-    cluster::Plain,
-    docs::{OnChange, OnOne},
-    input::{DevicePath, Paging, Parameters, Segments},
+    model::{Certificates, CertificatesChanged, DeviceRevocation, short},
+    told,
 };
 use crate::{
-    model::{Certificates, CertificatesChanged, DeviceRevocation, short},
+    api::{
+        Context,
+        body::Shape,
+        cluster::Plain,
+        input::{DevicePath, Paging, Parameters, Segments},
+        openapi::problems::{OnChange, OnOne},
+    },
     problem::Problem,
     time::Moment,
 };
@@ -34,7 +36,7 @@ use crate::{
         OnOne
     )
 )]
-pub(super) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     Segments(DevicePath { id }): Segments<DevicePath>,
     parameters: Parameters,
@@ -70,7 +72,7 @@ pub(super) async fn list(
     request_body = DeviceRevocation,
     responses((status = 200, description = "The result of the change", body = CertificatesChanged), OnChange)
 )]
-pub(super) async fn revoke(
+pub(crate) async fn revoke(
     State(context): State<Context>,
     Segments(DevicePath { id }): Segments<DevicePath>,
     Shape(DeviceRevocation { until, block }): Shape<DeviceRevocation>,
@@ -103,7 +105,7 @@ pub(super) async fn revoke(
     request_body = Plain,
     responses((status = 204, description = "The device was readmitted"), OnChange)
 )]
-pub(super) async fn readmit(
+pub(crate) async fn readmit(
     State(context): State<Context>,
     Segments(DevicePath { id }): Segments<DevicePath>,
     Shape(Plain {}): Shape<Plain>,

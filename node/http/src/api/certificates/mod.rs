@@ -1,5 +1,10 @@
 //! Certificates of devices: what is known of them, and who is thrown out.
 
+pub(super) mod crl;
+pub(super) mod device;
+mod model;
+pub(super) mod policies;
+
 use axum::{
     Extension, Json,
     extract::State,
@@ -15,22 +20,21 @@ use umbel_core::{
     json::{Json as Value, Members},
 };
 
+use self::model::{
+    Certificate as Shown, CertificateEnds, Certificates, CertificatesChanged, NewCertificate, short,
+};
 use super::{
     Context,
     body::Shape,
     catalog::problem,
     cluster::Plain,
-    docs::{Always, OnChange, OnOne},
     input::{Paging, Parameters, Segments},
+    openapi::problems::{Always, OnChange, OnOne},
 };
 use crate::{
     audit::{About, Change},
+    auth::Scope,
     certificates::{Changed, Refused},
-    guard::Scope,
-    model::{
-        Certificate as Shown, CertificateEnds, Certificates, CertificatesChanged, NewCertificate,
-        short,
-    },
     problem::{Kind, Problem},
     time::Moment,
 };
@@ -174,7 +178,7 @@ pub(super) async fn get(
 )]
 pub(super) async fn register(
     State(context): State<Context>,
-    Extension(caller): Extension<crate::guard::Principal>,
+    Extension(caller): Extension<crate::auth::Principal>,
     scope: Scope,
     Shape(wanted): Shape<NewCertificate>,
 ) -> Result<Response, Problem> {

@@ -8,17 +8,12 @@ use axum::{
 use serde::Deserialize;
 use umbel_core::{access::Grant, catalog::Name};
 
-use super::{
-    Context,
-    certificates::{CertificatePath, known},
-    docs::OnWrite,
-    input::Segments,
-};
+use super::{CertificatePath, known, model::Certificate as Shown};
 use crate::{
+    api::{Context, input::Segments, openapi::problems::OnWrite},
     audit::About,
+    auth::{Principal, Scope},
     grants::Grantor,
-    guard::{Principal, Scope},
-    model::Certificate as Shown,
     policies::{self, Changed},
     problem::Problem,
 };
@@ -26,7 +21,7 @@ use crate::{
 /// The path of a policy attachment.
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
-pub(super) struct AttachmentPath {
+pub(crate) struct AttachmentPath {
     /// The certificate ID: the SHA-256 hash of its DER encoding.
     #[param(pattern = "^[0-9a-fA-F]{64}$")]
     id: String,
@@ -46,7 +41,7 @@ pub(super) struct AttachmentPath {
     params(AttachmentPath),
     responses((status = 200, description = "The certificate", body = Shown), OnWrite)
 )]
-pub(super) async fn attach(
+pub(crate) async fn attach(
     State(context): State<Context>,
     Extension(asker): Extension<Principal>,
     scope: Scope,
@@ -69,7 +64,7 @@ pub(super) async fn attach(
     params(AttachmentPath),
     responses((status = 200, description = "The certificate", body = Shown), OnWrite)
 )]
-pub(super) async fn detach(
+pub(crate) async fn detach(
     State(context): State<Context>,
     Extension(asker): Extension<Principal>,
     scope: Scope,

@@ -1,5 +1,7 @@
 //! Clients: MQTT sessions, connected or waiting.
 
+pub(crate) mod model;
+
 use axum::{
     Extension, Json,
     extract::State,
@@ -12,15 +14,15 @@ use umbel_core::{
 };
 use umbel_mqtt::broker::Kick;
 
+use self::model::{Client, Clients, Subscriptions};
 use super::{
     Context,
-    docs::{Always, OnOne},
     input::{ClientPath, Paging, Parameters, Segments},
+    openapi::problems::{Always, OnOne},
 };
 use crate::{
     audit::Change,
-    guard::Scope,
-    model::{Client, Clients, Subscriptions},
+    auth::Scope,
     port::{Backend, ClientPage},
     problem::Problem,
 };

@@ -3,6 +3,8 @@
 //! What changes something is a POST with a JSON body: a page of the Internet cannot make a browser send that to us without
 //! asking first, and we do not answer such questions.
 
+pub(super) mod usage;
+
 use std::{ops::RangeInclusive, time::Duration};
 
 use axum::{
@@ -19,12 +21,12 @@ use utoipa::ToSchema;
 use super::{
     Context,
     body::Shape,
-    docs::{Always, OnChange},
     input::{Parameters, Segments},
+    openapi::problems::{Always, OnChange},
 };
 use crate::{
     audit::{Change, Streamed},
-    guard::Secret,
+    auth::Secret,
     operator::{Cluster, Denied, Nodes, Shards, Token},
     problem::{Kind, Problem},
 };

@@ -2,8 +2,12 @@
 
 use axum::{Json, extract::State};
 
-use super::{Context, docs::Always, input::Parameters};
-use crate::{guard::Scope, problem::Problem, usage::ClusterUsage};
+use crate::{
+    api::{Context, input::Parameters, openapi::problems::Always},
+    auth::Scope,
+    problem::Problem,
+    usage::ClusterUsage,
+};
 
 /// Get the CPU, memory, disk and message rates of each node.
 ///
@@ -16,7 +20,7 @@ use crate::{guard::Scope, problem::Problem, usage::ClusterUsage};
     params(("limit" = Option<usize>, Query, minimum = 1, maximum = 1000, description = "Only this many of the newest samples per node. Default: all")),
     responses((status = 200, description = "The samples", body = ClusterUsage), Always)
 )]
-pub(super) async fn get(
+pub(crate) async fn get(
     State(context): State<Context>,
     scope: Scope,
     parameters: Parameters,

@@ -15,7 +15,7 @@ use umbel_core::controller::{Table, csv_header, csv_line};
 
 use super::{MetadataRow, Tables, table};
 use crate::{
-    api::{docs::Always, input::Parameters},
+    api::{input::Parameters, openapi::problems::Always},
     problem::Problem,
 };
 

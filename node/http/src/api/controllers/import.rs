@@ -17,7 +17,7 @@ use utoipa::ToSchema;
 
 use super::{MetadataRow, Tables, invalid, table};
 use crate::{
-    api::{body, docs::OnChange, input::Parameters},
+    api::{body, input::Parameters, openapi::problems::OnChange},
     audit::Change,
     problem::{Kind, Problem},
 };

@@ -16,10 +16,12 @@ use umbel_core::{
 };
 use utoipa::ToSchema;
 
-use super::Context;
-use super::routes::{Route, routes};
+use super::{
+    Context,
+    routes::{Route, routes},
+};
 use crate::{
-    guard::{Asker, Scope},
+    auth::{Asker, Scope},
     problem::{FieldError, Kind, Problem},
 };
 

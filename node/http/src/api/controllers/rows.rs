@@ -12,8 +12,8 @@ use super::{MetadataRow, SECRET_COLUMN, Tables, invalid, table};
 use crate::{
     api::{
         body::{self, Shape},
-        docs::{Always, OnChange, OnOne},
         input::{Paging, Parameters, Segments},
+        openapi::problems::{Always, OnChange, OnOne},
     },
     audit::Change,
     problem::{Kind, Problem},

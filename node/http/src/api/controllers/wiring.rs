@@ -13,10 +13,10 @@ use super::store;
 use crate::{
     api::{
         Context,
-        docs::OnDevice,
         input::{DevicePath, Segments},
+        openapi::problems::OnDevice,
     },
-    guard::Scope,
+    auth::Scope,
     problem::Problem,
     time::Moment,
 };

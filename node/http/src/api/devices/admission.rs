@@ -7,7 +7,7 @@ use super::super::body;
 use crate::{port::Backend, problem::Problem};
 
 /// Refuses what a device must not become.
-pub(in super::super) fn admitted(
+pub(crate) fn admitted(
     backend: &dyn Backend,
     now: &Attributes,
     next: &Attributes,

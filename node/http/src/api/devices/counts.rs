@@ -8,12 +8,13 @@ use axum::{
 use umbel_actors::Counted;
 
 use super::{
-    super::{Context, docs::Always, input::Parameters},
+    super::{Context, input::Parameters},
+    count_model::{DeviceCount, DeviceCounts},
     filter::{Which, filter},
 };
 use crate::{
-    guard::Scope,
-    model::{DeviceCount, DeviceCounts},
+    api::openapi::problems::Always,
+    auth::Scope,
     problem::{Kind, Problem},
 };
 
@@ -63,7 +64,7 @@ struct By {
     params(Counting, Which),
     responses((status = 200, description = "The number of devices", body = DeviceCount), Always)
 )]
-pub(in crate::api) async fn count(
+pub(crate) async fn count(
     State(context): State<Context>,
     scope: Scope,
     parameters: Parameters,
@@ -84,7 +85,7 @@ pub(in crate::api) async fn count(
     params(By, Which),
     responses((status = 200, description = "The number of devices per value", body = DeviceCounts), Always)
 )]
-pub(in crate::api) async fn counts(
+pub(crate) async fn counts(
     State(context): State<Context>,
     scope: Scope,
     parameters: Parameters,

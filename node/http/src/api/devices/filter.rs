@@ -11,7 +11,6 @@ use super::super::input::Parameters;
 use crate::{
     catalog::Definitions,
     limits::{TAG_FILTER_MAX, TAG_FILTERS_MAX},
-    model,
     problem::Problem,
 };
 
@@ -19,10 +18,10 @@ use crate::{
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `filter` reads")]
-pub(in crate::api) struct Which {
+pub(crate) struct Which {
     /// Only devices in one of these states.
     #[param(required = false)]
-    state: Vec<model::State>,
+    state: Vec<super::model::State>,
     /// Only devices of this type.
     #[param(required = false, min_length = 1, max_length = 128)]
     r#type: String,
@@ -51,7 +50,7 @@ pub(in crate::api) struct Which {
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `filter` reads")]
-pub(in crate::api) struct Wanted {
+pub(crate) struct Wanted {
     /// A device query in the AWS fleet indexing syntax.
     #[param(
         required = false,
@@ -74,7 +73,7 @@ fn tags() -> Array {
 }
 
 /// Reads what a list is to have; `others` are parameters that say something else.
-pub(in crate::api) fn filter(
+pub(crate) fn filter(
     parameters: &Parameters,
     others: &[&str],
     catalog: &dyn Definitions,
@@ -83,7 +82,7 @@ pub(in crate::api) fn filter(
 }
 
 /// The same where some of the other parameters may be repeated.
-pub(in crate::api) fn filter_beside(
+pub(crate) fn filter_beside(
     parameters: &Parameters,
     (others, repeated): (&[&str], &[&str]),
     catalog: &dyn Definitions,
@@ -142,7 +141,7 @@ fn query(text: &str, catalog: &dyn Definitions) -> Result<Query, Problem> {
 }
 
 fn presence(text: &str) -> Result<Presence, Problem> {
-    model::presence(text).ok_or_else(|| {
+    super::model::presence(text).ok_or_else(|| {
         let detail = "the state must be one of never, online, stale, offline";
         Problem::invalid("query:state", "unknown-state", detail)
     })

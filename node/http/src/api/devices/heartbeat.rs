@@ -17,17 +17,17 @@ use umbel_core::{
 };
 use utoipa::ToSchema;
 
-use super::{
-    Context, body,
-    docs::OnChange,
-    input::{DevicePath, Segments},
-};
 use crate::{
+    api::{
+        Context, body,
+        input::{DevicePath, Segments},
+        openapi::problems::OnChange,
+    },
     audit::Change,
-    guard::{Asker, Proof},
+    auth::{Asker, Proof},
     limits::{HEARTBEAT_BYTES_MAX, HEARTBEAT_VALUES_MAX},
     problem::{Kind, Problem},
-    serve::Origin,
+    server::Origin,
     time::Moment,
 };
 
@@ -38,11 +38,11 @@ use crate::{
     "metrics": {"cpu_percent": 45.2, "memory_percent": 62.1, "temperature_c": 52.0},
     "queue_depth": 0
 }))]
-pub(super) struct Words {}
+pub(crate) struct Words {}
 
 /// The acknowledgement of a heartbeat.
 #[derive(Serialize, ToSchema)]
-pub(super) struct Acknowledged {
+pub(crate) struct Acknowledged {
     /// Always `true`.
     ack: bool,
     /// The server time, for devices without a clock.
@@ -73,7 +73,7 @@ pub(super) struct Acknowledged {
     request_body = Words,
     responses((status = 200, description = "The heartbeat was recorded", body = Acknowledged), OnChange)
 )]
-pub(super) async fn send(
+pub(crate) async fn send(
     State(context): State<Context>,
     Extension(asker): Extension<Asker>,
     origin: Option<Extension<Origin>>,
@@ -131,7 +131,7 @@ pub(super) async fn send(
 /// Returns the body, and whether it had to be repaired. A `NaN` or a Latin-1 byte must not make its device offline.
 fn read(headers: &HeaderMap, bytes: &Bytes) -> Result<(Value, bool), Problem> {
     let object = |bytes: Bytes| {
-        let bytes = super::faces::wire::unwrapped(bytes);
+        let bytes = crate::api::faces::wire::unwrapped(bytes);
         body::object(headers, &bytes, body::JSON).map(Value::Object)
     };
     match object(bytes.clone()) {

@@ -45,7 +45,7 @@ impl From<&Attributes> for Inventory {
 /// The location of a device within its site.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct DeviceLocation {
+pub(crate) struct DeviceLocation {
     /// A zone, such as a room, hall or yard.
     zone: Option<String>,
     /// The floor, as a number or a string. Responses always use a string.
@@ -59,7 +59,7 @@ pub(super) struct DeviceLocation {
 /// A position in degrees (WGS 84). North and east are positive.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Gps {
+pub(crate) struct Gps {
     #[schema(minimum = -90, maximum = 90)]
     lat: f64,
     #[schema(minimum = -180, maximum = 180)]

@@ -7,15 +7,15 @@ use umbel_core::{ids::DeviceId, index::Sort, query::Query};
 use super::{
     super::{
         Context,
-        docs::Always,
         input::{Paging, Parameters},
     },
     filter::{Wanted, Which, filter_beside},
+    model::Devices,
     with_block,
 };
 use crate::{
-    guard::Scope,
-    model::Devices,
+    api::openapi::problems::Always,
+    auth::Scope,
     port::Backend,
     problem::{Kind, Problem},
 };
@@ -57,7 +57,7 @@ struct ListOptions {
         Always
     )
 )]
-pub(in crate::api) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     scope: Scope,
     parameters: Parameters,

@@ -13,11 +13,12 @@ use umbel_core::{
 };
 
 use super::{
-    super::{Context, docs::Always, input::Parameters},
+    super::{Context, input::Parameters},
     filter::{Wanted, Which, filter},
 };
 use crate::{
-    guard::Scope,
+    api::openapi::problems::Always,
+    auth::Scope,
     history::{presence::changed_since, when},
     port::Backend,
     problem::{Kind, Problem},
@@ -68,7 +69,7 @@ struct Viewport {
         Always
     )
 )]
-pub(in crate::api) async fn get(
+pub(crate) async fn get(
     State(context): State<Context>,
     scope: Scope,
     parameters: Parameters,

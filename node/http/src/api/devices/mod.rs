@@ -1,10 +1,15 @@
 //! Devices: the registry and who is there.
 
 mod admission;
+pub(super) mod count_model;
 pub(super) mod counts;
 pub(super) mod filter;
+pub(super) mod heartbeat;
+pub(super) mod inventory;
 pub(super) mod list;
 pub(super) mod map;
+pub(crate) mod model;
+pub(super) mod quarantine;
 
 use std::sync::Arc;
 
@@ -25,19 +30,22 @@ use umbel_core::{
 
 pub(super) use self::admission::admitted;
 
-use self::admission::patch_admitted;
+use self::{
+    admission::patch_admitted,
+    model::{Device, LastHeartbeat, Registration},
+};
 use super::{
     Context, body,
-    docs::{OnDevice, OnWrite},
     input::{DevicePath, Only, Parameters, Segments, Unless},
+    openapi::problems::{OnDevice, OnWrite},
     shadows,
+    streams::model::latest_values,
 };
 use crate::{
     audit::Change,
+    auth::Principal,
     etag::{self, Preconditions},
     grants::Grantor,
-    guard::Principal,
-    model::{Device, LastHeartbeat, Registration, latest_values},
     port::Backend,
     problem::{Kind, Problem},
 };

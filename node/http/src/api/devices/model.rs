@@ -21,12 +21,11 @@ use utoipa::{
     },
 };
 
-use super::{
-    client::Session,
-    inventory::{DeviceLocation, Inventory},
-    stream::LatestValue,
+use super::inventory::{DeviceLocation, Inventory};
+use crate::{
+    api::{clients::model::Session, streams::model::LatestValue},
+    time::Moment,
 };
-use crate::time::Moment;
 
 /// The presence state of a device, according to its shard owner.
 #[derive(

@@ -7,12 +7,16 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-use super::{
-    Context,
-    docs::{Always, OnOne},
-    input::{ClientPath, Segments},
+use super::model::Quarantine;
+use crate::{
+    api::{
+        Context,
+        input::{ClientPath, Segments},
+        openapi::problems::{Always, OnOne},
+    },
+    auth::Scope,
+    problem::Problem,
 };
-use crate::{guard::Scope, model::Quarantine, problem::Problem};
 
 const QUARANTINED: &str = "quarantined device";
 
@@ -26,7 +30,7 @@ const QUARANTINED: &str = "quarantined device";
     tag = "operation",
     responses((status = 200, description = "The devices", body = Quarantine), Always)
 )]
-pub(super) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     scope: Scope,
 ) -> Result<Json<Quarantine>, Problem> {
@@ -48,7 +52,7 @@ pub(super) async fn list(
     params(ClientPath),
     responses((status = 204, description = "The device was released"), OnOne)
 )]
-pub(super) async fn release(
+pub(crate) async fn release(
     State(context): State<Context>,
     Segments(path): Segments<ClientPath>,
 ) -> Result<Response, Problem> {

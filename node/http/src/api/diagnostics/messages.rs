@@ -39,16 +39,18 @@ use super::{
         Context,
         body::Shape,
         catalog::read,
-        docs::{Always, OnChange},
-        events::until_stop,
         input::{Paging, Parameters},
     },
     Payload,
 };
 use crate::{
+    api::{
+        feed::until_stop,
+        openapi::problems::{Always, OnChange},
+    },
     audit::Change,
+    auth::{Principal, Proof, Scope},
     aws::Caller,
-    guard::{Principal, Proof, Scope},
     metrics as names,
     port::Backend,
     problem::{Kind, Problem},

@@ -13,11 +13,11 @@ use utoipa::ToSchema;
 
 use super::{
     Context,
-    docs::Always,
     input::Parameters,
+    openapi::problems::Always,
     routes::{Route, routes},
 };
-use crate::{guard::Scope, problem::Problem};
+use crate::{auth::Scope, problem::Problem};
 
 pub(super) fn routes() -> Vec<Route> {
     routes![

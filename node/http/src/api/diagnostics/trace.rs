@@ -17,17 +17,17 @@ use super::{
     super::{
         Context,
         body::Shape,
-        docs::{OnChange, OnOne},
         input::{DevicePath, Parameters, Segments},
     },
     Payload,
     messages::check_rights,
 };
 use crate::{
+    api::openapi::problems::{OnChange, OnOne},
     audit::Change,
+    auth::Principal,
     backend::Diagnosis,
     cursor,
-    guard::Principal,
     problem::{Kind, Problem},
     time::Moment,
 };

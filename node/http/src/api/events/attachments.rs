@@ -14,12 +14,12 @@ use umbel_core::{
 };
 use utoipa::ToSchema;
 
-use super::{events, ingest::is_new, large::check_length, model::url, stored};
+use super::{events, ingest::is_new, large_body::check_length, model::url, stored};
 use crate::{
     api::{
         Context,
-        docs::{OnDevice, OnWrite},
         input::Segments,
+        openapi::problems::{OnDevice, OnWrite},
     },
     audit::Change,
     problem::Problem,
@@ -28,16 +28,16 @@ use crate::{
 /// The path of an attachment.
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
-pub(in crate::api) struct AttachmentPath {
+pub(crate) struct AttachmentPath {
     /// The device ID.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "camera-1")]
-    pub(in crate::api) id: DeviceId,
+    pub(crate) id: DeviceId,
     /// The event ID that the device assigned.
     #[param(value_type = String, min_length = 1, max_length = 128, example = "e-1")]
-    pub(in crate::api) event: EventId,
+    pub(crate) event: EventId,
     /// The attachment name.
     #[param(min_length = 1, max_length = 128, example = "image")]
-    pub(in crate::api) name: String,
+    pub(crate) name: String,
 }
 
 /// The bytes of a file.
@@ -107,7 +107,7 @@ pub(super) async fn put(
 }
 
 /// What a request says that its body is, without parameters.
-pub(in crate::api) fn content_type(headers: &HeaderMap) -> String {
+pub(crate) fn content_type(headers: &HeaderMap) -> String {
     let said = headers.get(header::CONTENT_TYPE);
     let said = said.and_then(|value| value.to_str().ok()?.split(';').next());
     let said = said.map(str::trim).filter(|said| !said.is_empty());
@@ -116,7 +116,7 @@ pub(in crate::api) fn content_type(headers: &HeaderMap) -> String {
 }
 
 /// Streams a body of at most so many bytes into an attachment; where it is served then.
-pub(in crate::api) async fn attach(
+pub(crate) async fn attach(
     context: &Context,
     AttachmentPath { id, event, name }: AttachmentPath,
     (headers, body): (&HeaderMap, Body),

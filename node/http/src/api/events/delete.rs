@@ -16,11 +16,11 @@ use super::{EventPath, events, stored};
 use crate::{
     api::{
         Context, body,
-        docs::{Always, OnDevice},
         input::{Parameters, Segments},
+        openapi::problems::{Always, OnDevice},
     },
     audit::Change,
-    guard::{Asker, Scope},
+    auth::{Asker, Scope},
     problem::Problem,
     sites::{PendingDeletion, PersonDeletion},
 };

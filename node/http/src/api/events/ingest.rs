@@ -21,9 +21,9 @@ use crate::{
 };
 
 /// Most events of one request.
-pub(in crate::api) const EVENTS_MAX: usize = 1_000;
+pub(crate) const EVENTS_MAX: usize = 1_000;
 /// Most bytes of one request: ten pictures of 256 KiB do not quite fit in base64, and ten usual ones do four times.
-pub(in crate::api) const BATCH_BYTES_MAX: usize = 3 << 20;
+pub(crate) const BATCH_BYTES_MAX: usize = 3 << 20;
 /// Files of one request that are written at once.
 const FILES_AT_ONCE: usize = 8;
 
@@ -33,17 +33,17 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 );
 
 /// An attachment that came inside its event.
-pub(in crate::api) struct Inline {
-    pub(in crate::api) name: String,
-    pub(in crate::api) content_type: String,
-    pub(in crate::api) bytes: Bytes,
+pub(crate) struct Inline {
+    pub(crate) name: String,
+    pub(crate) content_type: String,
+    pub(crate) bytes: Bytes,
 }
 
 /// An event that could be read, or why not.
-pub(in crate::api) type Incoming = Result<(Part, Vec<Inline>), String>;
+pub(crate) type Incoming = Result<(Part, Vec<Inline>), String>;
 
 /// Bytes in base64, also in lines or as a `data:` URL.
-pub(in crate::api) fn decoded(member: &str, text: &str) -> Result<Bytes, String> {
+pub(crate) fn decoded(member: &str, text: &str) -> Result<Bytes, String> {
     let url = text
         .strip_prefix("data:")
         .and_then(|url| url.split_once(','));
@@ -54,7 +54,7 @@ pub(in crate::api) fn decoded(member: &str, text: &str) -> Result<Bytes, String>
 }
 
 /// A time as devices write it. Without a zone it is UTC.
-pub(in crate::api) fn time(member: &str, value: &Value) -> Result<Option<Timestamp>, String> {
+pub(crate) fn time(member: &str, value: &Value) -> Result<Option<Timestamp>, String> {
     let counted = |text: &str| {
         let is_number = text
             .bytes()
@@ -74,7 +74,7 @@ pub(in crate::api) fn time(member: &str, value: &Value) -> Result<Option<Timesta
     read.map(Some).ok_or_else(wrong)
 }
 
-pub(in crate::api) fn confidence(value: &Value) -> Result<Option<Confidence>, String> {
+pub(crate) fn confidence(value: &Value) -> Result<Option<Confidence>, String> {
     // One less a distance may be a little outside.
     let near = value
         .as_f64()
@@ -103,7 +103,7 @@ async fn store(
 
 /// Stores what could be read, and says of each whether it is new, or why it will never be taken. What may be taken later is a
 /// problem of the whole request, which can be sent again.
-pub(in crate::api) async fn ingest(
+pub(crate) async fn ingest(
     context: &Context,
     device: &DeviceId,
     all: Vec<Incoming>,

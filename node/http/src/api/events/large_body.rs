@@ -17,9 +17,9 @@ use umbel_core::{
 use umbel_media::MediaError;
 
 use crate::{
-    guard::Principal,
+    auth::Principal,
     problem::{Kind, Problem},
-    quota::{Permit, Pool, Requester, Shares},
+    server::quota::{Permit, Pool, Requester, Shares},
 };
 
 /// Bytes of such bodies that one listener holds at once. Reading one takes about as much again.
@@ -31,10 +31,10 @@ const VALUES_MAX: usize = 100_000;
 
 /// The room for large bodies.
 #[derive(Clone)]
-pub(in crate::api) struct Budget(Arc<Pool>);
+pub(crate) struct Budget(Arc<Pool>);
 
 /// Refuses a body that says of itself that it has more bytes.
-pub(in crate::api) fn check_length(headers: &HeaderMap, max: u64) -> Result<(), Problem> {
+pub(crate) fn check_length(headers: &HeaderMap, max: u64) -> Result<(), Problem> {
     let length = headers.get(header::CONTENT_LENGTH);
     match length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok()) {
         Some(length) if length > max => Err(too_large(max)),
@@ -48,14 +48,14 @@ fn too_large(max: u64) -> Problem {
 
 impl Budget {
     /// A budget of which one caller can hold `per_caller` bytes.
-    pub(in crate::api) fn new(per_caller: usize) -> Self {
+    pub(crate) fn new(per_caller: usize) -> Self {
         let shares = Shares::new(Quota::UploadBuffer, per_caller);
         let pool = Pool::new(shares, (HELD_BYTES_MAX, 0), "too many uploads at once");
         Self(Arc::new(pool))
     }
 
     /// Reads JSON of at most so many bytes. Its room is taken as long as the second is kept.
-    pub(in crate::api) async fn read(
+    pub(crate) async fn read(
         &self,
         principal: &Principal,
         (headers, body): (&HeaderMap, Body),

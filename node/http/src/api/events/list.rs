@@ -20,11 +20,11 @@ use crate::{
     api::{
         Context,
         devices::filter::{Wanted, filter},
-        docs::{Always, OnDevice},
         history::input::time,
         input::{DevicePath, Paging, Parameters, Segments},
+        openapi::problems::{Always, OnDevice},
     },
-    guard::Scope,
+    auth::Scope,
     history::when::DAY,
     problem::Problem,
 };

@@ -3,7 +3,7 @@
 pub(super) mod attachments;
 mod delete;
 pub(super) mod ingest;
-pub(super) mod large;
+pub(super) mod large_body;
 mod list;
 mod model;
 mod post;
@@ -14,8 +14,10 @@ use umbel_core::{
     ids::DeviceId,
 };
 
-use super::Context;
-use super::routes::{Route, routes};
+use super::{
+    Context,
+    routes::{Route, routes},
+};
 use crate::{
     events::Events,
     problem::{Kind, Problem},

@@ -59,7 +59,7 @@ pub(super) struct DeviceEvents {
 
 /// Where an attachment is served.
 pub(super) fn url(device: &str, event: &str, name: &str) -> String {
-    let [event, name] = [event, name].map(crate::edge::segment);
+    let [event, name] = [event, name].map(crate::server::layers::segment);
     format!("/api/v1/devices/{device}/events/{event}/attachments/{name}")
 }
 

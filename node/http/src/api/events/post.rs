@@ -16,11 +16,11 @@ use super::ingest::{self, BATCH_BYTES_MAX, EVENTS_MAX, Incoming, Inline, ingest}
 use crate::{
     api::{
         Context, body,
-        docs::OnChange,
         input::{DevicePath, Segments},
+        openapi::problems::OnChange,
     },
     audit::Change,
-    guard::Principal,
+    auth::Principal,
     problem::Problem,
 };
 

@@ -14,12 +14,12 @@ use utoipa::{
 };
 
 use crate::{
-    api::docs::OnChange,
+    api::openapi::problems::OnChange,
     problem::{self, Kind, Problem, ProblemBody},
 };
 
 /// How the detail begins if a device is known and has no configuration. It must not be told to register again.
-pub(in crate::api) const NO_CONFIGURATION: &str = "no configuration applies to";
+pub(crate) const NO_CONFIGURATION: &str = "no configuration applies to";
 
 /// What a request of a box is about. In its extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) enum Dialect {
 
 /// An error response for a face-recognition device.
 #[derive(Serialize, ToSchema)]
-pub(in crate::api) struct FaceError {
+pub(crate) struct FaceError {
     /// Always `false`.
     success: bool,
     /// A human-readable error message.

@@ -8,12 +8,13 @@ use umbel_core::access::Area;
 use super::{Speaker, wire};
 use crate::{
     api::{
-        Context, heartbeat,
+        Context,
+        devices::heartbeat,
         input::{DevicePath, Segments},
     },
-    guard::Asker,
+    auth::Asker,
     problem::Problem,
-    serve::Origin,
+    server::Origin,
 };
 
 pub(super) async fn send(

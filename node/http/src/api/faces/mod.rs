@@ -14,10 +14,12 @@ use umbel_core::{
     ids::DeviceId,
 };
 
-use super::Context;
-use super::routes::{Route, routes};
+use super::{
+    Context,
+    routes::{Route, routes},
+};
 use crate::{
-    guard::{Asker, Principal, Scope},
+    auth::{Asker, Principal, Scope},
     problem::{Kind, Problem},
 };
 

@@ -9,11 +9,7 @@ pub(super) const HEARTBEAT: &str = "/heartbeat";
 
 /// The route that a box means, and how it expects errors there; `None` for what boxes do not ask. Its `broker_url` may have a path
 /// of its own: `prefix`.
-pub(in crate::api) fn route(
-    method: &Method,
-    path: &str,
-    prefix: &str,
-) -> Option<(String, Dialect)> {
+pub(crate) fn route(method: &Method, path: &str, prefix: &str) -> Option<(String, Dialect)> {
     unprefixed(method, path).or_else(|| unprefixed(method, path.strip_prefix(prefix)?))
 }
 

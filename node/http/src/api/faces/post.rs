@@ -19,15 +19,15 @@ use super::{
 use crate::{
     api::{
         Context,
-        device_events::{
+        events::{
             attachments::{AttachmentPath, attach, content_type},
             ingest::{BATCH_BYTES_MAX, EVENTS_MAX, ingest},
         },
         input::Parameters,
-        list_sync::is_in_dev_mode,
+        lists::is_in_dev_mode,
     },
     audit::Change,
-    guard::Asker,
+    auth::Asker,
     problem::{Kind, Problem},
 };
 

@@ -10,7 +10,7 @@ use umbel_core::{
 
 use crate::api::{
     body,
-    device_events::ingest::{self, Incoming, Inline},
+    events::ingest::{self, Incoming, Inline},
 };
 
 /// Most bytes of a picture. Boxes aim at 50 KiB, and send what they have if that fails.
@@ -47,7 +47,7 @@ pub(super) fn sender(body: &Value) -> Option<&str> {
 }
 
 /// A body without its envelope, if it has one.
-pub(in crate::api) fn unwrapped(body: Bytes) -> Bytes {
+pub(crate) fn unwrapped(body: Bytes) -> Bytes {
     if !body.trim_ascii_start().starts_with(b"[") {
         return body;
     }

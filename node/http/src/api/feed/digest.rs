@@ -22,16 +22,17 @@ use umbel_actors::Counted;
 use umbel_core::access::Area;
 
 use super::{
-    super::{Context, docs::Always, input::Parameters},
-    RETRY, sight, until_stop,
+    RETRY,
+    model::{CHANGES, Event},
+    until_stop, visibility,
 };
 use crate::{
-    guard::{Principal, Reader},
+    api::{Context, fleet::model::Digest, input::Parameters, openapi::problems::Always},
+    auth::{Principal, Reader},
     metrics as names,
-    model::{CHANGES, Digest, Event},
     port::{EventStream, Feed},
     problem::Problem,
-    quota::Permit,
+    server::quota::Permit,
 };
 
 const EVERY: Duration = Duration::from_secs(1);
@@ -69,7 +70,7 @@ struct Subject {
         Always
     )
 )]
-pub(in crate::api) async fn stream(
+pub(crate) async fn stream(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     parameters: Parameters,
@@ -138,7 +139,7 @@ impl Watcher {
         if let Some((client, feed)) = &mut self.followed {
             let (found, is_whole) = waiting(feed, client);
             let found = stream::iter(found).map(Feed::Event);
-            let seen = sight::only_seen(found, self.reader.clone(), Arc::clone(&backend));
+            let seen = visibility::only_seen(found, self.reader.clone(), Arc::clone(&backend));
             for next in seen.collect::<Vec<_>>().await {
                 if let Feed::Event(event) = next {
                     changed.insert(event.change.name());

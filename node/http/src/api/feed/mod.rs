@@ -19,18 +19,19 @@ use serde_json::json;
 use tokio::sync::watch;
 use umbel_core::access::Area;
 
-use super::{Context, docs::Always, input::Parameters};
+use self::model::{CHANGES, Event};
+use super::{Context, input::Parameters, openapi::problems::Always};
 use crate::{
-    guard::{Principal, Reader},
+    auth::{Principal, Reader},
     metrics as names,
-    model::{CHANGES, Event},
     port::Feed,
     problem::Problem,
-    quota::Permit,
+    server::quota::Permit,
 };
 
 pub(super) mod digest;
-mod sight;
+pub(crate) mod model;
+mod visibility;
 
 const LAST_EVENT_ID: &str = "last-event-id";
 /// How long a reader waits before it connects again.
@@ -90,7 +91,7 @@ pub(super) async fn stream(
     let shut_out = reader
         .clone()
         .until_shut_out(context.gatekeeper, Area::Devices);
-    let feed = sight::only_seen(feed, reader, context.backend);
+    let feed = visibility::only_seen(feed, reader, context.backend);
     let events = frames(feed, wanted, permit).take_until(Box::pin(shut_out));
     let events = until_stop(events, context.stop.clone());
     let heartbeat = KeepAlive::new()

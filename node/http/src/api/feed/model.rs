@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 use umbel_actors::{FleetEvent, FleetEventKind};
 use utoipa::ToSchema;
 
-use super::{
-    device::{State, presence as of_name},
-    shadow::CLASSIC,
+use crate::api::{
+    devices::model::{State, presence as of_name},
+    shadows::model::CLASSIC,
 };
 use crate::time::Moment;
 

@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, future, sync::Arc};
 use futures_util::{Stream, StreamExt};
 use umbel_core::{access::Area, ids::DeviceId};
 
+use super::model::{Change, Event};
 use crate::{
-    guard::Reader,
-    model::{Change, Event},
+    auth::Reader,
     port::{Backend, Feed},
 };
 

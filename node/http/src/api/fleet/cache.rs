@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::{sync::OnceCell, time::Instant};
 use umbel_core::access::Reach;
 
-use crate::guard::Scope;
+use crate::auth::Scope;
 
 const KEPT_FOR: Duration = Duration::from_secs(2);
 /// Different rights that are remembered at once; whoever has yet another one is answered without.

@@ -15,15 +15,14 @@ use futures_util::future::{try_join, try_join_all};
 use umbel_actors::{Counted, Filter, Refused};
 use umbel_core::query::Query;
 
-use super::{Context, docs::Always, input::Parameters};
-use crate::{
-    guard::Scope,
-    model::{DeviceCounts, FleetSummary, PlaceCounts, StateCounts},
-    port::Backend,
-    problem::Problem,
+use self::model::{FleetSummary, PlaceCounts, StateCounts};
+use super::{
+    Context, devices::count_model::DeviceCounts, input::Parameters, openapi::problems::Always,
 };
+use crate::{auth::Scope, port::Backend, problem::Problem};
 
 mod cache;
+pub(super) mod model;
 
 use cache::Cache;
 

@@ -3,8 +3,10 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Event, ValueCount};
-use crate::time::Moment;
+use crate::{
+    api::{devices::count_model::ValueCount, feed::model::Event},
+    time::Moment,
+};
 
 /// Device counts by state. Each device is counted once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]

@@ -7,13 +7,12 @@ use axum::{
     routing::{any, get},
 };
 
-use super::health::{self, livez};
+use super::livez;
 use crate::{
-    edge,
     limits::Limits,
     port::Check,
     problem::{Kind, Problem},
-    serve::Role,
+    server::{Role, layers},
 };
 
 /// The probes of a node that has nothing else to show yet. Whoever asks for more is told that its disk is full, and what
@@ -31,15 +30,15 @@ pub fn waiting_router(
             ok: false,
             detail: readiness(),
         };
-        health::report(vec![check], Vec::new())
+        super::report(vec![check], Vec::new())
     };
     let refuse = async move || Problem::new(Kind::StorageFull).with_detail(waits_for());
     let metrics = Arc::new(metrics);
-    let metrics = async move || health::page(metrics());
+    let metrics = async move || super::page(metrics());
     let router = Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .route("/{*path}", any(refuse));
-    edge::around(router, Role::Api, limits)
+    layers::around(router, Role::Api, limits)
 }

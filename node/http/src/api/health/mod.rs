@@ -1,5 +1,9 @@
 //! For probes and scrapers.
 
+pub(super) mod disk_full;
+pub(super) mod model;
+pub(super) mod monitoring;
+
 use axum::{
     Json,
     extract::State,
@@ -7,10 +11,10 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-use super::{Context, docs::Always, input::Parameters};
+use self::model::{CheckResult, Readiness};
+use super::{Context, input::Parameters, openapi::problems::Always};
 use crate::{
-    guard::Scope,
-    model::{CheckResult, Readiness},
+    auth::Scope,
     port::{Backend, Check},
     problem::Problem,
 };

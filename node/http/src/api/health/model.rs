@@ -1,28 +1,7 @@
 //! Response types of the readiness probe.
 
-pub(crate) mod alert;
-mod audit;
-mod catalog;
-mod certificate;
-mod client;
-mod count;
-mod device;
-mod event;
-mod fleet;
-pub(crate) mod history;
-mod inventory;
-mod people;
-mod profile;
-mod provisioning;
-mod rollout;
-mod setting;
-mod shadow;
-mod sink;
-mod stream;
-
 use serde::Serialize;
 use utoipa::ToSchema;
-
 
 /// The readiness of this node.
 #[derive(Debug, Serialize, ToSchema)]

@@ -5,8 +5,12 @@ use std::sync::Arc;
 use axum::{Router, routing::get};
 use tokio::sync::watch;
 
-use super::{health, input::Parameters};
-use crate::{edge, limits::Limits, port::Backend, serve::Role};
+use crate::{
+    api::input::Parameters,
+    limits::Limits,
+    port::Backend,
+    server::{Role, layers},
+};
 
 /// Serves `/livez`, `/readyz` and `/metrics`, and nothing else. `/readyz` fails once `stop` is true.
 pub fn monitoring_router(
@@ -17,12 +21,12 @@ pub fn monitoring_router(
     let checked = Arc::clone(&backend);
     let readyz = async move |parameters: Parameters| {
         let stopping = *stop.borrow();
-        health::readiness(checked.as_ref(), stopping, &parameters)
+        super::readiness(checked.as_ref(), stopping, &parameters)
     };
-    let metrics = async move || health::page(backend.metrics());
+    let metrics = async move || super::page(backend.metrics());
     let router = Router::new()
-        .route("/livez", get(health::livez))
+        .route("/livez", get(super::livez))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics));
-    edge::around(router, Role::Monitoring, limits)
+    layers::around(router, Role::Monitoring, limits)
 }

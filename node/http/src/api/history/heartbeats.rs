@@ -13,17 +13,17 @@ use umbel_history::{Answer, Bucket, Query, Sample};
 use super::{
     health,
     input::{self, Cursor, During, SAMPLES_MAX},
+    model::{HeartbeatDay, HeartbeatDays, PastHeartbeat, PastHeartbeats},
     series::add_runs,
     targets::Subject,
 };
 use crate::{
     api::{
         Context,
-        docs::OnDevice,
         input::{DevicePath, Parameters},
+        openapi::problems::OnDevice,
     },
     history::{HEARTBEAT, Inquiry, when::DAY},
-    model::history::{HeartbeatDay, HeartbeatDays, PastHeartbeat, PastHeartbeats},
     problem::Problem,
 };
 

@@ -81,7 +81,7 @@ pub(super) fn zone(parameters: &Parameters) -> Result<Option<Zone>, Problem> {
     zone.map_err(|detail| Problem::invalid("query:time_zone", "unknown", detail))
 }
 
-pub(in crate::api) fn time(
+pub(crate) fn time(
     parameters: &Parameters,
     name: &str,
     now: Timestamp,

@@ -4,6 +4,7 @@ mod export;
 mod health;
 mod heartbeats;
 pub(super) mod input;
+pub(crate) mod model;
 mod presence;
 mod series;
 mod steps;

@@ -8,8 +8,7 @@ use umbel_core::device::Presence;
 use umbel_history::{Entry, Event, Sample, Standing, Summary};
 use utoipa::ToSchema;
 
-use super::State;
-use crate::time::Moment;
+use crate::{api::devices::model::State, time::Moment};
 
 /// The data that is missing from a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]

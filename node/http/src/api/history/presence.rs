@@ -11,6 +11,7 @@ use umbel_history::{Answer, Devices, FirstChange, KeyRange, Outage, Query, Stand
 
 use super::{
     input::{self, During, Steps},
+    model::{OutagePoint, Outages, PastDevice, PastDevices, PastState},
     steps::Run,
     targets::{Fleet, Subject, targets},
 };
@@ -18,17 +19,13 @@ use crate::{
     api::{
         Context,
         devices::filter::{Wanted, Which, filter},
-        docs::{Always, OnDevice},
         input::{DevicePath, Paging, Parameters},
+        openapi::problems::{Always, OnDevice},
     },
-    guard::Scope,
+    auth::Scope,
     history::{
         Inquiry,
         when::{DAY, SECOND},
-    },
-    model::{
-        self,
-        history::{OutagePoint, Outages, PastDevice, PastDevices, PastState},
     },
     problem::Problem,
 };
@@ -53,7 +50,7 @@ struct At {
 struct Was {
     /// Only devices that had this state at that time. All other filters apply to the current state.
     #[param(required = false)]
-    was: model::State,
+    was: crate::api::devices::model::State,
 }
 
 /// Get the presence of a device at a given time.
@@ -124,7 +121,8 @@ pub(super) async fn of_fleet(
     );
     let was = parameters.one("was").map(|word| {
         let detail = "the state must be one of never, online, stale, offline";
-        model::presence(word).ok_or_else(|| Problem::invalid("query:was", "unknown-state", detail))
+        crate::api::devices::model::presence(word)
+            .ok_or_else(|| Problem::invalid("query:was", "unknown-state", detail))
     });
     let was = was.transpose()?;
     let mut fleet = Fleet::new(filter, parameters.after(|key| DeviceId::parse(key).ok())?);

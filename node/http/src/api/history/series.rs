@@ -9,6 +9,7 @@ use umbel_history::{Answer, Bucket, Query, Target, TimeRange};
 
 use super::{
     input::{self, Cursor, During, SAMPLES_MAX, Steps},
+    model::{Metric, Metrics, Point, Series},
     steps::Run,
     targets::{Fleet, Subject, targets},
 };
@@ -16,15 +17,14 @@ use crate::{
     api::{
         Context,
         devices::filter::{Wanted, Which, filter},
-        docs::{Always, OnDevice},
         input::{DevicePath, Parameters},
+        openapi::problems::{Always, OnDevice},
     },
-    guard::Scope,
+    auth::Scope,
     history::{
         Inquiry,
         when::{DAY, HOUR, SECOND},
     },
-    model::history::{Metric, Metrics, Point, Series},
     problem::Problem,
 };
 

@@ -8,14 +8,14 @@ use umbel_actors::{DeviceView, Filter};
 use umbel_core::{ids::DeviceId, time::Timestamp};
 use umbel_history::Target;
 
+use super::model::Gaps;
 use crate::{
     api::{
         Context,
         input::{DevicePath, Segments},
     },
-    guard::{Asker, Scope},
+    auth::{Asker, Scope},
     limits::PAGE_MAX,
-    model::history::Gaps,
     port::Backend,
     problem::Problem,
 };

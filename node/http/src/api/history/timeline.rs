@@ -6,16 +6,16 @@ use umbel_history::{Entry, Kind, Query, TimeRange};
 
 use super::{
     input::{self, During},
+    model::Timeline,
     targets::Subject,
 };
 use crate::{
     api::{
         Context,
-        docs::OnDevice,
         input::{DevicePath, Paging, Parameters},
+        openapi::problems::OnDevice,
     },
     history::{Inquiry, too_large},
-    model::history::Timeline,
     problem::Problem,
 };
 

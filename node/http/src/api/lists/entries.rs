@@ -17,11 +17,11 @@ use super::{SiteList, WhichList, check_reach, checked_id, entry::Enrollment};
 use crate::{
     api::{
         body,
-        docs::{OnOne, OnWrite},
         input::{Paging, Parameters, Segments, SitePath},
+        openapi::problems::{OnOne, OnWrite},
     },
     audit::Change,
-    guard::{Asker, Scope},
+    auth::{Asker, Scope},
     problem::{Kind, Problem},
     time::Moment,
 };

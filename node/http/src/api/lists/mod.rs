@@ -21,7 +21,7 @@ use super::{
     routes::{Route, routes},
 };
 use crate::{
-    guard::Scope,
+    auth::Scope,
     problem::{Kind, Problem},
 };
 

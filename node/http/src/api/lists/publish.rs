@@ -16,11 +16,11 @@ use crate::{
     api::{
         Context,
         body::{self, Shape},
-        docs::OnChange,
         input::Parameters,
+        openapi::problems::OnChange,
     },
     audit::Change,
-    guard::Scope,
+    auth::Scope,
     limits::PAGE_MAX,
     problem::Problem,
 };

@@ -17,8 +17,8 @@ use super::{SiteList, WhichList, list_name, lists};
 use crate::{
     api::{
         Context, body,
-        docs::OnChange,
         input::{DevicePath, Paging, Parameters, Segments, SitePath},
+        openapi::problems::OnChange,
     },
     problem::{Kind, Problem},
 };
@@ -222,7 +222,7 @@ pub(super) fn source(device: &DeviceView, model: Option<String>) -> Result<Sourc
 }
 
 /// Whether names of people may go to a device, and be kept of what it says.
-pub(in crate::api) fn is_in_dev_mode(device: &DeviceView) -> bool {
+pub(crate) fn is_in_dev_mode(device: &DeviceView) -> bool {
     let mode = device.record.attributes.free.get(DEV_MODE);
     mode.is_some_and(|mode| mode.eq_ignore_ascii_case("true"))
 }

@@ -21,8 +21,8 @@ use utoipa::ToSchema;
 
 use super::{WhichList, entry::Enrollment, list_name, lists, status};
 use crate::{
-    api::{Context, body, docs::OnChange, input::Parameters},
-    guard::{Asker, Scope},
+    api::{Context, body, input::Parameters, openapi::problems::OnChange},
+    auth::{Asker, Scope},
     problem::{Kind, Problem},
     time::Moment,
 };

@@ -1,5 +1,8 @@
 //! The OpenAPI document. It is built on the first request for it: most nodes never serve it.
 
+pub(super) mod problems;
+mod security;
+
 use std::sync::LazyLock;
 
 use axum::{
@@ -10,7 +13,8 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use utoipa::OpenApi;
 
-use super::{catalog, faces, routes::Route, security::Proofs};
+use self::security::Proofs;
+use super::{catalog, faces, routes::Route};
 use crate::problem::{Kind, Problem, ProblemBody};
 
 #[derive(OpenApi)]
@@ -22,7 +26,7 @@ use crate::problem::{Kind, Problem, ProblemBody};
         license(name = "Apache-2.0", identifier = "Apache-2.0"),
         contact(name = "Umbel")
     ),
-    components(schemas(ProblemBody, crate::model::Event, crate::model::Digest, faces::errors::FaceError)),
+    components(schemas(ProblemBody, super::feed::model::Event, super::fleet::model::Digest, faces::errors::FaceError)),
     modifiers(&Proofs),
     // On the machine of a node nothing has to be shown.
     security((), ("token" = []), ("session" = [], "csrf" = [])),
@@ -83,11 +87,11 @@ fn describe(route: &Route) -> (Value, Vec<(String, Value)>) {
     (route.schemas)(&mut schemas);
     let mut description = json(&(operation, schemas));
     if let Some(kind) = route.kind {
-        description = catalog::described::specialize(&description, kind);
+        description = catalog::kinds::specialize(&description, kind);
     }
     let (operation, mut schemas): (Value, Vec<_>) =
         serde_json::from_value(description).expect("the pair that was just serialized");
-    let spec = route.kind.into_iter().flat_map(catalog::described::spec);
+    let spec = route.kind.into_iter().flat_map(catalog::kinds::spec);
     schemas.extend(spec.map(|(name, schema)| (name, json(&schema))));
     (operation, schemas)
 }

@@ -18,25 +18,25 @@ use crate::problem::{Kind, Problem};
 type Responses = BTreeMap<String, RefOr<utoipa::openapi::Response>>;
 
 /// What any operation may answer.
-pub(super) struct Always;
+pub(crate) struct Always;
 
 /// What an operation on one thing may answer besides.
-pub(super) struct OnOne;
+pub(crate) struct OnOne;
 
 /// What a read of one shadow or device may answer besides.
-pub(super) struct OnDevice;
+pub(crate) struct OnDevice;
 
 /// What a conditional write may answer besides.
-pub(super) struct OnWrite;
+pub(crate) struct OnWrite;
 
 /// What a change of the cluster may answer besides.
-pub(super) struct OnChange;
+pub(crate) struct OnChange;
 
 /// What the way in, and what is somebody's own, may answer besides.
-pub(super) struct OnLogin;
+pub(crate) struct OnLogin;
 
 /// What the way in by an identity provider may answer besides.
-pub(super) struct OnProvider;
+pub(crate) struct OnProvider;
 
 const ALWAYS: [Kind; 10] = [
     Kind::InvalidRequest,
@@ -136,7 +136,7 @@ fn declared(kind: Kind) -> (String, RefOr<utoipa::openapi::Response>) {
 }
 
 /// The page behind a problem's `type`.
-pub(super) async fn explain(Path(slug): Path<String>) -> Result<Response, Problem> {
+pub(crate) async fn explain(Path(slug): Path<String>) -> Result<Response, Problem> {
     let kind = Kind::ALL
         .into_iter()
         .find(|kind| kind.slug() == slug)

@@ -1,6 +1,8 @@
 //! What a profile makes of a message, and which commands the profile of a device has. Profiles themselves are resources of the
 //! catalog, and their counters are those of their streams.
 
+pub(super) mod model;
+
 use std::collections::BTreeMap;
 
 use axum::{Extension, Json, extract::State, http::HeaderMap};
@@ -20,12 +22,12 @@ use utoipa::ToSchema;
 use super::{
     Context, body,
     catalog::read,
-    docs::{OnChange, OnDevice},
     input::{DevicePath, Segments},
+    openapi::problems::{OnChange, OnDevice},
     routes::{Route, routes},
     streams::{decode_frame, trial_payload},
 };
-use crate::{audit::Change, guard::Principal, problem::Problem};
+use crate::{audit::Change, auth::Principal, problem::Problem};
 
 pub(super) fn routes() -> Vec<Route> {
     routes![attempt, of_device]

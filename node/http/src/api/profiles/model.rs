@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::stream::StreamMetric;
+use crate::api::streams::model::StreamMetric;
 
 /// An adapter for third-party devices with fixed topics and payloads.
 ///

@@ -16,17 +16,17 @@ use super::{Proof, signers};
 use crate::{
     api::Context,
     audit::About,
-    guard::{self, Asker, Principal, Scope, of_address},
+    auth::{self, Asker, Principal, Scope, of_address},
     problem::{Kind, Problem},
-    serve::{Origin, Peer},
+    server::{Origin, Peer},
 };
 
 /// Refusals in a minute after which a certificate has to wait. They are counted by address, too: a whole batch of devices has one
 /// certificate for bootstrap, and whoever stole it must not shut the others out.
-pub(in crate::api) const REFUSALS_PER_MINUTE: u32 = 120;
+pub(crate) const REFUSALS_PER_MINUTE: u32 = 120;
 
 /// See the module.
-pub(in crate::api) struct Visit {
+pub(crate) struct Visit {
     pub(super) context: Context,
     /// Who came, as far as that is known by now.
     pub(super) principal: Principal,
@@ -76,7 +76,7 @@ impl Visit {
         }
         let refused = |kind, why: String| Problem::new(kind).with_detail(why);
         let Some(bearer) = leaf.as_ref().and_then(|leaf| Bearer::of(leaf).ok()) else {
-            if let guard::Proof::Token(name) = &self.principal.by {
+            if let auth::Proof::Token(name) = &self.principal.by {
                 return Err(refused(
                     Kind::Forbidden,
                     format!("token:{name} has no permission to write devices"),

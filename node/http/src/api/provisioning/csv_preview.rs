@@ -10,15 +10,15 @@ use umbel_core::{
 };
 use utoipa::ToSchema;
 
-use super::docs::Always;
 use crate::{
+    api::openapi::problems::Always,
     audit::Change,
     problem::{Kind, Problem},
 };
 
 /// The content of a CSV file.
 #[derive(Serialize, ToSchema)]
-pub(super) struct CsvPreview {
+pub(crate) struct CsvPreview {
     /// The rows that are not empty, including the header.
     rows: Vec<CsvRow>,
 }
@@ -43,7 +43,7 @@ struct CsvRow {
     request_body(description = "The file. Its content type is ignored", content = String, content_type = "text/plain", example = "id,site\ndoor-7,hq"),
     responses((status = 200, description = "The rows", body = CsvPreview), Always)
 )]
-pub(super) async fn preview(body: Bytes) -> Result<(Extension<Change>, Json<CsvPreview>), Problem> {
+pub(crate) async fn preview(body: Bytes) -> Result<(Extension<Change>, Json<CsvPreview>), Problem> {
     let rows = spawn_blocking(move || rows(&body)).await;
     let rows = rows.map_err(|_panic| Problem::new(Kind::Internal))?;
     let rows = rows.map_err(|why| Problem::invalid("#", "syntax", why))?;

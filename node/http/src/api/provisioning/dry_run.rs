@@ -19,10 +19,10 @@ use utoipa::ToSchema;
 
 use super::{Proof, claim::Declined, decide, signers};
 use crate::{
-    api::{Context, body, docs::OnChange, input::Segments},
+    api::{Context, body, input::Segments, openapi::problems::OnChange},
     audit::Change,
+    auth::{Asker, Scope},
     enrolment::{Door, Enrolment},
-    guard::{Asker, Scope},
     policies::names,
     problem::{Kind, Problem},
 };
@@ -30,7 +30,7 @@ use crate::{
 /// The path of a template.
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
-pub(in crate::api) struct TemplatePath {
+pub(crate) struct TemplatePath {
     /// The name.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9_-]{1,36}$", example = "lamps")]
     name: Name,
@@ -116,7 +116,7 @@ pub(crate) struct Outlook {
     request_body = Attempt,
     responses((status = 200, description = "The test result", body = Tried), OnChange)
 )]
-pub(in crate::api) async fn attempt(
+pub(crate) async fn attempt(
     State(context): State<Context>,
     Segments(TemplatePath { name }): Segments<TemplatePath>,
     Extension(asker): Extension<Asker>,

@@ -21,10 +21,10 @@ use umbel_core::{
 };
 use umbel_pki::{SigningRequest, certificates_only};
 
-use super::{Paper, Wish, claim::Declined, enrol, signers, visit::Visit};
+use super::{Paper, Wish, attempt::Visit, claim::Declined, enrol, signers};
 use crate::{
     api::Context,
-    guard::{self, Scope},
+    auth::{self, Scope},
     problem::{Kind, Problem},
 };
 
@@ -32,7 +32,7 @@ use crate::{
 const LINE: usize = 64;
 
 /// The routes, for a listener with TLS.
-pub(in crate::api) fn routes() -> Router<Context> {
+pub(crate) fn routes() -> Router<Context> {
     let all = Router::new()
         .route("/cacerts", get(authorities))
         .route("/csrattrs", get(async || StatusCode::NO_CONTENT))
@@ -73,7 +73,7 @@ async fn signed(
         visit.principal = visit.context.gatekeeper.token(&token)?;
     }
     // A browser adds the cookie of a session by itself, also for another site's page.
-    let reach = if matches!(visit.principal.by, guard::Proof::Token(_)) {
+    let reach = if matches!(visit.principal.by, auth::Proof::Token(_)) {
         visit.principal.rights.reach(Area::Devices, Verb::Write)
     } else {
         Reach::Nothing
@@ -141,7 +141,7 @@ fn bad(detail: String) -> Problem {
 }
 
 /// Puts a refusal into the words of EST: a status and a line of text.
-pub(in crate::api) async fn in_plain_text(mut response: Response) -> Response {
+pub(crate) async fn in_plain_text(mut response: Response) -> Response {
     let Some(problem) = response.extensions_mut().remove::<Problem>() else {
         return response;
     };

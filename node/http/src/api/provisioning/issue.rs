@@ -21,20 +21,20 @@ use crate::{
     api::{
         Context,
         body::Shape,
-        docs::OnChange,
         input::{DevicePath, Segments},
+        openapi::problems::OnChange,
     },
-    edge::without_port,
+    auth::Principal,
     enrolment::{Door, Unsigned},
-    guard::Principal,
     problem::Problem,
+    server::layers::without_port,
     time::Moment,
 };
 
 /// A request for a device certificate.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(in crate::api) struct CertificateRequest {
+pub(crate) struct CertificateRequest {
     /// A CSR (PKCS #10, PEM). Without a CSR, Umbel generates the key.
     csr: Option<String>,
 }
@@ -113,7 +113,7 @@ impl MqttEndpoint {
     request_body = CertificateRequest,
     responses((status = 201, description = "The certificate was issued", body = IssuedCertificate), OnChange)
 )]
-pub(in crate::api) async fn issue(
+pub(crate) async fn issue(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     Segments(DevicePath { id }): Segments<DevicePath>,

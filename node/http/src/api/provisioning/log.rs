@@ -3,16 +3,16 @@
 use axum::{extract::State, response::Response};
 use umbel_core::audit::{Filter, Stamp};
 
+use super::model::{ProvisioningEntry, ProvisioningLog};
 use crate::{
     api::{
         Context,
         audit::{self, Which},
-        docs::Always,
         input::{Paging, Parameters},
+        openapi::problems::Always,
     },
+    auth::Scope,
     enrolment::Door,
-    guard::Scope,
-    model::{ProvisioningEntry, ProvisioningLog},
     problem::Problem,
 };
 
@@ -32,7 +32,7 @@ use crate::{
         Always
     )
 )]
-pub(in crate::api) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     scope: Scope,
     parameters: Parameters,

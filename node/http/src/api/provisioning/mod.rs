@@ -2,15 +2,17 @@
 //! EST ([`est`]), and what AWS's clients ask over MQTT ([`claim`]). All do the same in the same order: a certificate is signed
 //! before anything is written and worth something after, and a device whose answer was lost with its node may ask again.
 
-mod again;
 pub(super) mod assign;
+pub(super) mod attempt;
 pub(super) mod claim;
+pub(super) mod csv_preview;
+pub(super) mod dry_run;
 pub(super) mod est;
 pub(super) mod issue;
 pub(super) mod log;
+mod model;
 pub(super) mod register;
-pub(super) mod trial;
-pub(super) mod visit;
+mod renewal;
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,7 +31,7 @@ use umbel_core::{
 };
 use umbel_pki::{RequestError, SigningRequest};
 
-use self::again::{before, own_key};
+use self::renewal::{before, own_key};
 use super::devices;
 use crate::{
     enrolment::{Certificate, Enrolment, Fresh, Order, Unsigned, Waiting},

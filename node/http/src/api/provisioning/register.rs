@@ -18,13 +18,17 @@ use umbel_core::{
 use umbel_pki::{SigningRequest, pem};
 use utoipa::ToSchema;
 
-use super::{Enrolled, Paper, Wish, enrol, key_of, signers, visit::Visit, wrong_request};
+use super::{Enrolled, Paper, Wish, attempt::Visit, enrol, key_of, signers, wrong_request};
 use crate::{
-    api::{Context, body, configurations, devices, docs::OnChange, shadows},
-    edge::without_port,
-    guard::Scope,
-    model::Registration,
+    api::{
+        Context, body, configurations,
+        devices::{self, model::Registration},
+        openapi::problems::OnChange,
+        shadows,
+    },
+    auth::Scope,
     problem::Problem,
+    server::layers::without_port,
     time::Moment,
 };
 
@@ -120,7 +124,7 @@ pub(crate) struct Endpoints {
         OnChange
     )
 )]
-pub(in crate::api) async fn register(
+pub(crate) async fn register(
     mut visit: Visit,
     scope: Scope,
     headers: HeaderMap,

@@ -23,26 +23,26 @@ use umbel_core::{
     time::{Timestamp, parse_span},
 };
 
-use super::{
-    Context,
-    body::{self, Shape},
-    catalog::read,
-    cluster::Plain,
-    docs::{OnChange, OnOne},
-    input::{DevicePath, Paging, Parameters, Segments},
-    routes::{Route, routes},
-};
+use super::model::{Execution, Executions, NewCommand};
 use crate::{
+    api::{
+        Context,
+        body::{self, Shape},
+        catalog::read,
+        cluster::Plain,
+        input::{DevicePath, Paging, Parameters, Segments},
+        openapi::problems::{OnChange, OnOne},
+        routes::{Route, routes},
+    },
     audit::Change,
-    guard::Principal,
-    model::{Execution, Executions, NewCommand},
+    auth::Principal,
     problem::{Kind, Problem},
 };
 
 /// `expires` and `timeout` of a command that names none.
 const USUAL_LIMIT: Duration = Duration::from_hours(1);
 
-pub(super) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<Route> {
     routes![commands, send, get, cancel, of_rollouts]
 }
 
@@ -50,7 +50,7 @@ pub(super) fn routes() -> Vec<Route> {
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]
-pub(super) struct ByStatus {
+pub(crate) struct ByStatus {
     /// Only executions with one of these statuses.
     #[param(required = false, example = json!(["failed"]))]
     status: Vec<String>,
@@ -264,7 +264,7 @@ async fn ask(
 }
 
 /// A page of those executions whose devices the asker may see.
-pub(super) async fn page(
+pub(crate) async fn page(
     context: &Context,
     parameters: &Parameters,
     of: Of,

@@ -10,23 +10,27 @@ use umbel_core::{
     rollout::{Cancel, Order, Rollout, Steer},
 };
 
+use self::{
+    executions::ByStatus,
+    model::{Executions, RolloutOrder, RolloutStatus},
+};
 use super::{
     Context,
     body::Shape,
     catalog::{ResourcePath, problem, read},
-    docs::{OnChange, OnOne},
-    executions::{self, ByStatus},
     input::{Paging, Parameters, Segments},
+    openapi::problems::{OnChange, OnOne},
     routes::{Route, routes},
 };
 use crate::{
-    guard::{Principal, Scope},
-    model::{Executions, RolloutOrder, RolloutStatus},
+    auth::{Principal, Scope},
     problem::Problem,
     visibility::is_visible,
 };
 
-pub(super) mod all;
+pub(super) mod executions;
+pub(super) mod model;
+pub(super) mod overview;
 mod skip;
 
 /// Records that are asked for at once; some are on other nodes.
@@ -35,7 +39,7 @@ const AT_ONCE: usize = 64;
 pub(super) fn routes() -> Vec<Route> {
     routes![
         status,
-        all::statuses,
+        overview::statuses,
         list,
         start,
         pause,

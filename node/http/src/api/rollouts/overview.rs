@@ -12,19 +12,16 @@ use umbel_core::{
 };
 use utoipa::ToSchema;
 
-use super::{
-    super::{Context, catalog::read, docs::Always, input::Parameters},
-    sight,
-};
+use super::{model::RolloutStatus, sight};
 use crate::{
-    guard::{Principal, Scope},
-    model::RolloutStatus,
+    api::{Context, catalog::read, input::Parameters, openapi::problems::Always},
+    auth::{Principal, Scope},
     problem::Problem,
     visibility,
 };
 
 /// All rollouts. Each is read from its spec only when it has changed: there may be 2,000.
-pub(in crate::api) type Parsed = Mutex<Rollouts>;
+pub(crate) type Parsed = Mutex<Rollouts>;
 
 /// Rollout filters.
 #[derive(utoipa::IntoParams)]

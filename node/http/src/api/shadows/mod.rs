@@ -1,6 +1,8 @@
 //! Shadows: what devices are and should be. The rules of merge, delta and version are `umbel-core`'s; here its
 //! requests are built from resources and its answers taken apart.
 
+pub(crate) mod model;
+
 use axum::{
     Extension, Json,
     extract::State,
@@ -16,16 +18,16 @@ use umbel_core::{
     shadow::{Origin, Reply, Request, ShadowError, Verb},
 };
 
+use self::model::{CLASSIC, Shadow, ShadowSections, ShadowWritten, Shadows};
 use super::{
     Context, body,
-    docs::{OnDevice, OnWrite},
     input::{Consistency, DevicePath, Only, Paging, Parameters, Segments, ShadowPath, Unless},
+    openapi::problems::{OnDevice, OnWrite},
 };
 use crate::{
     audit::Change,
     etag::{self, Preconditions},
     limits::PAGE_MAX,
-    model::{CLASSIC, Shadow, ShadowSections, ShadowWritten, Shadows},
     problem::{Kind, Problem},
 };
 

@@ -1,5 +1,7 @@
 //! How sinks are doing, and their dead letters. Sinks are made, changed and deleted as every resource of the catalog is.
 
+pub(super) mod model;
+
 use axum::{Extension, Json, extract::State};
 use umbel_core::{
     access::{Area, Reach, Verb},
@@ -7,16 +9,16 @@ use umbel_core::{
     sink::{self, Status},
 };
 
+use self::model::{DeadLetterCount, DeadLetters, SinkStatus};
 use super::{
     Context,
-    catalog::{ResourcePath, read},
-    docs::OnOne,
+    catalog::{ResourcePath, model::AnyResource, read},
     input::{Parameters, Segments},
+    openapi::problems::OnOne,
     routes::{Route, routes},
 };
 use crate::{
-    guard::{Principal, Scope},
-    model::{AnyResource, DeadLetterCount, DeadLetters, SinkStatus},
+    auth::{Principal, Scope},
     problem::{Kind as Trouble, Problem},
     sinks::{Gathered, Sinks},
 };

@@ -15,10 +15,10 @@ use super::site_links;
 use crate::{
     api::{
         Context,
-        docs::OnOne,
         input::{Paging, Parameters, Segments, SitePath},
+        openapi::problems::OnOne,
     },
-    guard::{Principal, Scope},
+    auth::{Principal, Scope},
     problem::{Kind, Problem},
     time::Moment,
 };

@@ -23,11 +23,11 @@ use crate::{
     api::{
         Context,
         body::{self, Shape},
-        docs::{Always, OnChange, OnOne},
         input::{Segments, SitePath},
+        openapi::problems::{Always, OnChange, OnOne},
     },
     audit::Change,
-    guard::{Principal, Scope, Secret},
+    auth::{Principal, Scope, Secret},
     problem::Problem,
     sites::{Invite, LinkError, LinkStatus},
     time::Moment,

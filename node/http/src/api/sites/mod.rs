@@ -3,6 +3,7 @@
 
 mod conflicts;
 mod links;
+pub(super) mod zones;
 
 use axum::{
     Router,

@@ -12,13 +12,13 @@ use umbel_core::{
 };
 use utoipa::ToSchema;
 
-use super::{
-    Context,
-    docs::OnOne,
-    input::{Segments, SitePath},
-};
 use crate::{
-    guard::{Asker, Scope},
+    api::{
+        Context,
+        input::{Segments, SitePath},
+        openapi::problems::OnOne,
+    },
+    auth::{Asker, Scope},
     problem::Problem,
 };
 
@@ -38,7 +38,7 @@ struct ZoneCount {
 
 /// The zones of a site.
 #[derive(Serialize, ToSchema)]
-pub(super) struct ZoneCounts {
+pub(crate) struct ZoneCounts {
     /// The zones, sorted by name.
     items: Vec<ZoneCount>,
     /// Total number of devices at the site.
@@ -64,7 +64,7 @@ struct Site {
     params(SitePath),
     responses((status = 200, description = "The zones", body = ZoneCounts), OnOne)
 )]
-pub(super) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     Extension(asker): Extension<Asker>,
     Segments(SitePath { name }): Segments<SitePath>,

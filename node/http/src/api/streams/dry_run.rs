@@ -20,9 +20,9 @@ use umbel_core::{
 use utoipa::ToSchema;
 
 use crate::{
-    api::{Context, body, controllers, docs::OnChange, input::Segments},
+    api::{Context, body, controllers, input::Segments, openapi::problems::OnChange},
     audit::Change,
-    guard::{Principal, Scope},
+    auth::{Principal, Scope},
     problem::Problem,
     time::Moment,
 };
@@ -189,10 +189,7 @@ impl StreamTrial {
 }
 
 /// The payload of a message that is tried.
-pub(in crate::api) fn payload(
-    text: Option<String>,
-    encoded: Option<String>,
-) -> Result<Vec<u8>, String> {
+pub(crate) fn payload(text: Option<String>, encoded: Option<String>) -> Result<Vec<u8>, String> {
     match (text, encoded) {
         (Some(_), Some(_)) => {
             Err("`payload` and `payload_base64` are mutually exclusive".to_owned())
@@ -206,7 +203,7 @@ pub(in crate::api) fn payload(
 }
 
 /// By the metadata of controllers as it is now.
-pub(in crate::api) async fn decode_frame(
+pub(crate) async fn decode_frame(
     context: &Context,
     principal: &Principal,
     stream: &Stream,

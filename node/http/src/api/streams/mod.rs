@@ -1,7 +1,8 @@
 //! What devices send: their latest values, how streams are doing, and what a stream makes of a payload.
 
+mod dry_run;
+pub(super) mod model;
 mod status;
-mod trial;
 
 use std::collections::BTreeMap;
 
@@ -9,20 +10,18 @@ use axum::{Json, extract::State};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-pub(super) use self::trial::{decode_frame, payload as trial_payload};
+pub(super) use self::dry_run::{decode_frame, payload as trial_payload};
+use self::model::{LatestValue, latest_values};
 use super::{
     Context,
-    docs::OnDevice,
     input::{DevicePath, Segments},
+    openapi::problems::OnDevice,
     routes::{Route, routes},
 };
-use crate::{
-    model::{LatestValue, latest_values},
-    problem::Problem,
-};
+use crate::problem::Problem;
 
 pub(super) fn routes() -> Vec<Route> {
-    routes![latest, status::list, trial::attempt]
+    routes![latest, status::list, dry_run::attempt]
 }
 
 /// The latest metric values of a device.

@@ -12,8 +12,8 @@ use umbel_core::{
 use utoipa::ToSchema;
 
 use crate::{
-    api::{Context, docs::Always},
-    guard::{Asker, Scope},
+    api::{Context, openapi::problems::Always},
+    auth::{Asker, Scope},
     problem::Problem,
     time::Moment,
 };

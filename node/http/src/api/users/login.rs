@@ -11,22 +11,22 @@ use serde::Deserialize;
 use umbel_core::catalog::{Conditions, Kind as Resource, Name};
 use utoipa::ToSchema;
 
-use super::{
-    Context, body, catalog,
-    docs::{Always, OnLogin, OnWrite},
-};
+use super::model::Me;
 use crate::{
-    guard::{Asker, Cookie, Denied, Login, NewSession, PasswordChange, Principal, Proof, Secret},
+    api::{
+        Context, body, catalog,
+        openapi::problems::{Always, OnLogin, OnWrite},
+    },
+    auth::{Asker, Cookie, Denied, Login, NewSession, PasswordChange, Principal, Proof, Secret},
     limits::AGENT_CHARS_MAX,
-    model::Me,
     problem::{Kind, Problem},
-    serve::Origin,
+    server::Origin,
 };
 
 /// Login credentials.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Credentials {
+pub(crate) struct Credentials {
     /// The user name.
     #[schema(example = "anna")]
     name: String,
@@ -38,7 +38,7 @@ pub(super) struct Credentials {
 /// A password change.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Passwords {
+pub(crate) struct Passwords {
     /// The current password.
     #[schema(format = Password)]
     present: String,
@@ -64,7 +64,7 @@ pub(super) struct Passwords {
         OnLogin
     )
 )]
-pub(super) async fn login(
+pub(crate) async fn login(
     State(context): State<Context>,
     Extension(Origin(address)): Extension<Origin>,
     headers: HeaderMap,
@@ -89,7 +89,7 @@ pub(super) async fn login(
 }
 
 /// The answer that gives somebody their session. The audit log knows them from it.
-pub(super) fn come_in(context: &Context, new: &NewSession, answer: impl IntoResponse) -> Response {
+pub(crate) fn come_in(context: &Context, new: &NewSession, answer: impl IntoResponse) -> Response {
     let mut response = answer.into_response();
     let cookie = Cookie::set(new, context.backend.now());
     let cookie = cookie.map(|cookie| (header::SET_COOKIE, cookie));
@@ -116,7 +116,7 @@ fn claimed(context: &Context, name: &str) -> Extensions {
 }
 
 /// What a client calls itself, short enough for a list.
-pub(super) fn agent(headers: &HeaderMap) -> Option<String> {
+pub(crate) fn agent(headers: &HeaderMap) -> Option<String> {
     let agent = headers.get(header::USER_AGENT)?.to_str().ok()?;
     Some(agent.chars().take(AGENT_CHARS_MAX).collect())
 }
@@ -131,7 +131,7 @@ pub(super) fn agent(headers: &HeaderMap) -> Option<String> {
     tag = "people",
     responses((status = 204, description = "The session has ended on all nodes"), OnLogin)
 )]
-pub(super) async fn logout(
+pub(crate) async fn logout(
     State(context): State<Context>,
     Extension(asker): Extension<Asker>,
 ) -> Result<(StatusCode, [(HeaderName, HeaderValue); 1]), Problem> {
@@ -150,7 +150,7 @@ pub(super) async fn logout(
     tag = "people",
     responses((status = 200, description = "The caller", body = Me), Always)
 )]
-pub(super) async fn me(
+pub(crate) async fn me(
     State(context): State<Context>,
     Extension(asker): Extension<Asker>,
 ) -> Json<Me> {
@@ -173,7 +173,7 @@ pub(super) async fn me(
     request_body = Passwords,
     responses((status = 204, description = "The password was changed"), OnWrite)
 )]
-pub(super) async fn change_password(
+pub(crate) async fn change_password(
     State(context): State<Context>,
     Extension(Origin(address)): Extension<Origin>,
     Extension(asker): Extension<Asker>,

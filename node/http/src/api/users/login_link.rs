@@ -6,20 +6,22 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{
-    Context, body,
-    docs::{Always, OnLogin},
     login::{agent, come_in},
+    model::Me,
 };
 use crate::{
-    guard::{LinkLogin, Secret},
-    model::Me,
+    api::{
+        Context, body,
+        openapi::problems::{Always, OnLogin},
+    },
+    auth::{LinkLogin, Secret},
     problem::Problem,
-    serve::Origin,
+    server::Origin,
 };
 
 /// The login methods that are available in addition to passwords.
 #[derive(Serialize, ToSchema)]
-pub(super) struct LoginMethods {
+pub(crate) struct LoginMethods {
     /// Whether `/api/v1/login/oidc` redirects to an identity provider.
     oidc: bool,
 }
@@ -27,7 +29,7 @@ pub(super) struct LoginMethods {
 /// The code of a login link.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct LoginCode {
+pub(crate) struct LoginCode {
     /// The text after `#code=` in the link.
     #[schema(format = Password)]
     code: String,
@@ -42,7 +44,7 @@ pub(super) struct LoginCode {
     security(()),
     responses((status = 200, description = "The login methods", body = LoginMethods), Always)
 )]
-pub(super) async fn methods(State(context): State<Context>) -> Json<LoginMethods> {
+pub(crate) async fn methods(State(context): State<Context>) -> Json<LoginMethods> {
     let oidc = context.gatekeeper.has_provider();
     Json(LoginMethods { oidc })
 }
@@ -63,7 +65,7 @@ pub(super) async fn methods(State(context): State<Context>) -> Json<LoginMethods
         OnLogin
     )
 )]
-pub(super) async fn login(
+pub(crate) async fn login(
     State(context): State<Context>,
     Extension(Origin(address)): Extension<Origin>,
     headers: HeaderMap,

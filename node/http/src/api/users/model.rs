@@ -10,7 +10,7 @@ use umbel_core::{
 use utoipa::ToSchema;
 
 use crate::{
-    guard::{Principal, Proof, Session, SessionView},
+    auth::{Principal, Proof, Session, SessionView},
     time::Moment,
 };
 

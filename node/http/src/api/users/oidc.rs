@@ -12,17 +12,13 @@ use umbel_core::{
     json::{Json as Value, Members},
 };
 
-use super::{
-    Context,
-    docs::OnProvider,
-    input::Parameters,
-    login::{agent, come_in},
-};
+use super::login::{agent, come_in};
 use crate::{
+    api::{Context, input::Parameters, openapi::problems::OnProvider},
     audit::Change,
-    guard::{Callback, Denied, LoginCookie, Principal, Secret, is_own},
+    auth::{Callback, Denied, LoginCookie, Principal, Secret, is_own},
     problem::{Kind, Problem},
-    serve::Origin,
+    server::Origin,
 };
 
 /// Where somebody goes on who did not say where.
@@ -32,7 +28,7 @@ const AFTERWARDS: &str = "/api/v1/me";
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]
-pub(super) struct Afterwards {
+pub(crate) struct Afterwards {
     /// The path on this server to open after the login.
     #[param(required = false, pattern = "^/", default = "/api/v1/me")]
     return_to: String,
@@ -42,7 +38,7 @@ pub(super) struct Afterwards {
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]
-pub(super) struct Returning {
+pub(crate) struct Returning {
     /// The authorization code.
     #[param(required = false)]
     code: String,
@@ -73,7 +69,7 @@ pub(super) struct Returning {
         OnProvider
     )
 )]
-pub(super) async fn authorize(
+pub(crate) async fn authorize(
     State(context): State<Context>,
     headers: HeaderMap,
     parameters: Parameters,
@@ -114,7 +110,7 @@ pub(super) async fn authorize(
         OnProvider
     )
 )]
-pub(super) async fn callback(
+pub(crate) async fn callback(
     State(context): State<Context>,
     Extension(Origin(address)): Extension<Origin>,
     headers: HeaderMap,

@@ -4,21 +4,21 @@ use axum::{Extension, Json, extract::State, http::StatusCode, response::Response
 use serde::Deserialize;
 use umbel_core::catalog::Name;
 
-use super::{
-    Context,
-    docs::{Always, OnLogin, OnOne},
-    input::{Paging, Parameters, Segments},
-};
+use super::model::{LoginSession, LoginSessions, UserSessions};
 use crate::{
-    guard::{Principal, Proof, SessionView},
-    model::{LoginSession, LoginSessions, UserSessions},
+    api::{
+        Context,
+        input::{Paging, Parameters, Segments},
+        openapi::problems::{Always, OnLogin, OnOne},
+    },
+    auth::{Principal, Proof, SessionView},
     problem::Problem,
 };
 
 /// The path of a session.
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
-pub(super) struct SessionPath {
+pub(crate) struct SessionPath {
     /// The public ID of the session.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
     id: Name,
@@ -32,7 +32,7 @@ pub(super) struct SessionPath {
     tag = "people",
     responses((status = 200, description = "The caller's sessions", body = LoginSessions), Always)
 )]
-pub(super) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
 ) -> Json<LoginSessions> {
@@ -54,7 +54,7 @@ pub(super) async fn list(
     params(SessionPath),
     responses((status = 204, description = "The session has ended"), OnLogin)
 )]
-pub(super) async fn end(
+pub(crate) async fn end(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     Segments(SessionPath { id }): Segments<SessionPath>,
@@ -72,7 +72,7 @@ pub(super) async fn end(
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `Parameters` reads")]
-pub(super) struct Whose {
+pub(crate) struct Whose {
     /// Only sessions of this user.
     #[param(required = false, min_length = 1, max_length = 128, example = "anna")]
     user: String,
@@ -93,7 +93,7 @@ pub(super) struct Whose {
         Always
     )
 )]
-pub(super) async fn list_all(
+pub(crate) async fn list_all(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     parameters: Parameters,
@@ -127,7 +127,7 @@ pub(super) async fn list_all(
     params(SessionPath),
     responses((status = 204, description = "The session has ended"), OnOne)
 )]
-pub(super) async fn end_any(
+pub(crate) async fn end_any(
     State(context): State<Context>,
     Segments(SessionPath { id }): Segments<SessionPath>,
 ) -> Result<StatusCode, Problem> {

@@ -486,7 +486,7 @@ mod tests {
 
     #[test]
     fn every_described_route_says_what_it_needs() {
-        let document = crate::api::document::openapi();
+        let document = crate::api::openapi::openapi();
         let paths = document["paths"].as_object().expect("paths");
         let routes = paths.iter().flat_map(|(path, methods)| {
             let methods = methods.as_object().expect("methods");

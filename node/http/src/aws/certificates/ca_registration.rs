@@ -14,17 +14,14 @@ use umbel_core::{
 };
 use umbel_pki::{Bearer, certificate_id, check_authority, has_signed, subject};
 
-use super::{
-    super::{
-        error::{AwsError, Exception},
-        input::Parameters,
-    },
-    answer::{answer, both, shape},
-    authorities::{Registration, is_known, registration_code, whole},
+use super::cas::{Registration, is_known, registration_code, whole};
+use crate::aws::{
     call::Call,
-    defined::AUTHORITIES,
-    tag_store,
-    tags::Tag,
+    catalog::AUTHORITIES,
+    error::{AwsError, Exception},
+    input::Parameters,
+    tags::{Tag, store},
+    wire::{answer, both, shape},
 };
 
 /// What `RegisterCACertificate` says.
@@ -39,14 +36,14 @@ struct Brought {
 }
 
 /// `RegisterCACertificate`. In the catalog it is called as its certificate is.
-pub(super) async fn register(
+pub(crate) async fn register(
     call: Call,
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
     whole(&call, Verb::Write)?;
     let brought: Brought = shape(&body)?;
-    let tags = tag_store::checked(&brought.tags)?;
+    let tags = store::checked(&brought.tags)?;
     let pem = brought.ca_certificate;
     let unfit = |why: String| {
         let why = format!("caCertificate: {why}");
@@ -83,7 +80,7 @@ pub(super) async fn register(
     AUTHORITIES
         .change(&call, &called, Becomes::Create(spec), None)
         .await?;
-    tag_store::set(&call, AUTHORITIES, &called, tags).await?;
+    store::set(&call, AUTHORITIES, &called, tags).await?;
     let mut made = answer(json!({ "certificateArn": arn, "certificateId": name }));
     // The audit log finds what was made by it.
     if let Ok(place) = HeaderValue::try_from(format!("/cacertificate/{name}")) {

@@ -21,18 +21,18 @@ use umbel_core::{
 };
 use umbel_pki::{Period, certificate_id};
 
-use super::{
-    super::{
+use super::refused as certificate_refused;
+use crate::{
+    audit,
+    aws::{
+        call::Call,
+        catalog::{AUTHORITIES, TEMPLATES},
         error::{AwsError, Exception},
         input::{Parameters, Segment},
+        pagination::Marked,
+        wire::{answer, both, shape},
     },
-    answer::{answer, both, shape},
-    call::Call,
-    certificates::{self, refused as certificate_refused},
-    defined::{AUTHORITIES, TEMPLATES},
-    paging::Marked,
 };
-use crate::audit;
 
 /// An authority of the catalog.
 struct Known {
@@ -70,18 +70,18 @@ impl Known {
 /// What becomes of newcomers, as `registrationConfig` says it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct Registration {
+pub(crate) struct Registration {
     template_name: Option<String>,
     template_body: Option<String>,
     role_arn: Option<String>,
 }
 
 /// Members of an authority.
-pub(super) type Members = Map<String, Value>;
+pub(crate) type Members = Map<String, Value>;
 
 impl Registration {
     /// The members of an authority that say the same.
-    pub(super) fn said(self, call: &Call) -> Result<Members, AwsError> {
+    pub(crate) fn said(self, call: &Call) -> Result<Members, AwsError> {
         let template = match (self.template_name, self.template_body) {
             (Some(_), Some(_)) => {
                 let why = "registrationConfig must have either templateName or templateBody";
@@ -98,20 +98,20 @@ impl Registration {
 }
 
 /// `GetRegistrationCode`.
-pub(super) async fn code(call: Call) -> Result<Response, AwsError> {
+pub(crate) async fn code(call: Call) -> Result<Response, AwsError> {
     whole(&call, Verb::Write)?;
     let code = registration_code(&call).await?;
     Ok(answer(json!({ "registrationCode": code })))
 }
 
 /// `DeleteRegistrationCode`. The code is the cluster's, and stays.
-pub(super) async fn keep_code(call: Call) -> Result<Response, AwsError> {
+pub(crate) async fn keep_code(call: Call) -> Result<Response, AwsError> {
     whole(&call, Verb::Write)?;
     Ok((Extension(audit::Change::Nothing), answer(json!({}))).into_response())
 }
 
 /// `DescribeCACertificate`.
-pub(super) async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
+pub(crate) async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
     whole(&call, Verb::Read)?;
     let one = known(&call, &id)?;
     let said: Value = serde_json::from_str(&one.resource.spec).unwrap_or_default();
@@ -144,7 +144,7 @@ pub(super) async fn describe(call: Call, Segment(id): Segment) -> Result<Respons
 }
 
 /// `ListCACertificates`.
-pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
+pub(crate) async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     whole(&call, Verb::Read)?;
     let marked = Marked::read(&parameters)?;
     let wanted = parameters.get("templateName");
@@ -164,7 +164,7 @@ pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response,
 }
 
 /// `ListCertificatesByCA`.
-pub(super) async fn signed(
+pub(crate) async fn signed(
     call: Call,
     Segment(id): Segment,
     parameters: Parameters,
@@ -174,7 +174,7 @@ pub(super) async fn signed(
         issuer: Some(id_of(&id)?),
         ..Filter::default()
     };
-    certificates::listed(&call, &scope, &parameters, filter).await
+    super::listed(&call, &scope, &parameters, filter).await
 }
 
 /// What `UpdateCACertificate` says beside its parameters.
@@ -186,7 +186,7 @@ struct Update {
 }
 
 /// `UpdateCACertificate`. Whoever is on record goes on, whatever becomes of the authority.
-pub(super) async fn update(
+pub(crate) async fn update(
     call: Call,
     Segment(id): Segment,
     parameters: Parameters,
@@ -224,7 +224,7 @@ pub(super) async fn update(
 }
 
 /// `DeleteCACertificate`. With it all that it signed is worth nothing here, so none of that may be active any more.
-pub(super) async fn delete(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
+pub(crate) async fn delete(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
     whole(&call, Verb::Delete)?;
     let one = known(&call, &id)?;
     only_registered(&one)?;
@@ -240,7 +240,7 @@ pub(super) async fn delete(call: Call, Segment(id): Segment) -> Result<Response,
     AUTHORITIES
         .change(&call, &one.name, Becomes::Delete, None)
         .await?;
-    super::tag_store::set(&call, AUTHORITIES, &one.name, Map::new()).await?;
+    crate::aws::tags::store::set(&call, AUTHORITIES, &one.name, Map::new()).await?;
     Ok(answer(json!({})))
 }
 
@@ -277,7 +277,7 @@ fn only_registered(one: &Known) -> Result<(), AwsError> {
 }
 
 /// What whoever brings an authority has it sign.
-pub(super) async fn registration_code(call: &Call) -> Result<String, AwsError> {
+pub(crate) async fn registration_code(call: &Call) -> Result<String, AwsError> {
     let signers = call.backend.enrolment();
     let signers =
         signers.ok_or_else(|| AwsError::invalid("this node does not sign certificates"))?;
@@ -286,7 +286,7 @@ pub(super) async fn registration_code(call: &Call) -> Result<String, AwsError> {
 }
 
 /// Authorities are for those whose rights are for all devices.
-pub(super) fn whole(call: &Call, verb: Verb) -> Result<(), AwsError> {
+pub(crate) fn whole(call: &Call, verb: Verb) -> Result<(), AwsError> {
     if call.may(verb, Area::Catalog(Kind::Authority))?.is_whole() {
         return Ok(());
     }
@@ -310,7 +310,7 @@ fn all(call: &Call) -> Vec<Known> {
     all.into_iter().filter_map(read).collect()
 }
 
-pub(super) fn is_known(call: &Call, id: CertificateId) -> bool {
+pub(crate) fn is_known(call: &Call, id: CertificateId) -> bool {
     all(call).iter().any(|one| one.id == id)
 }
 
@@ -321,7 +321,7 @@ fn known(call: &Call, id: &str) -> Result<Known, AwsError> {
 }
 
 /// The name in the catalog of the authority with this certificate ID.
-pub(super) fn name_of(call: &Call, id: &str) -> Result<Name, AwsError> {
+pub(crate) fn name_of(call: &Call, id: &str) -> Result<Name, AwsError> {
     known(call, id).map(|one| one.name)
 }
 

@@ -1,7 +1,11 @@
 //! Certificates: made here, or registered.
 //!
-//! One that is made here names nobody: [`principals`](super::principals) says whose it is. One that names a device is that
+//! One that is made here names nobody: [`principals`](self::principals) says whose it is. One that names a device is that
 //! device's.
+
+pub(super) mod ca_registration;
+pub(super) mod cas;
+pub(super) mod principals;
 
 use axum::{
     Extension,
@@ -20,19 +24,15 @@ use umbel_core::{
 use umbel_pki::SigningRequest;
 
 use super::{
-    super::{
-        error::{AwsError, Exception},
-        input::{Parameters, Segment},
-    },
-    answer::{answer, both, shape},
     call::Call,
+    error::{AwsError, Exception},
+    input::{Parameters, Segment},
     names::arn,
-    paging::{self, Marked, marker},
-    templates::unsigned,
+    pagination::{self, Marked, marker},
+    provisioning::unsigned,
+    wire::{answer, both, shape},
 };
-use crate::{
-    audit::Change, certificates::Refused, enrolment::Made, guard::Scope, problem::Problem,
-};
+use crate::{audit::Change, auth::Scope, certificates::Refused, enrolment::Made, problem::Problem};
 
 /// By which door these certificates came.
 const DOOR: &str = "aws";
@@ -274,7 +274,7 @@ pub(super) async fn page(
             limit: u16::try_from(limit + 1).unwrap_or(u16::MAX),
         };
         let found = certificates.by_age(filter, order).await.map_err(refused)?;
-        paging::page(found, limit, |last| marker(last.made_at, &last.id))
+        pagination::page(found, limit, |last| marker(last.made_at, &last.id))
     } else {
         let page = certificates.list(filter, after.map(|(_, id)| id), limit);
         let page = page.await.map_err(refused)?;

@@ -14,25 +14,27 @@ use umbel_core::{
     ids::DeviceId,
 };
 
-use super::{
-    super::{
+use super::{attached, known, reached, refused, said};
+use crate::{
+    audit::Change,
+    auth::Scope,
+    aws::{
+        call::Call,
         error::AwsError,
         input::{self, Parameters, Segment},
+        pagination::{after, limit},
+        things,
+        wire::answer,
     },
-    answer::answer,
-    call::Call,
-    certificates::{attached, known, reached, refused, said},
-    paging::{after, limit},
-    things,
+    cursor,
 };
-use crate::{audit::Change, cursor, guard::Scope};
 
 const PRINCIPAL: &str = "x-amzn-principal";
 /// What AWS calls a certificate that belongs to one thing.
 const EXCLUSIVE: &str = "EXCLUSIVE_THING";
 
 /// `AttachThingPrincipal`. The same again changes nothing.
-pub(super) async fn attach(
+pub(crate) async fn attach(
     call: Call,
     Segment(thing): Segment,
     headers: HeaderMap,
@@ -53,7 +55,7 @@ pub(super) async fn attach(
 }
 
 /// `DetachThingPrincipal`. One that is not attached is detached already.
-pub(super) async fn detach(
+pub(crate) async fn detach(
     call: Call,
     Segment(thing): Segment,
     headers: HeaderMap,
@@ -70,7 +72,7 @@ pub(super) async fn detach(
 }
 
 /// `ListThingPrincipals`.
-pub(super) async fn of_thing(
+pub(crate) async fn of_thing(
     call: Call,
     Segment(thing): Segment,
     parameters: Parameters,
@@ -80,7 +82,7 @@ pub(super) async fn of_thing(
 }
 
 /// `ListThingPrincipalsV2`.
-pub(super) async fn of_thing_v2(
+pub(crate) async fn of_thing_v2(
     call: Call,
     Segment(thing): Segment,
     parameters: Parameters,
@@ -93,7 +95,7 @@ pub(super) async fn of_thing_v2(
 }
 
 /// `ListPrincipalThingsV2`.
-pub(super) async fn things_of_v2(
+pub(crate) async fn things_of_v2(
     call: Call,
     parameters: Parameters,
     headers: HeaderMap,
@@ -145,7 +147,7 @@ async fn arns(
 }
 
 /// `ListPrincipalThings`.
-pub(super) async fn things_of(call: Call, headers: HeaderMap) -> Result<Response, AwsError> {
+pub(crate) async fn things_of(call: Call, headers: HeaderMap) -> Result<Response, AwsError> {
     let scope = call.may(Verb::Read, Area::Certificates)?;
     let one = principal(&call, &scope, &headers).await?;
     let thing = one.device.as_ref().map(DeviceId::as_str);
@@ -153,7 +155,7 @@ pub(super) async fn things_of(call: Call, headers: HeaderMap) -> Result<Response
 }
 
 /// Whether somebody attached a certificate to a thing, which is then not deleted.
-pub(super) async fn has_attached(call: &Call, thing: &DeviceId) -> Result<bool, AwsError> {
+pub(crate) async fn has_attached(call: &Call, thing: &DeviceId) -> Result<bool, AwsError> {
     let certificates = call.backend.certificates();
     let mut after = None;
     loop {

@@ -13,22 +13,20 @@ use umbel_core::{
     query::{Query, QueryError},
 };
 
-use super::{
-    super::{
-        super::{
-            error::AwsError,
-            input::{self, Parameters, Segment},
-        },
-        answer::{answer, shape},
+use super::{is_dynamic, shown};
+use crate::{
+    aws::{
         call::Call,
-        defined::{GROUPS, named, read},
+        catalog::{GROUPS, named, read},
+        error::AwsError,
+        input::{self, Parameters, Segment},
         names::name_of,
-        paging::{after, limit, page},
+        pagination::{after, limit, page},
         things::{edit, found},
+        wire::{answer, shape},
     },
-    is_dynamic, shown,
+    cursor,
 };
-use crate::cursor;
 
 /// Groups that are asked for at once: a query with more would be too long for other nodes.
 const AT_ONCE_MAX: usize = 1000;
@@ -62,19 +60,19 @@ impl Said {
 }
 
 /// `AddThingToThingGroup`. The same again changes nothing.
-pub(in super::super) async fn add(call: Call, body: Bytes) -> Result<Response, AwsError> {
+pub(crate) async fn add(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
     regroup(&call, &said, &[said.group()?], &[]).await
 }
 
 /// `RemoveThingFromThingGroup`. The same again changes nothing.
-pub(in super::super) async fn remove(call: Call, body: Bytes) -> Result<Response, AwsError> {
+pub(crate) async fn remove(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
     regroup(&call, &said, &[], &[said.group()?]).await
 }
 
 /// `UpdateThingGroupsForThing`.
-pub(in super::super) async fn update(call: Call, body: Bytes) -> Result<Response, AwsError> {
+pub(crate) async fn update(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
     regroup(&call, &said, &said.new, &said.old).await
 }
@@ -113,7 +111,7 @@ async fn regroup(
 }
 
 /// `ListThingGroupsForThing`: those that somebody put it into, and those whose query it matches.
-pub(in super::super) async fn groups_of(
+pub(crate) async fn groups_of(
     call: Call,
     Segment(thing): Segment,
     parameters: Parameters,
@@ -138,7 +136,7 @@ pub(in super::super) async fn groups_of(
 }
 
 /// `ListThingsInThingGroup`. A page may hold fewer than it could and still have a next one.
-pub(in super::super) async fn things_of(
+pub(crate) async fn things_of(
     call: Call,
     Segment(name): Segment,
     parameters: Parameters,

@@ -16,15 +16,13 @@ use umbel_core::{
 };
 
 use super::{
-    super::{
-        error::{AwsError, Exception},
-        input::{Parameters, Segment},
-    },
-    answer::{answer, both, shape},
     call::Call,
-    defined::{GROUPS, member, named, read, said, untagged},
+    catalog::{GROUPS, member, named, read, said, untagged},
+    error::{AwsError, Exception},
+    input::{Parameters, Segment},
     tags::{Tag, entries},
     things::{AttributePayload, expected_version},
+    wire::{answer, both, shape},
 };
 
 /// There is one index, and one language to ask it.

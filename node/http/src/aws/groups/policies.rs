@@ -12,15 +12,15 @@ use umbel_core::{
     catalog::{self, Group, Name, Rejected},
 };
 
-use super::super::{
-    answer::answer,
-    call::Call,
-    defined::{GROUPS, read},
-};
 use crate::{
     api::members,
     audit::Change,
-    aws::error::{AwsError, Exception},
+    aws::{
+        call::Call,
+        catalog::{GROUPS, read},
+        error::{AwsError, Exception},
+        wire::answer,
+    },
     catalog::Refused,
 };
 
@@ -28,12 +28,12 @@ use crate::{
 const ATTEMPTS: usize = 3;
 
 /// The group that an ARN names, if it names one.
-pub(in super::super) fn target(arn: &str) -> Option<&str> {
+pub(crate) fn target(arn: &str) -> Option<&str> {
     arn.split_once(":thinggroup/").map(|(_, name)| name)
 }
 
 /// Attaches a policy to a group, or detaches it.
-pub(in super::super) async fn set(
+pub(crate) async fn set(
     call: &Call,
     group: &str,
     policy: &Name,
@@ -70,7 +70,7 @@ pub(in super::super) async fn set(
 }
 
 /// The policies of a group, with those that it inherits if `is_recursive`.
-pub(in super::super) fn of_group(
+pub(crate) fn of_group(
     call: &Call,
     group: &str,
     is_recursive: bool,
@@ -85,7 +85,7 @@ pub(in super::super) fn of_group(
 }
 
 /// The ARNs of the groups that have a policy, for whoever may see groups.
-pub(in super::super) fn holders(call: &Call, policy: &Name) -> Vec<String> {
+pub(crate) fn holders(call: &Call, policy: &Name) -> Vec<String> {
     if GROUPS.need(call, Verb::Read).is_err() || !read(call, catalog::Catalog::has_group_policies) {
         return Vec::new();
     }

@@ -9,11 +9,11 @@ use umbel_core::{
     index::Tally,
 };
 
-use super::{
-    super::error::{AwsError, Exception},
-    answer::shape,
+use super::{filter, looked};
+use crate::aws::{
     call::Call,
-    index::{filter, looked},
+    error::{AwsError, Exception},
+    wire::shape,
 };
 
 /// What is aggregated if nobody says by what.
@@ -44,7 +44,7 @@ struct Terms {
 }
 
 /// `GetStatistics`. Of values that are no numbers only the count is known.
-pub(super) async fn statistics(call: Call, body: Bytes) -> Result<Response, AwsError> {
+pub(crate) async fn statistics(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let tally = tally(&call, &shape(&body)?).await?;
     whole(&tally)?;
     let count = tally.count - tally.without;
@@ -73,14 +73,14 @@ pub(super) async fn statistics(call: Call, body: Bytes) -> Result<Response, AwsE
 }
 
 /// `GetCardinality`: how many different values there are.
-pub(super) async fn cardinality(call: Call, body: Bytes) -> Result<Response, AwsError> {
+pub(crate) async fn cardinality(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let tally = tally(&call, &shape(&body)?).await?;
     whole(&tally)?;
     Ok(looked(json!({ "cardinality": tally.values.len() })))
 }
 
 /// `GetPercentiles`.
-pub(super) async fn percentiles(call: Call, body: Bytes) -> Result<Response, AwsError> {
+pub(crate) async fn percentiles(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
     let tally = tally(&call, &said).await?;
     whole(&tally)?;
@@ -105,7 +105,7 @@ pub(super) async fn percentiles(call: Call, body: Bytes) -> Result<Response, Aws
 }
 
 /// `GetBucketsAggregation`: how many things have each value, those first that most have.
-pub(super) async fn buckets(call: Call, body: Bytes) -> Result<Response, AwsError> {
+pub(crate) async fn buckets(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
     let most = said.buckets_aggregation_type.terms_aggregation.max_buckets;
     let most = most.unwrap_or(BUCKETS_DEFAULT);

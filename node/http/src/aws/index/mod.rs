@@ -1,5 +1,7 @@
 //! The fleet index: things by a query.
 
+pub(super) mod aggregations;
+
 use std::collections::BTreeMap;
 
 use axum::{
@@ -19,14 +21,12 @@ use umbel_core::{
 };
 
 use super::{
-    super::{
-        error::{AwsError, Exception},
-        input::{self, Segment},
-    },
-    answer::{answer, shape},
     call::Call,
+    error::{AwsError, Exception},
+    input::{self, Segment},
     names::thing_id,
     things::found,
+    wire::{answer, shape},
 };
 use crate::{audit::Change, catalog::Definitions, cursor};
 

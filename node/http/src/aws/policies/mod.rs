@@ -1,5 +1,8 @@
-//! Policies: those of the catalog. Their [versions](super::policy_versions) and the certificates that
-//! [have them](super::policy_targets) are beside this.
+//! Policies: those of the catalog. Their [versions](self::versions) and the certificates that
+//! [have them](self::targets) are beside this.
+
+pub(super) mod targets;
+pub(super) mod versions;
 
 use axum::response::Response;
 use bytes::Bytes;
@@ -12,17 +15,14 @@ use umbel_core::{
 };
 
 use super::{
-    super::{
-        error::{AwsError, Exception},
-        input::{Parameters, Segment},
-    },
-    answer::{answer, shape},
     call::Call,
+    catalog::POLICIES,
     certificates::refused,
-    defined::POLICIES,
-    paging::Marked,
-    tag_store,
-    tags::Tag,
+    error::{AwsError, Exception},
+    input::{Parameters, Segment},
+    pagination::Marked,
+    tags::{Tag, store},
+    wire::{answer, shape},
 };
 use crate::{catalog::Refused, policies};
 
@@ -45,11 +45,11 @@ pub(super) async fn create(
     call.may(Verb::Write, AREA)?;
     let wanted: Wanted = shape(&body)?;
     let name = name(&text)?;
-    let tags = tag_store::checked(&wanted.tags)?;
+    let tags = store::checked(&wanted.tags)?;
     let document = wanted.policy_document;
     let create = catalog::Verb::Create(document.clone());
     POLICIES.change(&call, &name, create, None).await?;
-    tag_store::set(&call, POLICIES, &name, tags).await?;
+    store::set(&call, POLICIES, &name, tags).await?;
     Ok(answer(json!({
         "policyName": text,
         "policyArn": POLICIES.arn(&call, &name),
@@ -107,7 +107,7 @@ pub(super) async fn delete(call: Call, Segment(text): Segment) -> Result<Respons
         );
         return Err(conflict(why));
     }
-    tag_store::set(&call, POLICIES, &name, serde_json::Map::new()).await?;
+    store::set(&call, POLICIES, &name, serde_json::Map::new()).await?;
     Ok(answer(json!({})))
 }
 

@@ -1,4 +1,4 @@
-//! Which certificates and [groups](super::groups::policies) have which policies.
+//! Which certificates and [groups](crate::aws::groups::policies) have which policies.
 
 use axum::{
     Extension,
@@ -15,17 +15,15 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use super::{
-    super::{
-        error::{AwsError, Exception},
-        input::{Parameters, Segment},
-    },
-    answer::{answer, shape},
+use super::{found, listed, name};
+use crate::aws::{
     call::Call,
     certificates::{self, known},
+    error::{AwsError, Exception},
     groups::policies as groups,
-    paging::{Marked, marker},
-    policies::{found, listed, name},
+    input::{Parameters, Segment},
+    pagination::{Marked, marker},
+    wire::{answer, shape},
 };
 use crate::{
     audit::{About, Change},
@@ -45,7 +43,7 @@ struct Target {
 }
 
 /// `AttachPolicy`. The same again changes nothing.
-pub(super) async fn attach(
+pub(crate) async fn attach(
     call: Call,
     Segment(policy): Segment,
     body: Bytes,
@@ -55,7 +53,7 @@ pub(super) async fn attach(
 }
 
 /// `AttachPrincipalPolicy`.
-pub(super) async fn attach_to_principal(
+pub(crate) async fn attach_to_principal(
     call: Call,
     Segment(policy): Segment,
     headers: HeaderMap,
@@ -64,7 +62,7 @@ pub(super) async fn attach_to_principal(
 }
 
 /// `DetachPolicy`. A policy that is not attached, or is not there, is detached already.
-pub(super) async fn detach(
+pub(crate) async fn detach(
     call: Call,
     Segment(policy): Segment,
     body: Bytes,
@@ -74,7 +72,7 @@ pub(super) async fn detach(
 }
 
 /// `DetachPrincipalPolicy`.
-pub(super) async fn detach_from_principal(
+pub(crate) async fn detach_from_principal(
     call: Call,
     Segment(policy): Segment,
     headers: HeaderMap,
@@ -83,7 +81,7 @@ pub(super) async fn detach_from_principal(
 }
 
 /// `ListAttachedPolicies`.
-pub(super) async fn of_target(
+pub(crate) async fn of_target(
     call: Call,
     Segment(target): Segment,
     parameters: Parameters,
@@ -92,7 +90,7 @@ pub(super) async fn of_target(
 }
 
 /// `ListPrincipalPolicies`.
-pub(super) async fn of_principal(
+pub(crate) async fn of_principal(
     call: Call,
     parameters: Parameters,
     headers: HeaderMap,
@@ -101,7 +99,7 @@ pub(super) async fn of_principal(
 }
 
 /// `ListTargetsForPolicy`.
-pub(super) async fn targets(
+pub(crate) async fn targets(
     call: Call,
     Segment(policy): Segment,
     parameters: Parameters,
@@ -138,7 +136,7 @@ pub(super) async fn targets(
 }
 
 /// `ListPolicyPrincipals`.
-pub(super) async fn principals(
+pub(crate) async fn principals(
     call: Call,
     parameters: Parameters,
     headers: HeaderMap,

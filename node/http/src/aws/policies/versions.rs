@@ -12,20 +12,20 @@ use umbel_core::{
     catalog::{self, Name, Rejected, Revise, VERSIONS_MAX, members},
 };
 
-use super::{
-    super::{
+use super::{AREA, Wanted, document, found, name};
+use crate::{
+    aws::{
+        call::Call,
+        catalog::POLICIES,
         error::{AwsError, Exception},
         input::{Parameters, Segment},
+        wire::{answer, shape},
     },
-    answer::{answer, shape},
-    call::Call,
-    defined::POLICIES,
-    policies::{AREA, Wanted, document, found, name},
+    catalog::Refused,
 };
-use crate::catalog::Refused;
 
 /// The version that a path names.
-pub(super) struct Named(Name, u64);
+pub(crate) struct Named(Name, u64);
 
 impl<S: Send + Sync> FromRequestParts<S> for Named {
     type Rejection = AwsError;
@@ -43,7 +43,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Named {
 }
 
 /// `CreatePolicyVersion`.
-pub(super) async fn create(
+pub(crate) async fn create(
     call: Call,
     Segment(text): Segment,
     parameters: Parameters,
@@ -82,7 +82,7 @@ pub(super) async fn create(
 }
 
 /// `GetPolicyVersion`.
-pub(super) async fn get(call: Call, Named(name, number): Named) -> Result<Response, AwsError> {
+pub(crate) async fn get(call: Call, Named(name, number): Named) -> Result<Response, AwsError> {
     call.may(Verb::Read, AREA)?;
     let (revision, versions) = found(&call, &name)?;
     let version = versions.all.get(&number);
@@ -100,7 +100,7 @@ pub(super) async fn get(call: Call, Named(name, number): Named) -> Result<Respon
 }
 
 /// `ListPolicyVersions`, the latest first.
-pub(super) async fn list(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
+pub(crate) async fn list(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
     call.may(Verb::Read, AREA)?;
     let (_, versions) = found(&call, &name(&text)?)?;
     let shown = versions.all.iter().rev().map(|(number, version)| {
@@ -115,13 +115,13 @@ pub(super) async fn list(call: Call, Segment(text): Segment) -> Result<Response,
 }
 
 /// `SetDefaultPolicyVersion`. Connections go on under it.
-pub(super) async fn choose(call: Call, named: Named) -> Result<Response, AwsError> {
+pub(crate) async fn choose(call: Call, named: Named) -> Result<Response, AwsError> {
     call.may(Verb::Write, AREA)?;
     revised(&call, named, Revise::Choose).await
 }
 
 /// `DeletePolicyVersion`. The default one stays.
-pub(super) async fn delete(call: Call, named: Named) -> Result<Response, AwsError> {
+pub(crate) async fn delete(call: Call, named: Named) -> Result<Response, AwsError> {
     call.may(Verb::Delete, AREA)?;
     revised(&call, named, Revise::Remove).await
 }

@@ -7,17 +7,13 @@ use umbel_core::{
     catalog::Template,
 };
 
-use super::{
-    super::{
-        super::{
-            error::{AwsError, Exception},
-            input::Segment,
-        },
-        answer::answer,
-        call::Call,
-        defined::TEMPLATES,
-    },
-    found, named, unsigned,
+use super::{found, named, unsigned};
+use crate::aws::{
+    call::Call,
+    catalog::TEMPLATES,
+    error::{AwsError, Exception},
+    input::Segment,
+    wire::answer,
 };
 
 /// `CreateProvisioningClaim`. The private key is told once and kept nowhere, and no list has the certificate.

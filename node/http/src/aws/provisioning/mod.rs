@@ -24,15 +24,12 @@ use umbel_core::{
 };
 
 use super::{
-    super::{
-        error::{AwsError, Exception},
-        input::{Parameters, Segment},
-    },
-    answer::{answer, both, shape},
     call::Call,
-    defined::TEMPLATES,
-    tag_store,
-    tags::Tag,
+    catalog::TEMPLATES,
+    error::{AwsError, Exception},
+    input::{Parameters, Segment},
+    tags::{Tag, store},
+    wire::{answer, both, shape},
 };
 use crate::{catalog::Refused, enrolment::Unsigned};
 
@@ -145,10 +142,10 @@ async fn create(call: Call, body: Bytes) -> Result<Response, AwsError> {
     }
     let versions = TemplateVersions::first(&said.template_body, call.backend.now());
     versions.write(&mut spec);
-    let tags = tag_store::checked(&said.tags)?;
+    let tags = store::checked(&said.tags)?;
     let verb = catalog::Verb::Create(text(spec));
     TEMPLATES.change(&call, &name, verb, None).await?;
-    tag_store::set(&call, TEMPLATES, &name, tags).await?;
+    store::set(&call, TEMPLATES, &name, tags).await?;
     let location = [(header::LOCATION, format!("/provisioning-templates/{name}"))];
     let made = answer(json!({
         "templateArn": TEMPLATES.arn(&call, &name),
@@ -206,7 +203,7 @@ async fn delete(call: Call, Segment(name): Segment) -> Result<Response, AwsError
     let name = named(&name)?;
     let deleted = TEMPLATES.change(&call, &name, catalog::Verb::Delete, None);
     deleted.await?;
-    tag_store::set(&call, TEMPLATES, &name, serde_json::Map::new()).await?;
+    store::set(&call, TEMPLATES, &name, serde_json::Map::new()).await?;
     Ok(answer(json!({})))
 }
 

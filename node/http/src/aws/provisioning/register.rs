@@ -18,19 +18,17 @@ use umbel_core::{
 };
 use umbel_pki::SigningRequest;
 
-use super::{
-    super::{
-        super::error::{AwsError, Exception},
-        answer::{answer, shape},
-        call::Call,
-        certificates::{known, refused},
-        defined::{GROUPS, POLICIES},
-    },
-    unsigned,
-};
+use super::unsigned;
 use crate::{
     api::{assign, check_assignment, members},
     audit::{About, Change},
+    aws::{
+        call::Call,
+        catalog::{GROUPS, POLICIES},
+        certificates::{known, refused},
+        error::{AwsError, Exception},
+        wire::{answer, shape},
+    },
     catalog::Refused,
     enrolment::{Declined, Waiting},
     policies::of_template,

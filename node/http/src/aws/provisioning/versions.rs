@@ -13,19 +13,17 @@ use umbel_core::{
     catalog::{Name, Resource, TemplateVersion, TemplateVersions},
 };
 
-use super::{
-    super::{
-        super::{
-            error::AwsError,
-            input::{Parameters, Segment},
-        },
-        answer::{answer, both, shape},
+use super::{AREA, TEMPLATES, edit, found, named, read, refused};
+use crate::{
+    aws::{
         call::Call,
-        paging::limit,
+        error::AwsError,
+        input::{Parameters, Segment},
+        pagination::limit,
+        wire::{answer, both, shape},
     },
-    AREA, TEMPLATES, edit, found, named, read, refused,
+    cursor,
 };
-use crate::cursor;
 
 /// A version in a path.
 pub(super) struct Place {

@@ -21,20 +21,22 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use super::{NAMESPACE, parameters::Typed, stored, template::Template};
+use super::{
+    command_parameters::Typed,
+    command_template::Template,
+    commands::{NAMESPACE, stored},
+    executions::{ask, listing, page, reached, unknown},
+};
 use crate::{
     audit::{About, Change},
     aws::{
-        control::{
-            answer::{answer, both, moment, one_of, shape},
-            call::Call,
-            defined::{COMMANDS, named, read},
-            executions::{ask, listing, page, reached, unknown},
-            names::{self, name_of},
-            paging::Marked,
-        },
+        call::Call,
+        catalog::{COMMANDS, named, read},
         error::{AwsError, Exception},
         input::{self, Parameters, Segment},
+        names::{self, name_of},
+        pagination::Marked,
+        wire::{answer, both, moment, one_of, shape},
     },
 };
 

@@ -12,8 +12,8 @@ use umbel_core::{
     topic::aws::Format,
 };
 
-use super::parameters::{Parameter, Typed};
-use crate::aws::{control::defined::value, error::AwsError};
+use super::command_parameters::{Parameter, Typed};
+use crate::aws::{catalog::value, error::AwsError};
 
 const OPENING: &str = "${aws:iot:commandexecution::";
 

@@ -1,9 +1,5 @@
 //! Commands of the catalog. What only AWS has of them lies in their `annotations`, under AWS's names.
 
-mod executions;
-mod parameters;
-mod template;
-
 use std::collections::BTreeMap;
 
 use axum::{
@@ -21,33 +17,34 @@ use umbel_core::{
     execution::Command,
 };
 
-use self::template::Template;
-use super::{
-    answer::{answer, both, one_of, shape, strip},
-    call::Call,
-    defined::{COMMANDS, named, read, spec, value},
-    paging::Marked,
-    tags::{Tag, entries},
-};
+use super::{command_executions, command_template::Template};
 use crate::aws::{
+    call::Call,
+    catalog::{COMMANDS, named, read, spec, value},
     error::{AwsError, Exception},
     input::{Parameters, Segment},
+    pagination::Marked,
+    tags::{Tag, entries},
+    wire::{answer, both, one_of, shape, strip},
 };
 
 /// The other one is for vehicles.
-const NAMESPACE: &str = "AWS-IoT";
+pub(super) const NAMESPACE: &str = "AWS-IoT";
 
-pub(super) fn routes() -> Router {
+pub(crate) fn routes() -> Router {
     Router::new()
         .route("/commands", get(list))
         .route(
             "/commands/{name}",
             get(describe).put(create).patch(update).delete(delete),
         )
-        .route("/command-executions", post(executions::start_or_list))
+        .route(
+            "/command-executions",
+            post(command_executions::start_or_list),
+        )
         .route(
             "/command-executions/{name}",
-            get(executions::get).delete(executions::delete),
+            get(command_executions::get).delete(command_executions::delete),
         )
 }
 
@@ -166,7 +163,7 @@ async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> 
 }
 
 /// What is sent for a command without a template.
-fn stored(call: &Call, name: &Name) -> Result<Command, AwsError> {
+pub(super) fn stored(call: &Call, name: &Name) -> Result<Command, AwsError> {
     let command = read(call, |catalog| {
         catalog
             .get(COMMANDS.kind, name)

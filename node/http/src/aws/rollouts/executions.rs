@@ -7,9 +7,8 @@ use umbel_core::{
     ids::{ClientId, DeviceId},
 };
 
-use super::{call::Call, paging::limit, things::found};
 use crate::{
-    aws::{error::AwsError, input::Parameters},
+    aws::{call::Call, error::AwsError, input::Parameters, pagination::limit, things::found},
     cursor,
 };
 

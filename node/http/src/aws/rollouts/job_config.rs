@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use umbel_core::rollout::{self, Definition, Failure};
 
-use crate::aws::{control::answer::one_of, error::AwsError};
+use crate::aws::{error::AwsError, wire::one_of};
 
 /// The rate of a job that names none (AWS: the same).
 pub(super) const PER_MINUTE: u32 = 1_000;

@@ -13,17 +13,17 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use super::Job;
+use super::{
+    executions::{ask, listing, page, reached, unknown},
+    jobs::Job,
+    jobs_data::Asking,
+};
 use crate::aws::{
-    control::{
-        answer::{answer, both, shape},
-        call::Call,
-        defined::JOBS,
-        executions::{ask, listing, page, reached, unknown},
-    },
+    call::Call,
+    catalog::JOBS,
     error::AwsError,
     input::{self, Parameters, Segment, Segments},
-    jobs::Asking,
+    wire::{answer, both, shape},
 };
 
 /// `ListJobExecutionsForThing`, `DescribeJobExecution`, and the calls of `iot-jobs-data` that a token signs.

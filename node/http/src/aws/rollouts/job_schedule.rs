@@ -7,7 +7,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use crate::aws::{control::answer::moment, error::AwsError};
+use crate::aws::{error::AwsError, wire::moment};
 
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -1,9 +1,5 @@
 //! Jobs: the rollouts whose action is a document for devices.
 
-mod executions;
-mod pace;
-mod schedule;
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::{
@@ -24,20 +20,22 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use self::{pace::Pace, schedule::Scheduling};
 use super::{
-    answer::{answer, both, one_of, shape},
-    call::Call,
-    defined::{GROUPS, JOBS, named, read, spec, value},
     executions::reached,
-    names::name_of,
-    paging::Marked,
-    tags::{Tag, entries},
+    job_config::{self, Pace},
+    job_executions,
+    job_schedule::Scheduling,
+    jobs_data::{ALL, ONE},
 };
 use crate::aws::{
+    call::Call,
+    catalog::{GROUPS, JOBS, named, read, spec, value},
     error::{AwsError, Exception},
     input::{self, Parameters, Segment},
-    jobs::{ALL, ONE},
+    names::name_of,
+    pagination::Marked,
+    tags::{Tag, entries},
+    wire::{answer, both, one_of, shape},
 };
 use crate::visibility;
 
@@ -52,8 +50,8 @@ const STATUSES: [&str; 5] = [
 /// Most targets in one call (AWS: the same).
 const TARGETS_MAX: usize = 100;
 
-pub(super) fn routes() -> Router {
-    let shared = executions::of_either_plane;
+pub(crate) fn routes() -> Router {
+    let shared = job_executions::of_either_plane;
     Router::new()
         .route("/jobs", get(list))
         .route(
@@ -63,13 +61,16 @@ pub(super) fn routes() -> Router {
         .route("/jobs/{name}/job-document", get(document))
         .route("/jobs/{name}/cancel", put(cancel))
         .route("/jobs/{name}/targets", post(associate))
-        .route("/jobs/{name}/things", get(executions::of_job))
+        .route("/jobs/{name}/things", get(job_executions::of_job))
         .route(ALL, get(shared))
         .route(ONE, get(shared).put(shared).post(shared))
-        .route("/things/{id}/jobs/{name}/cancel", put(executions::cancel))
+        .route(
+            "/things/{id}/jobs/{name}/cancel",
+            put(job_executions::cancel),
+        )
         .route(
             "/things/{id}/jobs/{name}/executionNumber/{number}",
-            routing::delete(executions::delete),
+            routing::delete(job_executions::delete),
         )
 }
 
@@ -160,8 +161,8 @@ impl Targets {
     }
 }
 
-struct Job {
-    rollout: Rollout,
+pub(super) struct Job {
+    pub(super) rollout: Rollout,
     said: Value,
     changed_at: Timestamp,
 }
@@ -177,13 +178,13 @@ impl Job {
         })
     }
 
-    fn known(call: &Call, id: &str) -> Result<Self, AwsError> {
+    pub(super) fn known(call: &Call, id: &str) -> Result<Self, AwsError> {
         let (name, resource) = JOBS.known(call, id)?;
         Self::of(call, &name, &resource).ok_or_else(|| JOBS.unknown(id))
     }
 
     /// The job as a caller with read permission sees it.
-    async fn visible(call: &Call, id: &str) -> Result<Self, AwsError> {
+    pub(super) async fn visible(call: &Call, id: &str) -> Result<Self, AwsError> {
         let (backend, scope) = (
             call.backend.as_ref(),
             call.may(Read, Area::Catalog(JOBS.kind))?,
@@ -281,7 +282,7 @@ async fn create(call: Call, Segment(id): Segment, body: Bytes) -> Result<Respons
         "description": said.description,
         "targets": targets.spec(&call, selection == Some("CONTINUOUS")),
         "action": { "job": { "document": said.document()?, "namespace": said.namespace_id } },
-        "rate": { "per_minute": pace::PER_MINUTE },
+        "rate": { "per_minute": job_config::PER_MINUTE },
         "schedule": said.scheduling_config.as_ref().map(Scheduling::spec).transpose()?,
         "annotations": { "groups": targets.groups, "tags": tags },
     });

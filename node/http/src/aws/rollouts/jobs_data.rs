@@ -19,19 +19,22 @@ use umbel_core::{
     policy::Action,
 };
 
-use super::{
-    Plane,
-    error::{AwsError, Exception},
-    input::{self, Parameters, Segments},
-    rights::Caller,
-    signature::Signature,
+use crate::{
+    aws::{
+        Plane,
+        caller::Caller,
+        error::{AwsError, Exception},
+        input::{self, Parameters, Segments},
+        signature::Signature,
+    },
+    port::Backend,
+    server::Peer,
 };
-use crate::{port::Backend, serve::Peer};
 
 /// The jobs of a thing.
-pub(super) const ALL: &str = "/things/{id}/jobs";
+pub(crate) const ALL: &str = "/things/{id}/jobs";
 /// One of them.
-pub(super) const ONE: &str = "/things/{id}/jobs/{name}";
+pub(crate) const ONE: &str = "/things/{id}/jobs/{name}";
 
 #[derive(Deserialize)]
 struct Place {
@@ -40,11 +43,11 @@ struct Place {
 }
 
 /// A request to [`ALL`] or [`ONE`].
-pub(super) struct Asking {
-    pub(super) thing: DeviceId,
-    pub(super) job: Option<String>,
-    pub(super) method: Method,
-    pub(super) parameters: Parameters,
+pub(crate) struct Asking {
+    pub(crate) thing: DeviceId,
+    pub(crate) job: Option<String>,
+    pub(crate) method: Method,
+    pub(crate) parameters: Parameters,
     body: Bytes,
 }
 
@@ -83,7 +86,7 @@ impl Asking {
     }
 
     /// Does it, for somebody who may.
-    pub(super) async fn answer(&self, backend: &dyn Backend) -> Result<Response, AwsError> {
+    pub(crate) async fn answer(&self, backend: &dyn Backend) -> Result<Response, AwsError> {
         let (operation, _) = self.operation()?;
         let body = if self.method == Method::GET {
             let said = json!({
@@ -103,7 +106,7 @@ impl Asking {
 }
 
 /// All four calls, for whoever shows a certificate.
-pub(super) async fn by_certificate(
+pub(crate) async fn by_certificate(
     State(plane): State<Plane>,
     Extension(caller): Extension<Caller>,
     asking: Asking,
@@ -114,7 +117,7 @@ pub(super) async fn by_certificate(
 }
 
 /// Keeps from the control plane what a device asks with its certificate.
-pub(super) async fn divert(
+pub(crate) async fn divert(
     State(devices): State<MethodRouter>,
     path: MatchedPath,
     request: Request,

@@ -1,5 +1,7 @@
 //! Tags of resources. Those of things are the tags by which devices are chosen.
 
+pub(super) mod store;
+
 use axum::{
     Extension,
     http::header,
@@ -15,16 +17,13 @@ use umbel_core::{
 };
 
 use super::{
-    super::{
-        error::AwsError,
-        input::{self, Parameters},
-    },
-    answer::{answer, shape},
-    authorities,
     call::Call,
-    defined::{AUTHORITIES, COMMANDS, GROUPS, JOBS, POLICIES, Sort, TEMPLATES, TYPES, said, value},
-    tag_store,
+    catalog::{AUTHORITIES, COMMANDS, GROUPS, JOBS, POLICIES, Sort, TEMPLATES, TYPES, said, value},
+    certificates::cas,
+    error::AwsError,
+    input::{self, Parameters},
     things::{edit, found},
+    wire::{answer, shape},
 };
 use crate::audit::Change;
 
@@ -54,7 +53,7 @@ struct Said {
 enum Tagged {
     Thing(DeviceId),
     Defined(Sort, String),
-    /// Its tags are in the [`tag_store`].
+    /// Its tags are in the [`store`].
     Stored(Sort, String),
 }
 
@@ -85,7 +84,7 @@ impl Tagged {
 /// The name in the catalog of the resource that an ARN ends with.
 fn stored_name(call: &Call, sort: Sort, text: &str) -> Result<catalog::Name, AwsError> {
     if sort.kind == AUTHORITIES.kind {
-        return authorities::name_of(call, text);
+        return cas::name_of(call, text);
     }
     sort.known(call, text).map(|(name, _)| name)
 }
@@ -125,7 +124,7 @@ async fn change(call: &Call, arn: &str, tags: Map<String, Value>) -> Result<Resp
         Tagged::Stored(sort, name) => {
             sort.need(call, Verb::Write)?;
             let name = stored_name(call, sort, &name)?;
-            tag_store::merge(call, sort, &name, tags).await?;
+            store::merge(call, sort, &name, tags).await?;
             let location = format!("/api/v1/{}/{name}", sort.kind.plural());
             Ok(([(header::LOCATION, location)], answer(json!({}))).into_response())
         },
@@ -163,7 +162,7 @@ pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response,
         Tagged::Stored(sort, name) => {
             sort.need(&call, Verb::Read)?;
             let name = stored_name(&call, sort, &name)?;
-            Value::Object(tag_store::get(&call, sort, &name).await?)
+            Value::Object(store::get(&call, sort, &name).await?)
         },
         Tagged::Defined(sort, name) => {
             sort.need(&call, Verb::Read)?;

@@ -4,12 +4,8 @@ use serde_json::{Map, Value};
 use umbel_actors::{KvStore, Refused};
 use umbel_core::catalog::Name;
 
-use super::{
-    super::error::AwsError,
-    call::Call,
-    defined::Sort,
-    tags::{Tag, entries},
-};
+use super::{Tag, entries};
+use crate::aws::{call::Call, catalog::Sort, error::AwsError};
 
 /// The limits of AWS.
 const TAGS_MAX: usize = 50;
@@ -30,7 +26,7 @@ fn parsed(stored: Option<&str>) -> Tags {
 }
 
 /// The tags of a request that creates a resource.
-pub(super) fn checked(tags: &[Tag]) -> Result<Tags, AwsError> {
+pub(crate) fn checked(tags: &[Tag]) -> Result<Tags, AwsError> {
     let tags = entries(tags).map(|(key, value)| (key, Value::from(value)));
     let tags = tags.collect();
     check(&tags).map(|()| tags)
@@ -49,13 +45,13 @@ fn check(tags: &Tags) -> Result<(), AwsError> {
     )))
 }
 
-pub(super) async fn get(call: &Call, sort: Sort, name: &Name) -> Result<Tags, AwsError> {
+pub(crate) async fn get(call: &Call, sort: Sort, name: &Name) -> Result<Tags, AwsError> {
     let stored = call.backend.kv()?.get(&key(sort, name)).await?;
     Ok(parsed(stored.as_deref()))
 }
 
 /// Sets the tags of a new resource, or removes those of a deleted one.
-pub(super) async fn set(call: &Call, sort: Sort, name: &Name, tags: Tags) -> Result<(), AwsError> {
+pub(crate) async fn set(call: &Call, sort: Sort, name: &Name, tags: Tags) -> Result<(), AwsError> {
     let has_none = tags.is_empty();
     let stored = update(call, sort, name, |old| old.clone_from(&tags)).await;
     // The resource itself has changed, and the caller asked for no tags.
@@ -63,7 +59,7 @@ pub(super) async fn set(call: &Call, sort: Sort, name: &Name, tags: Tags) -> Res
 }
 
 /// Adds tags, and removes those whose value is `null`.
-pub(super) async fn merge(
+pub(crate) async fn merge(
     call: &Call,
     sort: Sort,
     name: &Name,

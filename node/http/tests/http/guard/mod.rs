@@ -17,10 +17,10 @@ use tokio::{sync::watch, time::timeout};
 use umbel_core::access::Rights;
 use umbel_http::{
     Limits,
+    auth::{Denied, Guard},
     catalog::Refused,
-    guard::{Denied, Guard},
     router,
-    serve::Origin,
+    server::Origin,
 };
 
 use self::people::{Door, PASSWORD, People, at_hq, role};

@@ -19,13 +19,13 @@ use umbel_core::{
 };
 use umbel_http::{
     Caller, Identify, Limits,
-    guard::{
+    auth::{
         Denied, Gatekeeper, Guard, Login, NewSession, PasswordChange, Principal, Proof, Secret,
         Session, SessionView, Strangers,
     },
     port::BoxFuture,
     router,
-    serve::{Origin, Peer},
+    server::{Origin, Peer},
 };
 
 use crate::memory::{Memory, NOW};

@@ -29,9 +29,9 @@ use umbel_core::{
     time::Timestamp,
 };
 use umbel_http::{
+    Change, Client, Event, Session, State,
     catalog::Definitions,
     certificates::Certificates,
-    model::{Change, Client, Event, Session, State},
     operator::Operator,
     port::{Backend, BoxFuture, Check, ClientPage, EventStream, Feed},
     time::Moment,

@@ -8,8 +8,10 @@ use umbel_core::{spreadsheet, time::Timestamp};
 use umbel_history::{Answer, Target};
 
 use crate::{
-    api::input::Parameters,
-    model::history::{Aggregate, Gaps},
+    api::{
+        history::model::{Aggregate, Gaps},
+        input::Parameters,
+    },
     problem::Problem,
     time::Moment,
 };

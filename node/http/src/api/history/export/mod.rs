@@ -26,20 +26,20 @@ use umbel_history::{Position, Query, Target, TimeRange};
 use self::format::Format;
 use super::{
     input::{self, During, SAMPLES_MAX, Steps},
+    model::Gaps,
     targets::{Fleet, Subject, targets},
 };
 use crate::{
     api::{
         Context,
         devices::filter::{Wanted, Which, filter_beside},
-        docs::OnOne,
         input::Parameters,
+        openapi::problems::OnOne,
     },
-    guard::{Principal, Proof, Scope},
+    auth::{Principal, Proof, Scope},
     history::{Inquiry, too_large, when::DAY},
-    model::history::Gaps,
     problem::Problem,
-    quota::Permit,
+    server::quota::Permit,
 };
 
 /// Names the nodes whose part is not in the file, or not all of it.

@@ -3,33 +3,6 @@
 //! Whoever asks signs with a token of the catalog and may do what that token may ([`call`]). Each call is a small handler over
 //! the registry of devices, their certificates and the catalog; rules that only AWS has stand beside the call that needs them.
 
-mod answer;
-mod authorities;
-mod authority_registration;
-mod call;
-mod certificates;
-mod commands;
-mod defined;
-mod endpoint;
-mod event_configurations;
-mod executions;
-mod groups;
-mod index;
-mod index_numbers;
-mod jobs;
-mod names;
-mod paging;
-mod policies;
-mod policy_targets;
-mod policy_versions;
-mod principals;
-pub(crate) mod registry_events;
-mod tag_store;
-mod tags;
-mod templates;
-mod things;
-mod types;
-
 use std::sync::Arc;
 
 use axum::{
@@ -38,14 +11,14 @@ use axum::{
 };
 use tokio::sync::watch;
 
-use self::{
+use super::{
     call::{Call, Door},
+    error::AwsError,
     groups::members,
 };
-use super::error::AwsError;
 use crate::{
     audit::{self, Audit},
-    guard::{Gatekeeper, Rates},
+    auth::{Gatekeeper, Rates},
     limits::Limits,
     port::Backend,
 };
@@ -171,47 +144,63 @@ impl Control {
             backend,
         });
         Router::new()
-            .route("/endpoint", get(endpoint::describe))
-            .route("/things", get(things::list))
+            .route("/endpoint", get(super::endpoint::describe))
+            .route("/things", get(super::things::list))
             .route(
                 "/things/{id}",
-                get(things::describe)
-                    .post(things::create)
-                    .patch(things::update)
-                    .delete(things::delete),
+                get(super::things::describe)
+                    .post(super::things::create)
+                    .patch(super::things::update)
+                    .delete(super::things::delete),
             )
             .route(
                 "/event-configurations",
-                get(event_configurations::describe).patch(event_configurations::update),
+                get(super::event_configurations::describe)
+                    .patch(super::event_configurations::update),
             )
             .merge(of_certificates())
             .merge(of_the_index())
             .merge(of_groups())
             .merge(of_types_and_tags())
             .merge(of_policies())
-            .merge(templates::routes())
+            .merge(super::provisioning::routes())
             .merge(of_authorities())
-            .merge(jobs::routes())
-            .merge(commands::routes())
-            .route_layer(middleware::from_fn(call::only_known))
+            .merge(super::rollouts::jobs::routes())
+            .merge(super::rollouts::commands::routes())
+            .route_layer(middleware::from_fn(super::call::only_known))
             .route_layer(middleware::from_fn_with_state(audit, audit::record))
-            .route_layer(middleware::from_fn_with_state(door, call::recognise))
+            .route_layer(middleware::from_fn_with_state(door, super::call::recognise))
     }
 }
 
 fn of_the_index() -> Router {
     Router::new()
-        .route("/things/{id}/connectivity-data", post(index::connectivity))
-        .route("/indices", get(index::list))
-        .route("/indices/{name}", get(index::describe))
-        .route("/indices/search", post(index::search))
-        .route("/indices/statistics", post(index_numbers::statistics))
-        .route("/indices/cardinality", post(index_numbers::cardinality))
-        .route("/indices/percentiles", post(index_numbers::percentiles))
-        .route("/indices/buckets", post(index_numbers::buckets))
+        .route(
+            "/things/{id}/connectivity-data",
+            post(super::index::connectivity),
+        )
+        .route("/indices", get(super::index::list))
+        .route("/indices/{name}", get(super::index::describe))
+        .route("/indices/search", post(super::index::search))
+        .route(
+            "/indices/statistics",
+            post(super::index::aggregations::statistics),
+        )
+        .route(
+            "/indices/cardinality",
+            post(super::index::aggregations::cardinality),
+        )
+        .route(
+            "/indices/percentiles",
+            post(super::index::aggregations::percentiles),
+        )
+        .route(
+            "/indices/buckets",
+            post(super::index::aggregations::buckets),
+        )
         .route(
             "/indexing/config",
-            get(index::configuration).post(index::configure),
+            get(super::index::configuration).post(super::index::configure),
         )
 }
 
@@ -219,46 +208,58 @@ fn of_certificates() -> Router {
     Router::new()
         .route(
             "/keys-and-certificate",
-            post(certificates::create_with_keys),
+            post(super::certificates::create_with_keys),
         )
         .route(
             "/certificates",
-            get(certificates::list).post(certificates::create_from_request),
+            get(super::certificates::list).post(super::certificates::create_from_request),
         )
-        .route("/certificate/register", post(certificates::register))
-        .route("/certificate/register-no-ca", post(certificates::register))
+        .route("/certificate/register", post(super::certificates::register))
+        .route(
+            "/certificate/register-no-ca",
+            post(super::certificates::register),
+        )
         .route(
             "/certificates/{id}",
-            get(certificates::describe)
-                .put(certificates::update)
-                .delete(certificates::delete),
+            get(super::certificates::describe)
+                .put(super::certificates::update)
+                .delete(super::certificates::delete),
         )
         .route(
             "/things/{id}/principals",
-            get(principals::of_thing)
-                .put(principals::attach)
-                .delete(principals::detach),
+            get(super::certificates::principals::of_thing)
+                .put(super::certificates::principals::attach)
+                .delete(super::certificates::principals::detach),
         )
-        .route("/principals/things", get(principals::things_of))
-        .route("/principals/things-v2", get(principals::things_of_v2))
-        .route("/things/{id}/principals-v2", get(principals::of_thing_v2))
+        .route(
+            "/principals/things",
+            get(super::certificates::principals::things_of),
+        )
+        .route(
+            "/principals/things-v2",
+            get(super::certificates::principals::things_of_v2),
+        )
+        .route(
+            "/things/{id}/principals-v2",
+            get(super::certificates::principals::of_thing_v2),
+        )
 }
 
 fn of_groups() -> Router {
     Router::new()
-        .route("/thing-groups", get(groups::list))
+        .route("/thing-groups", get(super::groups::list))
         .route(
             "/thing-groups/{name}",
-            get(groups::describe)
-                .post(groups::create)
-                .patch(groups::update)
-                .delete(groups::delete),
+            get(super::groups::describe)
+                .post(super::groups::create)
+                .patch(super::groups::update)
+                .delete(super::groups::delete),
         )
         .route(
             "/dynamic-thing-groups/{name}",
-            post(groups::create_dynamic)
-                .patch(groups::update_dynamic)
-                .delete(groups::delete_dynamic),
+            post(super::groups::create_dynamic)
+                .patch(super::groups::update_dynamic)
+                .delete(super::groups::delete_dynamic),
         )
         .route("/thing-groups/addThingToThingGroup", put(members::add))
         .route(
@@ -277,17 +278,20 @@ fn of_groups() -> Router {
 
 fn of_types_and_tags() -> Router {
     Router::new()
-        .route("/thing-types", get(types::list))
+        .route("/thing-types", get(super::thing_types::list))
         .route(
             "/thing-types/{name}",
-            get(types::describe)
-                .post(types::create)
-                .patch(types::update)
-                .delete(types::delete),
+            get(super::thing_types::describe)
+                .post(super::thing_types::create)
+                .patch(super::thing_types::update)
+                .delete(super::thing_types::delete),
         )
-        .route("/thing-types/{name}/deprecate", post(types::deprecate))
-        .route("/tags", get(tags::list).post(tags::add))
-        .route("/untag", post(tags::remove))
+        .route(
+            "/thing-types/{name}/deprecate",
+            post(super::thing_types::deprecate),
+        )
+        .route("/tags", get(super::tags::list).post(super::tags::add))
+        .route("/untag", post(super::tags::remove))
 }
 
 /// Nobody pays for things here.
@@ -297,53 +301,69 @@ async fn no_billing(_: Call) -> AwsError {
 
 fn of_policies() -> Router {
     Router::new()
-        .route("/policies", get(policies::list))
+        .route("/policies", get(super::policies::list))
         .route(
             "/policies/{name}",
-            get(policies::get)
-                .post(policies::create)
-                .delete(policies::delete),
+            get(super::policies::get)
+                .post(super::policies::create)
+                .delete(super::policies::delete),
         )
         .route(
             "/policies/{name}/version",
-            get(policy_versions::list).post(policy_versions::create),
+            get(super::policies::versions::list).post(super::policies::versions::create),
         )
         .route(
             "/policies/{name}/version/{version}",
-            get(policy_versions::get)
-                .patch(policy_versions::choose)
-                .delete(policy_versions::delete),
+            get(super::policies::versions::get)
+                .patch(super::policies::versions::choose)
+                .delete(super::policies::versions::delete),
         )
         .route(
             "/target-policies/{name}",
-            put(policy_targets::attach).post(policy_targets::detach),
+            put(super::policies::targets::attach).post(super::policies::targets::detach),
         )
         .route(
             "/attached-policies/{target}",
-            post(policy_targets::of_target),
+            post(super::policies::targets::of_target),
         )
-        .route("/policy-targets/{name}", post(policy_targets::targets))
-        .route("/principal-policies", get(policy_targets::of_principal))
+        .route(
+            "/policy-targets/{name}",
+            post(super::policies::targets::targets),
+        )
+        .route(
+            "/principal-policies",
+            get(super::policies::targets::of_principal),
+        )
         .route(
             "/principal-policies/{name}",
-            put(policy_targets::attach_to_principal).delete(policy_targets::detach_from_principal),
+            put(super::policies::targets::attach_to_principal)
+                .delete(super::policies::targets::detach_from_principal),
         )
-        .route("/policy-principals", get(policy_targets::principals))
+        .route(
+            "/policy-principals",
+            get(super::policies::targets::principals),
+        )
 }
 
 fn of_authorities() -> Router {
     Router::new()
         .route(
             "/registrationcode",
-            get(authorities::code).delete(authorities::keep_code),
+            get(super::certificates::cas::code).delete(super::certificates::cas::keep_code),
         )
-        .route("/cacertificate", post(authority_registration::register))
+        .route(
+            "/cacertificate",
+            post(super::certificates::ca_registration::register),
+        )
         .route(
             "/cacertificate/{authority}",
-            get(authorities::describe)
-                .put(authorities::update)
-                .delete(authorities::delete),
+            get(super::certificates::cas::describe)
+                .put(super::certificates::cas::update)
+                .delete(super::certificates::cas::delete),
         )
-        .route("/cacertificates", get(authorities::list))
-        .route("/certificates-by-ca/{authority}", get(authorities::signed))
+        .route("/cacertificates", get(super::certificates::cas::list))
+        .route(
+            "/certificates-by-ca/{authority}",
+            get(super::certificates::cas::signed),
+        )
 }
